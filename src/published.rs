@@ -26,8 +26,8 @@ use crate::{
     observe::{
         counts::PeerFigures,
         rows::{
-            ClosedConnection, ConnectionInfo, ConnectionState, MemberInfo, MemberStatus, SeedInfo,
-            Side,
+            ClosedConnection, ConnectionInfo, ConnectionState, MemberCounts, MemberInfo,
+            MemberStatus, SeedInfo, Side,
         },
     },
     sys::waker::{Waker, deadline_after, now},
@@ -459,8 +459,8 @@ impl Snapshot {
         Arc::clone(&self.rows.read())
     }
 
-    /// Returns all members. `info` reads the statistics of a connection.
-    pub(crate) fn members(&self, info: ReadInfo) -> Vec<MemberInfo> {
+    /// Returns all members.
+    pub(crate) fn members(&self) -> Vec<MemberInfo> {
         let (peers, rows) = (self.peers(), self.rows());
         let with_connection = |row: &Arc<Row>| {
             let member = row.member.clone()?;
@@ -474,13 +474,26 @@ impl Snapshot {
             Some(MemberInfo {
                 connected: connection.is_some(),
                 on_demand: row.is_on_demand(),
-                rtt: connection.and_then(|connection| info(connection).rtt),
+                rtt: connection.and_then(|connection| connection.info().rtt),
                 apps,
                 ..member
             })
         };
         let rows = rows.values();
         rows.filter_map(with_connection).collect()
+    }
+
+    pub(crate) fn member_counts(&self) -> MemberCounts {
+        let mut counts = MemberCounts::default();
+        for member in self.rows().values().filter_map(|row| row.member.as_ref()) {
+            *match member.status {
+                MemberStatus::Alive => &mut counts.alive,
+                MemberStatus::Suspect => &mut counts.suspect,
+                MemberStatus::Dead => &mut counts.dead,
+                MemberStatus::Left => &mut counts.left,
+            } += 1;
+        }
+        counts
     }
 
     /// Returns all connections. Members without a connection also get a row, except this node, members that left, and
@@ -543,7 +556,7 @@ impl Snapshot {
             member.is_self || (is_reachable && member.status.is_here())
         };
         let wanted = || -> (Vec<MemberInfo>, Vec<MemberInfo>) {
-            let members = self.members(Connection::info).into_iter();
+            let members = self.members().into_iter();
             members.filter(&is_wanted).partition(is_near)
         };
         let reached = || {

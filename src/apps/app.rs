@@ -26,7 +26,7 @@ use crate::{
         threads::catch,
         waker::{deadline_after, now},
     },
-    transport::{self, Connection, Terms, Then, Untaken, is_turning},
+    transport::{self, Connection, Terms, Then, Untaken, must_not_wait},
 };
 
 /// The maximum number of threads that run one handler of an application.
@@ -134,7 +134,7 @@ impl App {
         let name = self.name();
         let runs =
             |apps: Option<&[String]>| apps.is_none_or(|apps| apps.iter().any(|it| it == name));
-        let members = self.0.home.snapshot.members(Connection::info).into_iter();
+        let members = self.0.home.snapshot.members().into_iter();
         let is_reachable =
             |member: &MemberInfo| member.is_self || member.connected || member.on_demand;
         members
@@ -238,7 +238,7 @@ impl App {
         loop {
             let snapshot = &self.0.home.snapshot;
             // An inline handler must not wait, because its thread may have to complete the connection.
-            let connection = match connect_by.filter(|_| !is_turning()) {
+            let connection = match connect_by.filter(|_| !must_not_wait()) {
                 Some(connect_by) => snapshot.await_connection(to, connect_by)?,
                 None => snapshot.connection(to)?,
             };
@@ -326,40 +326,27 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<Vec<u8>, RequestError> {
-        self.request_within(to, payload.as_ref(), timeout, timeout)
+        let terms = Terms::new(&self.0.inbox, timeout);
+        self.ask(to, payload.as_ref(), &terms, terms.deadline)
     }
 
-    /// Sends a request and waits for the reply. Waits for a connection at most for the time `patience`.
-    fn request_within(
+    /// Sends a request and waits for the reply. Waits for a connection only until `connect_by`.
+    fn ask(
         &self,
         to: &NodeId,
         payload: &[u8],
-        timeout: Duration,
-        patience: Duration,
+        terms: &Terms<'_>,
+        connect_by: Instant,
     ) -> Result<Vec<u8>, RequestError> {
-        let (name, home) = (&self.0.inbox.name, &self.0.home);
-        self.with_terms(timeout, |terms| {
-            if *to == home.node {
-                if is_turning() {
-                    return Err(RequestError::WouldDeadlock(to.clone()));
-                }
-                return home.request_of_self(name, payload, terms)?.wait();
-            }
-            let connect_by = terms.deadline - timeout.saturating_sub(patience);
+        if *to != self.0.home.node {
             self.on_current(to, Some(connect_by), terms.deadline, |it| {
-                it.request(name, payload, terms)
+                it.request(payload, terms)
             })?
-        })
-    }
-
-    /// Calls `act` with the time limit of a request that begins now.
-    fn with_terms<T>(&self, timeout: Duration, act: impl FnOnce(&Terms<'_>) -> T) -> T {
-        let started = now();
-        act(&Terms {
-            deadline: deadline_after(started, timeout),
-            timeout,
-            flight: &|| self.0.home.snapshot.registry.flight(&self.0.inbox, started),
-        })
+        } else if must_not_wait() {
+            Err(RequestError::WouldDeadlock(to.clone()))
+        } else {
+            self.0.home.request_of_self(payload, terms)?.wait()
+        }
     }
 
     /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
@@ -431,9 +418,9 @@ impl App {
             let left = deadline.saturating_duration_since(now());
             let others = u32::try_from(candidates.len() - tried).unwrap_or(u32::MAX);
             let share = left / others;
-            let timeout = if is_idempotent { share } else { left };
+            let terms = Terms::new(&self.0.inbox, if is_idempotent { share } else { left });
             outcome = self
-                .request_within(candidate, payload, timeout, share)
+                .ask(candidate, payload, &terms, terms.started_at + share)
                 .map(|reply| (candidate.clone(), reply));
             let is_final = |error: &RequestError| error.may_have_run() && !is_idempotent;
             if outcome.as_ref().err().is_none_or(is_final) {
@@ -455,23 +442,22 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<PendingReply, RequestError> {
-        let (name, payload) = (&self.0.inbox.name, payload.as_ref());
+        let payload = payload.as_ref();
         if self.is_far(to, timeout) {
             let (sender, reply) = crossbeam_channel::bounded(1);
             let then = Box::new(move |outcome| drop(sender.try_send(outcome)));
             self.request_far(to, payload, timeout, then)?;
             return Ok(PendingReply(Pending::Far(to.clone(), reply)));
         }
-        self.with_terms(timeout, |terms| {
-            if *to == self.0.home.node {
-                let pending = self.0.home.request_of_self(name, payload, terms)?;
-                return Ok(PendingReply(Pending::OfSelf(pending)));
-            }
-            let pending = self.on_current(to, Some(terms.deadline), terms.deadline, |it| {
-                it.request_async(name, payload, terms)
-            })?;
-            Ok(PendingReply(Pending::OfPeer(pending)))
-        })
+        let terms = &Terms::new(&self.0.inbox, timeout);
+        if *to == self.0.home.node {
+            let pending = self.0.home.request_of_self(payload, terms)?;
+            return Ok(PendingReply(Pending::OfSelf(pending)));
+        }
+        let pending = self.on_current(to, Some(terms.deadline), terms.deadline, |it| {
+            it.request_async(payload, terms)
+        })?;
+        Ok(PendingReply(Pending::OfPeer(pending)))
     }
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `then`
@@ -516,16 +502,14 @@ impl App {
         timeout: Duration,
         then: &mut Option<Then>,
     ) -> Result<(), RequestError> {
-        let name = &self.0.inbox.name;
-        self.with_terms(timeout, |terms| {
-            if *to == self.0.home.node {
-                let then = then.take().unwrap_or_else(|| Box::new(drop));
-                let home = &self.0.home;
-                return home.request_of_self_then(name, payload, terms, then);
-            }
-            self.on_current(to, Some(terms.deadline), terms.deadline, |it| {
-                it.request_then(name, payload, terms, then)
-            })
+        let terms = &Terms::new(&self.0.inbox, timeout);
+        if *to == self.0.home.node {
+            let then = then.take().unwrap_or_else(|| Box::new(drop));
+            let home = &self.0.home;
+            return home.request_of_self_then(payload, terms, then);
+        }
+        self.on_current(to, Some(terms.deadline), terms.deadline, |it| {
+            it.request_then(payload, terms, then)
         })
     }
 
@@ -807,7 +791,7 @@ pub struct PendingReply(Pending);
 
 enum Pending {
     OfPeer(transport::SentRequest),
-    OfSelf(loopback::PendingReply),
+    OfSelf(loopback::OwnRequest),
     /// The member to which a connection must be opened first, and its reply.
     Far(NodeId, Receiver<Result<Vec<u8>, RequestError>>),
 }
@@ -830,7 +814,7 @@ impl PendingReply {
         match self.0 {
             Pending::OfPeer(pending) => pending.wait(),
             Pending::OfSelf(pending) => pending.wait(),
-            Pending::Far(peer, reply) if is_turning() && reply.is_empty() => {
+            Pending::Far(peer, reply) if must_not_wait() && reply.is_empty() => {
                 Err(RequestError::WouldDeadlock(peer))
             }
             // Without an outcome, the node has stopped.

@@ -11,7 +11,7 @@ use crate::{
     error::{RegisterError, RequestError},
     names::NodeId,
     sys::waker::{deadline_after, now},
-    transport::{Then, is_turning},
+    transport::{Then, must_not_wait},
 };
 
 /// The maximum number of threads, together with those of the handlers. With more, the caller waits itself.
@@ -22,7 +22,7 @@ impl App {
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let deadline = deadline_after(now(), timeout);
         let home = &self.0.home;
-        home.snapshot.ask(to, deadline) && !is_turning() && home.workers.count() < MAX_THREADS
+        home.snapshot.ask(to, deadline) && !must_not_wait() && home.workers.count() < MAX_THREADS
     }
 
     /// Sends a request as soon as there is a connection. Then calls `then` with the reply or an error.

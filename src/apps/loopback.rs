@@ -27,7 +27,7 @@ use crate::{
     error::{DatagramError, RegisterError, RequestError, SendErrorKind},
     names::NodeId,
     sys::waker::now,
-    transport::{MAX_RAW_STREAMS, Terms, Then, as_handler, end_of, is_turning},
+    transport::{MAX_RAW_STREAMS, Terms, Then, end_of, must_not_wait, run_inline},
 };
 
 /// The maximum size of a datagram from a node to itself. The usual network path between two nodes carries as much.
@@ -124,7 +124,7 @@ impl Home {
         if bytes > max {
             return Err(SendErrorKind::TooLarge { bytes, max });
         }
-        let deadline = if is_turning() { now() } else { deadline };
+        let deadline = if must_not_wait() { now() } else { deadline };
         Ok(budget.await_room(bytes, deadline, || inbox.is_gone()))
     }
 
@@ -180,17 +180,18 @@ impl Home {
     /// Sends a request to this node. The thread that replies calls `tell` with the outcome.
     fn ask(
         &self,
-        app: &Arc<str>,
         payload: &[u8],
         terms: &Terms<'_>,
         tell: impl FnOnce(Outcome, Started) + Send + 'static,
     ) -> Result<Arc<Call>, RequestError> {
+        let app = &terms.app.name;
         let inbox = self.inbox(app);
         let inbox = inbox.filter(|inbox| inbox.takes_requests.load(Relaxed));
         let inbox = inbox.ok_or_else(|| self.nobody(app))?;
         let room = Self::await_room(&inbox, &inbox.request_budget, payload, terms.deadline)?;
         let permit = room.ok_or_else(|| RequestError::Busy(self.node.clone()))?;
-        let (flight, started) = ((terms.flight)(), Arc::clone(&self.loopback.rounds.lock().0));
+        let flight = self.snapshot.registry.flight(terms.app, terms.started_at);
+        let started = Arc::clone(&self.loopback.rounds.lock().0);
         let tell = move |outcome| {
             if let Some(flight) = flight {
                 flight.end(end_of(&outcome), now());
@@ -217,15 +218,14 @@ impl Home {
 
     pub(super) fn request_of_self(
         &self,
-        app: &Arc<str>,
         payload: &[u8],
         terms: &Terms<'_>,
-    ) -> Result<PendingReply, RequestError> {
+    ) -> Result<OwnRequest, RequestError> {
         let (sender, outcome) = crossbeam_channel::bounded(1);
         // The channel has room, because it gets only this outcome.
         let tell = move |outcome, _| drop(sender.try_send(outcome));
-        Ok(PendingReply {
-            call: self.ask(app, payload, terms, tell)?,
+        Ok(OwnRequest {
+            call: self.ask(payload, terms, tell)?,
             outcome,
             deadline: terms.deadline,
         })
@@ -233,7 +233,6 @@ impl Home {
 
     pub(super) fn request_of_self_then(
         &self,
-        app: &Arc<str>,
         payload: &[u8],
         terms: &Terms<'_>,
         then: Then,
@@ -241,7 +240,7 @@ impl Home {
         let jobs = self.jobs()?;
         let outcomes = jobs.clone();
         let tell = move |outcome, started| send(&outcomes, Job::Outcome(then, outcome, started));
-        let call = self.ask(app, payload, terms, tell)?;
+        let call = self.ask(payload, terms, tell)?;
         send(&jobs, Job::Watch(terms.deadline, Arc::downgrade(&call)));
         Ok(())
     }
@@ -300,7 +299,7 @@ impl Job {
     fn refuse(self) {
         match self {
             Self::Request(.., pending) => pending.refuse(),
-            Self::Outcome(then, outcome, _started) => as_handler(|| then(outcome)),
+            Self::Outcome(then, outcome, _started) => run_inline(|| then(outcome)),
             Self::Watch(_, call) => abandon(&call),
             Self::Message(..) => {}
         }
@@ -318,10 +317,10 @@ fn serve(stopped: &Receiver<Infallible>, jobs: &Receiver<Job>) {
         });
         select! {
             recv(jobs) -> job => match job {
-                Ok(Job::Message(handler, message)) => as_handler(|| handler(message)),
+                Ok(Job::Message(handler, message)) => run_inline(|| handler(message)),
                 Ok(Job::Request(handler, _inbox, pending)) => {
                     if let Some((request, mut responder)) = pending.begin() {
-                        as_handler(|| responder.answer(handler(&request)));
+                        run_inline(|| responder.answer(handler(&request)));
                     }
                 }
                 Ok(Job::Watch(at, call)) => {
@@ -331,7 +330,7 @@ fn serve(stopped: &Receiver<Infallible>, jobs: &Receiver<Job>) {
                         watched.retain(|_, call| call.strong_count() > 0);
                     }
                 }
-                Ok(Job::Outcome(then, outcome, _started)) => as_handler(|| then(outcome)),
+                Ok(Job::Outcome(then, outcome, _started)) => run_inline(|| then(outcome)),
                 Err(_) => break,
             },
             recv(expiry) -> _ => {
@@ -402,15 +401,15 @@ impl Replier for Call {
 }
 
 /// The reply of this node to its own request.
-pub(super) struct PendingReply {
+pub(super) struct OwnRequest {
     call: Arc<Call>,
     outcome: Receiver<Outcome>,
     deadline: Instant,
 }
 
-impl PendingReply {
+impl OwnRequest {
     pub(super) fn wait(self) -> Outcome {
-        if is_turning() && self.outcome.is_empty() {
+        if must_not_wait() && self.outcome.is_empty() {
             return Err(RequestError::WouldDeadlock(self.call.node.clone()));
         }
         let outcome = self.outcome.recv_deadline(self.deadline);
@@ -422,7 +421,7 @@ impl PendingReply {
     }
 }
 
-impl Drop for PendingReply {
+impl Drop for OwnRequest {
     fn drop(&mut self) {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));

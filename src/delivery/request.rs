@@ -14,28 +14,28 @@ pub struct Request {
     pub payload: Vec<u8>,
     expires_at: Instant,
     /// `None` for an inline handler, which answers before anything else can happen.
-    asked: Option<Asked>,
+    way_back: Option<WayBack>,
 }
 
 /// The way back to the requester.
 #[derive(Clone)]
-struct Asked {
+struct WayBack {
     replier: Arc<dyn Replier>,
     id: u64,
     app: Arc<str>,
     expires_at: Instant,
 }
 
-impl Asked {
+impl WayBack {
     fn answer(&self, answer: Answer) {
         self.replier
             .reply(&self.app, self.id, answer, self.expires_at);
     }
 }
 
-impl fmt::Debug for Asked {
+impl fmt::Debug for WayBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Asked").field(&self.id).finish()
+        f.debug_tuple("WayBack").field(&self.id).finish()
     }
 }
 
@@ -47,7 +47,7 @@ impl Request {
             from,
             payload,
             expires_at,
-            asked: None,
+            way_back: None,
         }
     }
 
@@ -61,9 +61,10 @@ impl Request {
     /// In a handler from [`on_request_inline`](crate::App::on_request_inline), this function only compares the
     /// time with the [`deadline`](Self::deadline).
     pub fn is_given_up(&self) -> bool {
-        let is_awaited =
-            |asked: &Asked| asked.replier.is_awaited(asked.id) && !asked.replier.is_over();
-        now() >= self.expires_at || !self.asked.as_ref().is_none_or(is_awaited)
+        let is_awaited = |way_back: &WayBack| {
+            way_back.replier.is_awaited(way_back.id) && !way_back.replier.is_over()
+        };
+        now() >= self.expires_at || !self.way_back.as_ref().is_none_or(is_awaited)
     }
 }
 
@@ -95,7 +96,7 @@ pub(crate) trait Replier: Send + Sync {
 /// A request that waits for a handler.
 pub(crate) struct PendingRequest {
     request: Request,
-    asked: Asked,
+    way_back: WayBack,
     permit: Permit,
 }
 
@@ -108,16 +109,16 @@ impl PendingRequest {
         id: u64,
         permit: Permit,
     ) -> Self {
-        let asked = Asked {
+        let way_back = WayBack {
             replier,
             id,
             app: Arc::clone(app),
             expires_at: request.expires_at,
         };
-        request.asked = Some(asked.clone());
+        request.way_back = Some(way_back.clone());
         Self {
             request,
-            asked,
+            way_back,
             permit,
         }
     }
@@ -125,20 +126,20 @@ impl PendingRequest {
     /// Separates the request from its reply, so that a handler can begin. Returns `None` if the requester
     /// has stopped waiting.
     pub(crate) fn begin(self) -> Option<(Request, Responder)> {
-        if !self.asked.replier.is_awaited(self.asked.id) {
+        if !self.way_back.replier.is_awaited(self.way_back.id) {
             return None;
         }
-        if now() >= self.asked.expires_at {
-            self.asked.answer(Answer::Expired);
+        if now() >= self.way_back.expires_at {
+            self.way_back.answer(Answer::Expired);
             return None;
         }
-        let (asked, permit) = (self.asked, Some(self.permit));
-        Some((self.request, Responder { asked, permit }))
+        let (way_back, permit) = (self.way_back, Some(self.permit));
+        Some((self.request, Responder { way_back, permit }))
     }
 
     /// Tells the requester that no handler has seen the request, because the application is closed.
     pub(crate) fn refuse(self) {
-        self.asked.answer(Answer::NoHandler);
+        self.way_back.answer(Answer::NoHandler);
     }
 }
 
@@ -147,14 +148,16 @@ impl PendingRequest {
 ///
 /// If you drop this value without a reply, the requester gets an error at once.
 pub struct Responder {
-    asked: Asked,
+    way_back: WayBack,
     /// The room that the request takes up in the inbox. `None` after the reply.
     permit: Option<Permit>,
 }
 
 impl fmt::Debug for Responder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Responder").field(&self.asked.app).finish()
+        f.debug_tuple("Responder")
+            .field(&self.way_back.app)
+            .finish()
     }
 }
 
@@ -171,7 +174,7 @@ impl Responder {
         if let Some(permit) = self.permit.take() {
             // The reply may have to wait. Another request can already use the room in the inbox.
             drop(permit);
-            self.asked.answer(answer);
+            self.way_back.answer(answer);
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::{
     observe::rows::Keys,
     reactor::{Reactor, explain::Explanation},
     sys::waker::deadline_after,
-    transport::{is_turning, quic_config},
+    transport::{must_not_wait, quic_config},
     trust::{self, Identity, KeyId},
     wire::framing::is_app_name,
 };
@@ -401,7 +401,7 @@ impl Node {
         if peer == *self.id() {
             return Err(RequestError::ToItself(peer));
         }
-        if is_turning() {
+        if must_not_wait() {
             return Err(RequestError::WouldDeadlock(peer));
         }
         let connection = self.handle.shared.snapshot.connection(node)?;

@@ -84,8 +84,10 @@ impl Reactor {
         for (node, until) in self.shared.snapshot.take_asked() {
             self.cluster.mesh.ask(now, &node, until);
         }
-        if self.cluster.swim.is_large() {
-            let (_, names) = self.shared.context.registry.names();
+        let registry = &self.shared.context.registry;
+        if self.cluster.swim.is_large() && registry.version() != self.told_apps {
+            let names;
+            (self.told_apps, names) = registry.names();
             self.cluster.swim.set_apps(names);
         }
     }
@@ -154,6 +156,8 @@ impl Reactor {
         let mut tags = self.cluster.swim.me().record.tags.clone();
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
+        // The names of the applications may fit into the record now.
+        self.told_apps = 0;
         // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
         self.carry_out_all(now);
         Ok(tags)

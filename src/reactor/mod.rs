@@ -63,7 +63,7 @@ use crate::{
         udp::BoundSocket,
         waker::{Interest, sleep},
     },
-    transport::{Command as WorkerCommand, Endpoint, Notice, Past, as_handler},
+    transport::{Command as WorkerCommand, Endpoint, Notice, Past, run_inline},
     trust::{Identity, Keyring, Opener, Sealer, Verifier},
     wire::close::CloseCode,
 };
@@ -107,6 +107,8 @@ pub(crate) struct Reactor {
     overloading: BTreeSet<ConnectionId>,
     /// What this node has done lately, and until when this counts; see [`is_rare`](Self::is_rare).
     lately: BTreeMap<(&'static str, String), Instant>,
+    /// The version of the list of applications in this node's record. 0 if it is not known.
+    told_apps: u64,
     /// How many sets of gossip keys peers have sent.
     merges: u64,
     rekey: Option<Rekey>,
@@ -144,7 +146,7 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
     let snapshot = &shared.snapshot;
     let commands = reactor.commands.clone();
     // A logger on this thread must not wait for a connection, because this thread opens the connections.
-    let drive = move || as_handler(|| reactor.drive(seeds, image));
+    let drive = move || run_inline(|| reactor.drive(seeds, image));
     match catch(drive) {
         Ok(()) => snapshot.set_stage(Stage::Stopped),
         Err(why) => {
@@ -194,6 +196,7 @@ impl Reactor {
             joins: BTreeMap::new(),
             syncs: BTreeMap::new(),
             overloading: BTreeSet::new(),
+            told_apps: 0,
             merges: 0,
             rekey: None,
             unacknowledged: 0,

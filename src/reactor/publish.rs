@@ -14,8 +14,8 @@ use crate::{
     observe::{
         counts::{Figures, GossipFigures, QueueFigures},
         rows::{
-            ConnectionCounts, ConnectionInfo, ConnectionState, EventCounts, LostCounts,
-            MemberCounts, MemberInfo, MemberStatus, RefusedCounts, Status,
+            ConnectionCounts, ConnectionInfo, ConnectionState, EventCounts, LostCounts, MemberInfo,
+            RefusedCounts, Status,
         },
     },
     published::{Row, Stage},
@@ -115,7 +115,7 @@ impl Shared {
     }
 
     pub(crate) fn members(&self) -> Vec<MemberInfo> {
-        self.snapshot.members(Connection::info)
+        self.snapshot.members()
     }
 
     pub(crate) fn connections(&self) -> Vec<ConnectionInfo> {
@@ -123,9 +123,8 @@ impl Shared {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let (snapshot, info) = (&self.snapshot, Connection::last_info);
-        let (known, links) = (snapshot.members(info), snapshot.connections(info));
-        let members = |status| known.iter().filter(|it| it.status == status).count();
+        let snapshot = &self.snapshot;
+        let links = snapshot.connections(Connection::last_info);
         let connections = |state| links.iter().filter(|it| it.state == state).count();
         let saves = self.writer.as_ref().map(|it| &it.counters);
         let counts = *self.counts.lock();
@@ -141,12 +140,7 @@ impl Shared {
             uptime: self.context.started_at.elapsed(),
             ready: stage == Stage::Started,
             leaving: matches!(stage, Stage::Leaving | Stage::Stopped),
-            members: MemberCounts {
-                alive: members(MemberStatus::Alive),
-                suspect: members(MemberStatus::Suspect),
-                dead: members(MemberStatus::Dead),
-                left: members(MemberStatus::Left),
-            },
+            members: snapshot.member_counts(),
             connections: ConnectionCounts {
                 established: connections(ConnectionState::Established),
                 handshaking: connections(ConnectionState::Handshaking),

@@ -21,7 +21,7 @@ use crate::{
     reactor::{Reactor, THREAD, commands::Command},
     roster::disk,
     sys::waker::deadline_after,
-    transport::Context,
+    transport::{Context, holds_lock},
 };
 
 /// The counters of a node. Only the main thread changes them.
@@ -102,8 +102,8 @@ impl Shared {
         timeout: Duration,
         command: impl FnOnce(&mut Reactor, Instant, Sender<T>) + Send + 'static,
     ) -> Result<T, CommandError> {
-        // A logger on the main thread gets no reply, because this thread itself would have to reply.
-        let is_here = thread::current().name() == Some(THREAD);
+        // A logger gets no reply on the main thread, nor under a lock for which a logger on the main thread may wait.
+        let is_here = thread::current().name() == Some(THREAD) || holds_lock();
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);
         let (reply, answer) = crossbeam_channel::bounded(1);

@@ -176,6 +176,8 @@ fn data(key: u64, is_socket: bool) -> epoll::EventData {
 pub(crate) struct Poller {
     set: PollSet,
     key: u64,
+    /// The events of the socket that end a sleep.
+    interest: Interest,
 }
 
 impl Poller {
@@ -190,12 +192,16 @@ impl Poller {
         if let Some(socket) = socket {
             set.add(socket, data(key, true))?;
         }
-        Ok(Self { set, key })
+        let interest = Interest::IN;
+        Ok(Self { set, key, interest })
     }
 
     /// Sets which events of the socket end a sleep. Without any, only errors end a sleep, because the kernel always
     /// reports errors.
-    pub(crate) fn watch(&self, socket: BorrowedFd<'_>, interest: Interest) {
+    pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) {
+        if std::mem::replace(&mut self.interest, interest) == interest {
+            return;
+        }
         // `modify` fails only if the set no longer contains the socket. In that case, the connection has already
         // ended.
         let done = epoll::modify(&self.set.epoll, socket, data(self.key, true), interest);
@@ -303,8 +309,9 @@ mod tests {
     fn a_socket_that_is_taken_out_wakes_nobody_and_one_that_is_put_back_does() {
         let waker = Waker::new().unwrap();
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let poller = Poller::new(PollSet::new().unwrap(), 7, &waker, Some(socket.as_fd())).unwrap();
-        let sleep = || poller.set.sleep_for(&waker).unwrap();
+        let set = PollSet::new().unwrap();
+        let mut poller = Poller::new(set.clone(), 7, &waker, Some(socket.as_fd())).unwrap();
+        let sleep = || set.sleep_for(&waker).unwrap();
         socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
         assert!(sleep().by_socket);
         poller.watch(socket.as_fd(), Interest::empty());

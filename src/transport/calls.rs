@@ -2,7 +2,7 @@
 //! streams.
 //!
 //! Each of these calls puts its data into the outbox, and waits there if there is no room. Then the calling
-//! thread sends the data itself, if no other thread is using the session ([`drive`](super::drive)).
+//! thread sends the data itself, unless another thread is sending ([`drive`](super::drive)).
 
 use std::{
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
@@ -12,21 +12,25 @@ use std::{
 use crossbeam_channel::Receiver;
 
 use super::{
-    connection::{Connection, clock},
-    drive::is_turning,
+    connection::{Connection, Guard, State, clock},
     raw::RawPipe,
+    role::must_not_wait,
     session::{
-        MAX_RAW_STREAMS,
-        outbox::{Gate, Outbox},
+        MAX_RAW_STREAMS, MIN_ROOM_BYTES, Phase, Session,
+        outbox::Outbox,
         outgoing::{Confirmation, Unit},
     },
     slot::Slot,
 };
 use crate::{
-    delivery::request::{Answer, Replier},
+    delivery::{
+        inbox::Inbox,
+        request::{Answer, Replier},
+    },
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
     observe::counts::{DropReason, Flight, RequestEnd},
+    sys::waker::deadline_after,
     wire::framing::{self, ReplyStatus, StreamKind},
 };
 
@@ -46,7 +50,7 @@ pub(crate) enum Untaken<E> {
 type Sent<T> = Result<T, Untaken<SendErrorKind>>;
 
 /// The result of a call that puts requests on a connection.
-type Asked<T> = Result<T, Untaken<RequestError>>;
+type Requested<T> = Result<T, Untaken<RequestError>>;
 
 impl<E> From<E> for Untaken<E> {
     fn from(error: E) -> Self {
@@ -54,20 +58,31 @@ impl<E> From<E> for Untaken<E> {
     }
 }
 
-/// The time limit of a request, and a function that starts to measure the request's duration.
+/// Who sends a request, and how long it may take.
 pub(crate) struct Terms<'a> {
-    pub(crate) deadline: Instant,
-    /// The time-out of the request. This node sends it to the peer together with the request. So
-    /// the peer does not start to handle a request whose caller has stopped waiting.
+    pub(crate) app: &'a Inbox,
+    pub(crate) started_at: Instant,
+    /// The peer gets the time-out, too. So it does not start to handle a request whose caller has stopped waiting.
     pub(crate) timeout: Duration,
-    pub(crate) flight: &'a dyn Fn() -> Option<Flight>,
+    pub(crate) deadline: Instant,
 }
 
-impl Terms<'_> {
+impl<'a> Terms<'a> {
+    /// Creates the terms of a request that begins now.
+    pub(crate) fn new(app: &'a Inbox, timeout: Duration) -> Self {
+        let started_at = clock();
+        Self {
+            app,
+            started_at,
+            timeout,
+            deadline: deadline_after(started_at, timeout),
+        }
+    }
+
     /// Returns the error for a request that got no reply before the deadline. A handler does not
     /// wait at all, so its request was only refused.
-    pub(crate) fn late(&self, peer: NodeId) -> RequestError {
-        if is_turning() {
+    fn late(&self, peer: NodeId) -> RequestError {
+        if must_not_wait() {
             return RequestError::Busy(peer);
         }
         let timeout = self.timeout;
@@ -134,8 +149,8 @@ pub(crate) fn end_of(outcome: &Outcome) -> RequestEnd {
 impl Connection {
     // ---- waiting
 
-    /// Waits until applications may use the connection and `take` returns a value. If `deadline` passes first,
-    /// returns the error that `late` creates.
+    /// Waits until applications may use the connection and `take` returns a value. Returns that value and the lock.
+    /// If `deadline` passes first, returns the error that `late` creates.
     ///
     /// If the connection ends first, it has taken nothing, so the caller can use the next one. Only
     /// a handler cannot: it would have to wait, perhaps for its own thread.
@@ -144,16 +159,17 @@ impl Connection {
         deadline: Instant,
         late: impl FnOnce(NodeId) -> E,
         mut take: impl FnMut(&mut Outbox) -> Result<Option<T>, E>,
-    ) -> Result<T, Untaken<E>> {
-        let taken = self.await_outbox(deadline, |outbox| match &outbox.gate {
-            Gate::Shut => None,
-            Gate::Open => take(outbox).map_err(Untaken::Failed).transpose(),
-            gate @ Gate::Closed { .. } if is_turning() => {
-                Some(Err(E::from(self.lost(gate, "")).into()))
-            }
-            Gate::Superseded | Gate::Closed { .. } => Some(Err(Untaken::Gone)),
+    ) -> Result<(T, Guard<'_>), Untaken<E>> {
+        let taken = self.await_session(deadline, |session| match session.phase {
+            Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => None,
+            Phase::InUse => take(&mut session.outbox)
+                .map_err(Untaken::Failed)
+                .transpose(),
+            Phase::Ended if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
+            Phase::Draining | Phase::Ended => Some(Err(Untaken::Gone)),
         });
-        taken.unwrap_or_else(|| Err(late(self.peer_name()).into()))
+        let (taken, state) = taken.ok_or_else(|| late(self.peer_name()))?;
+        Ok((taken?, state))
     }
 
     /// Waits until the replaced connections have sent the application's older data of this `kind`.
@@ -162,10 +178,11 @@ impl Connection {
     fn await_predecessor(&self, kind: StreamKind, app: &Arc<str>, deadline: Instant) -> bool {
         let replaced = self.past.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
-            let is_done =
-                |outbox: &mut Outbox| outbox.gate.is_closed() || outbox.has_written_out(kind, app);
-            let written = |outbox: &mut Outbox| is_done(outbox).then_some(());
-            connection.await_outbox(deadline, written).is_some()
+            let is_done = |session: &mut Session| {
+                session.phase == Phase::Ended || session.outbox.has_written_out(kind, app)
+            };
+            let done = connection.await_session(deadline, |session| is_done(session).then_some(()));
+            done.is_some()
         })
     }
 
@@ -182,8 +199,8 @@ impl Connection {
     ///   function returns.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
-        self.await_outbox(deadline, |outbox| {
-            let is_live = matches!(outbox.gate, Gate::Open | Gate::Superseded);
+        self.await_session(deadline, |Session { phase, outbox, .. }| {
+            let is_live = matches!(phase, Phase::InUse | Phase::Draining);
             let is_late = clock() >= soon;
             let is_idle = outbox.has_answered(next) && (is_late || outbox.is_written_out());
             let is_over = is_idle || is_late && outbox.peer_awaits.is_none();
@@ -199,9 +216,9 @@ impl Connection {
     }
 
     /// Returns the error for lost messages. `otherwise` is the reason if the connection has not ended.
-    fn lost(&self, gate: &Gate, otherwise: &str) -> SendErrorKind {
-        let reason = match gate {
-            Gate::Closed { reason } => reason.clone(),
+    fn lost(&self, session: &Session, otherwise: &str) -> SendErrorKind {
+        let reason = match session.phase {
+            Phase::Ended => session.reason.clone(),
             _ => otherwise.to_owned(),
         };
         let peer = self.peer_name();
@@ -212,7 +229,7 @@ impl Connection {
     /// handler cannot wait for them at all.
     fn late(&self) -> SendErrorKind {
         let peer = self.peer_name();
-        if is_turning() {
+        if must_not_wait() {
             SendErrorKind::WouldDeadlock(peer)
         } else {
             SendErrorKind::Timeout(peer)
@@ -231,8 +248,7 @@ impl Connection {
 
     /// Puts a message into the outbox. If the outbox has no room, waits for room until `deadline`.
     pub(crate) fn send(&self, app: &Arc<str>, payload: &[u8], deadline: Instant) -> Sent<()> {
-        self.put(app, payload, deadline, None)?;
-        self.nudge();
+        self.send_queued(self.put(app, payload, deadline, None)?);
         Ok(())
     }
 
@@ -244,13 +260,13 @@ impl Connection {
         payload: &[u8],
         deadline: Instant,
         slot: Option<&Arc<Slot<Confirmation>>>,
-    ) -> Sent<()> {
+    ) -> Sent<Guard<'_>> {
         self.check_size(payload)?;
         if !self.await_predecessor(StreamKind::Messages, app, deadline) {
             return Err(SendErrorKind::Timeout(self.peer_name()).into());
         }
         let unit = Unit::new(&[], payload);
-        self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
+        let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
                 // The answer to this message tells whether the peer has the application now. `flush` reports
@@ -263,7 +279,8 @@ impl Connection {
                 outbox.confirm(app, slot);
             }
             Ok(is_taken.then_some(()))
-        })
+        })?;
+        Ok(state)
     }
 
     /// Sends a message and waits until the peer has acknowledged it.
@@ -275,27 +292,27 @@ impl Connection {
     ) -> Sent<()> {
         let attempt = || {
             let slot = Arc::new(Slot::default());
-            self.put(app, payload, deadline, Some(&slot))?;
-            if is_turning() {
-                self.nudge();
+            let state = self.put(app, payload, deadline, Some(&slot))?;
+            if must_not_wait() {
+                self.send_queued(state);
             } else {
-                self.send_and_wait(&slot, deadline, |_| ());
+                self.send_and_wait(state, &slot, deadline, |_| ());
             }
             Ok::<_, Untaken<SendErrorKind>>(slot.take())
         };
         let mut outcome = attempt()?;
         if outcome == Some(Confirmation::Dropped) {
-            self.outbox.lock().tell_one_refused(app);
+            self.state.lock().session.outbox.tell_one_refused(app);
             outcome = attempt()?;
         }
         let error = match outcome {
             Some(Confirmation::Received) => return Ok(()),
             Some(Confirmation::Refused | Confirmation::Dropped) => {
-                self.outbox.lock().tell_one_refused(app);
+                self.state.lock().session.outbox.tell_one_refused(app);
                 self.no_application(app)
             }
             Some(Confirmation::Lost) => {
-                self.lost(&self.outbox.lock().gate, "the connection was replaced")
+                self.lost(&self.state.lock().session, "the connection was replaced")
             }
             None => self.late(),
         };
@@ -319,8 +336,8 @@ impl Connection {
     fn flush_own(&self, app: &Arc<str>, told: u64, deadline: Instant) -> Result<(), SendErrorKind> {
         let losses = self.losses();
         let mut awaited = None;
-        let outcome = self.await_outbox(deadline, |outbox| {
-            let (acknowledged, sent) = outbox.messages_of(app);
+        let outcome = self.await_session(deadline, |session| {
+            let (acknowledged, sent) = session.outbox.messages_of(app);
             // Other threads may send without end. This call does not wait for their later messages.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
@@ -330,23 +347,23 @@ impl Connection {
                 let otherwise = "earlier messages were lost with their connection";
                 return Some(Err(match loss.was_refused {
                     true => self.no_application(app),
-                    false => self.lost(&outbox.gate, otherwise),
+                    false => self.lost(session, otherwise),
                 }));
             }
-            if outbox.gate.is_closed() {
+            if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
             // The peer refuses messages if it does not have the application. On the current
             // connection, every `flush` reports the refusal until the application sends its next
             // message. A replaced connection gets no more messages, so these reports would never
             // stop. There, only the first `flush` reports the refusal.
-            let refused = outbox.tell_refused(app);
-            if refused.is_some_and(|count| count > 0 || outbox.gate != Gate::Superseded) {
+            let refused = session.outbox.tell_refused(app);
+            if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
             }
             (acknowledged >= awaited.min(sent)).then_some(Ok(()))
         });
-        outcome.unwrap_or_else(|| Err(self.late()))
+        outcome.map_or_else(|| Err(self.late()), |(outcome, _)| outcome)
     }
 
     // ---- requests
@@ -355,11 +372,11 @@ impl Connection {
     /// deadline.
     fn submit(
         &self,
-        app: &Arc<str>,
         payload: &[u8],
         terms: &Terms<'_>,
         mut waiter: impl FnMut() -> Waiter,
-    ) -> Asked<u64> {
+    ) -> Requested<(u64, Guard<'_>)> {
+        let app = &terms.app.name;
         self.check_size(payload).map_err(RequestError::from)?;
         let late = |peer| terms.late(peer);
         if !self.await_predecessor(StreamKind::Requests, app, terms.deadline) {
@@ -380,18 +397,37 @@ impl Connection {
             }
             let is_taken = outbox.offer(StreamKind::Requests, app, &unit, id);
             Ok(is_taken.then(|| {
-                let (waiter, flight) = (waiter(), (terms.flight)());
+                let flight = self.context.registry.flight(terms.app, terms.started_at);
+                let waiter = waiter();
                 outbox.expect_reply(Awaited { id, waiter, flight });
                 id
             }))
         })
     }
 
-    /// Puts a request into the outbox whose reply a thread will await.
-    fn ask(&self, app: &Arc<str>, payload: &[u8], terms: &Terms<'_>) -> Asked<SentRequest> {
+    /// Sends a request and waits for the reply.
+    pub(crate) fn request(&self, payload: &[u8], terms: &Terms<'_>) -> Requested<Outcome> {
+        if must_not_wait() {
+            return Err(RequestError::WouldDeadlock(self.peer_name()).into());
+        }
         let slot = Arc::new(Slot::default());
-        let waiter = || Waiter::Slot(Arc::clone(&slot));
-        let id = self.submit(app, payload, terms, waiter)?;
+        let (id, state) = self.submit(payload, terms, || Waiter::Slot(Arc::clone(&slot)))?;
+        self.send_and_wait(state, &slot, terms.deadline, |_| ());
+        Ok(slot.take().unwrap_or_else(|| {
+            self.give_up(id, terms.deadline);
+            Err(terms.late(self.peer_name()))
+        }))
+    }
+
+    /// Sends a request. The caller can wait for the reply with the returned value.
+    pub(crate) fn request_async(
+        &self,
+        payload: &[u8],
+        terms: &Terms<'_>,
+    ) -> Requested<SentRequest> {
+        let slot = Arc::new(Slot::default());
+        let (id, state) = self.submit(payload, terms, || Waiter::Slot(Arc::clone(&slot)))?;
+        self.send_queued(state);
         Ok(SentRequest {
             connection: self.weak(),
             peer: self.peer_name(),
@@ -402,75 +438,44 @@ impl Connection {
         })
     }
 
-    /// Sends a request and waits for the reply.
-    pub(crate) fn request(
-        &self,
-        app: &Arc<str>,
-        payload: &[u8],
-        terms: &Terms<'_>,
-    ) -> Asked<Outcome> {
-        if is_turning() {
-            return Err(RequestError::WouldDeadlock(self.peer_name()).into());
-        }
-        Ok(self.ask(app, payload, terms)?.wait())
-    }
-
-    /// Sends a request. The caller can wait for the reply with the returned value.
-    pub(crate) fn request_async(
-        &self,
-        app: &Arc<str>,
-        payload: &[u8],
-        terms: &Terms<'_>,
-    ) -> Asked<SentRequest> {
-        let pending = self.ask(app, payload, terms)?;
-        self.nudge();
-        Ok(pending)
-    }
-
     /// Sends a request. The thread that reads the reply calls `then`. If the connection does not
     /// accept the request, the caller keeps `then`.
     pub(crate) fn request_then(
         &self,
-        app: &Arc<str>,
         payload: &[u8],
         terms: &Terms<'_>,
         then: &mut Option<Then>,
-    ) -> Asked<()> {
+    ) -> Requested<()> {
         let waiter = || Waiter::Then {
             then: then.take().unwrap_or_else(|| Box::new(drop)),
             expires_at: terms.deadline,
             timeout: terms.timeout,
         };
-        self.submit(app, payload, terms, waiter)?;
-        self.nudge();
+        self.send_queued(self.submit(payload, terms, waiter)?.1);
         Ok(())
     }
 
     /// Removes a request whose caller has stopped waiting. Does nothing if the reply has already
     /// arrived.
     fn give_up(&self, request: u64, deadline: Instant) {
-        let mut outbox = self.outbox.lock();
-        let withdrawn = outbox.withdraw(request);
-        outbox.has_changed = true;
-        self.unlock(outbox);
-        let Some((awaited, withdrawal)) = withdrawn else {
-            return;
-        };
-        self.context.counters.note_given_up(withdrawal);
-        // Tells the peer that the caller no longer needs the reply.
-        self.nudge();
-        // If the deadline has passed, the request counts as timed out. Otherwise, this code drops
-        // `flight` without a call of `end`, and the request counts as abandoned.
-        let now = awaited.flight.as_ref().map(|_| clock());
-        if let (Some(flight), Some(now)) = (awaited.flight, now.filter(|now| *now >= deadline)) {
-            flight.end(RequestEnd::Timeout, now);
-        }
+        let counters = Arc::clone(&self.context.counters);
+        self.change(move |session, now| {
+            let Some((awaited, withdrawal)) = session.outbox.withdraw(request) else {
+                return;
+            };
+            session.outbox.has_changed = true;
+            counters.note_given_up(withdrawal);
+            // Before the deadline, the request counts as abandoned, because `flight` is dropped without an end.
+            if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
+                flight.end(RequestEnd::Timeout, now);
+            }
+        });
     }
 
     /// Sends a health ping. The returned channel receives the round-trip time.
     pub(crate) fn ping(&self) -> Receiver<Duration> {
         let (answer, answered) = crossbeam_channel::bounded(1);
-        self.with_session(|session, turn| session.ping(turn, Some(answer)));
+        self.with_session(|session, turn| session.ping(turn.now, Some(answer)));
         answered
     }
 
@@ -478,17 +483,15 @@ impl Connection {
 
     /// Opens a stream on which the application sends and receives its own bytes.
     pub(crate) fn open_stream(&self, app: &Arc<str>, deadline: Instant) -> Sent<RawPipe> {
-        self.await_open(deadline, SendErrorKind::Timeout, |_| Ok(Some(())))?;
-        let mut opened = Err(Untaken::Gone);
-        self.with_session(|session, turn| {
+        let (id, mut state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             let (peer, max) = (self.peer_name(), MAX_RAW_STREAMS);
-            let id = turn.outbox.open_raw(app);
-            opened = id.ok_or_else(|| SendErrorKind::TooManyStreams { peer, max }.into());
-            if let Some(id) = id {
-                session.expect(id, StreamKind::Raw, app, 0);
-            }
-        });
-        Ok(RawPipe::new(self, opened?))
+            let id = outbox.open_raw(app);
+            id.map(Some)
+                .ok_or(SendErrorKind::TooManyStreams { peer, max })
+        })?;
+        state.session.expect(id, StreamKind::Raw, app, 0);
+        self.send_queued(state);
+        Ok(RawPipe::new(self, id))
     }
 
     /// Sends a datagram. If the outbox has no room, returns an error without waiting.
@@ -500,21 +503,22 @@ impl Connection {
         }
         // The length fits in one byte, because the name of an application has at most 64 bytes.
         let datagram = [&[app.len() as u8], app.as_bytes(), payload].concat();
-        let mut outbox = self.outbox.lock();
-        if outbox.gate != Gate::Open {
+        let full = || DatagramError::Full(self.peer_name());
+        let mut state = State::enter(&self.state).ok_or_else(full)?;
+        if state.session.phase != Phase::InUse {
             return Err(DatagramError::NotConnected(self.peer_name()));
         }
-        if !outbox.push_datagram(datagram) {
-            return Err(DatagramError::Full(self.peer_name()));
+        if !state.session.outbox.push_datagram(datagram) {
+            return Err(full());
         }
-        drop(outbox);
-        self.nudge();
+        self.send_queued(state);
         Ok(())
     }
 
     /// Returns the maximum payload of a datagram that the application can send now.
     pub(crate) fn max_datagram_bytes(&self, app: &str) -> usize {
-        let room = self.outbox.lock().max_datagram;
+        let state = State::enter(&self.state);
+        let room = state.map_or(MIN_ROOM_BYTES, |state| state.session.outbox.max_datagram);
         room.saturating_sub(1 + app.len())
     }
 
@@ -545,26 +549,27 @@ impl Connection {
 
     /// Puts the reply of an inline handler into the outbox without waiting, because the calling thread also
     /// serves other requests. If the outbox has no room for the reply, the requester receives an error instead.
-    /// This is rare, because the outbox has more room for replies than for other data.
-    pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) {
+    /// This is rare, because the outbox has more room for replies than for other data. Returns the lock.
+    pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) -> Guard<'_> {
         let (status, payload) = self.reply_of(app, answer);
         let head = framing::reply_head(id, status);
-        // Splits a large reply into frames before the outbox is locked, so that other threads wait
+        // Splits a large reply into frames before it locks, so that other threads wait
         // less.
         let unit = Unit::new(&head, &payload);
-        let mut outbox = self.outbox.lock();
+        let mut state = self.state.lock();
+        let Session { phase, outbox, .. } = &mut state.session;
         outbox.answering = outbox.answering.saturating_sub(1);
-        let is_open = !outbox.gate.is_closed();
+        let is_open = *phase != Phase::Ended;
         if is_open && outbox.offer(StreamKind::Replies, app, &unit, 0) {
-            return;
+            return state;
         }
         if is_open {
             let head = framing::reply_head(id, ReplyStatus::Error);
             let why = b"replies pile up: the requester does not read them fast enough";
             outbox.push_reply(app, &Unit::new(&head, why));
         }
-        drop(outbox);
-        self.note_dropped_reply(app);
+        Guard::unlocked(&mut state, || self.note_dropped_reply(app));
+        state
     }
 
     /// Sends the reply to a request whose handler ran on another thread.
@@ -576,21 +581,22 @@ impl Connection {
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);
         let mut is_first_look = true;
-        let is_over = self.await_outbox(deadline, |outbox| {
+        let is_over = self.await_session(deadline, |Session { phase, outbox, .. }| {
             // If `asked` does not contain the request, the requester has withdrawn it and expects no
             // reply.
             let is_unwanted = std::mem::take(&mut is_first_look) && !outbox.asked.remove(&id);
-            if is_unwanted || outbox.gate.is_closed() {
+            if is_unwanted || *phase == Phase::Ended {
                 return Some(is_unwanted);
             }
             let is_taken = outbox.offer(StreamKind::Replies, app, &unit, 0);
             let may_wait = is_taken || outbox.may_wait_for_room(app, clock());
             (is_taken || !may_wait).then_some(is_taken)
         });
-        match is_over {
-            Some(true) => self.nudge(),
-            Some(false) | None => self.note_dropped_reply(app),
+        if let Some((true, state)) = is_over {
+            return self.send_queued(state);
         }
+        drop(is_over);
+        self.note_dropped_reply(app);
     }
 
     #[cold]
@@ -619,10 +625,10 @@ impl SentRequest {
         if let Some(connection) = self.connection.upgrade()
             && !self.slot.is_done()
         {
-            if is_turning() {
+            if must_not_wait() {
                 return Err(RequestError::WouldDeadlock(self.peer.clone()));
             }
-            connection.send_and_wait(&self.slot, self.deadline, |_| ());
+            connection.send_and_wait(connection.state.lock(), &self.slot, self.deadline, |_| ());
         }
         let (peer, timeout) = (self.peer.clone(), self.timeout);
         let Some(outcome) = self.slot.take() else {
@@ -655,12 +661,13 @@ impl Replier for Weak<Connection> {
     }
 
     fn is_awaited(&self, id: u64) -> bool {
-        let is_asked = |connection: Arc<Connection>| connection.outbox.lock().asked.contains(&id);
-        self.upgrade().is_some_and(is_asked)
+        let is_asked = |state: Guard<'_>| state.session.outbox.asked.contains(&id);
+        self.upgrade()
+            .is_some_and(|it| State::enter(&it.state).is_none_or(is_asked))
     }
 
     fn is_over(&self) -> bool {
-        let is_closed = |connection: Arc<Connection>| connection.outbox.lock().gate.is_closed();
-        self.upgrade().is_none_or(is_closed)
+        self.upgrade()
+            .is_none_or(|it| State::enter(&it.state).is_some_and(|state| state.is_over()))
     }
 }

@@ -1,14 +1,8 @@
-//! One connection, and the functions that other threads call on it.
+//! One connection: its data, and who may touch which part.
 //!
-//! A connection has two locks. The first lock protects the *outbox*. The outbox contains data that
-//! waits to be sent, and requests that wait for a reply. Threads hold this lock only for a very
-//! short time. The second lock protects the *session*, which contains the state of QUIC. The thread
-//! that holds the second lock sends and receives for the connection ([`drive`](super::drive)). A
-//! thread that needs both locks must lock the session first.
-//!
-//! No application code runs while a thread holds one of these locks. There is one exception: an
-//! application can pass bytes to a stream without copying them. The `Drop` code of these bytes can
-//! run under a lock, so this code must not wait.
+//! A [`Connection`] has what never changes, and the queue through which the reactor gives commands. Everything else is
+//! in the [`State`], behind one lock. A thread that holds this lock computes, or reads what has already arrived. It
+//! unlocks before it sends, waits or runs a handler ([`drive`](super::drive)).
 
 #![expect(
     clippy::disallowed_methods,
@@ -16,9 +10,8 @@
 )]
 
 use std::{
-    collections::BTreeMap,
     io,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::SocketAddr,
     os::fd::AsFd,
     sync::{
         Arc, OnceLock, Weak,
@@ -31,22 +24,20 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{
     Command, Context, MIN_DATAGRAM_BYTES,
-    drive::{Driven, is_turning},
+    delivery::Delivery,
     due::Due,
-    handoff::Handoff,
-    sender::Sender,
-    session::{
-        Session, Start,
-        outbox::{MAX_REFUSALS, Outbox},
-    },
+    past::Past,
+    reader::Reading,
+    role::{holds_lock, must_not_wait},
+    sender::{Path, Sender},
+    session::{Phase, Session, Start},
 };
 use crate::{
     delivery::request::Replier,
     names::{ConnectionId, NodeId},
     observe::rows::{ConnectionInfo, ConnectionState, Side},
     sys::{
-        threads,
-        udp::{self, BoundSocket},
+        threads, udp,
         waker::{PollSet, Poller, Waker},
     },
     wire::close::CloseCode,
@@ -65,41 +56,12 @@ const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 /// nobody wakes the thread.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
+/// A call waits for the lock of a connection for this time beyond its deadline. Only a logger that blocks while quiche
+/// calls it can hold the lock for so long.
+const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+
 pub(super) fn clock() -> Instant {
     Instant::now()
-}
-
-/// The socket that a connection uses.
-#[derive(Debug)]
-pub(super) enum Path {
-    /// The connection's own socket. This socket is connected to the peer.
-    Own(UdpSocket),
-    /// The listener's socket, and the address of this host that the peer has asked. The node's main
-    /// thread reads this socket and passes the datagrams to the connection with `Command::Inject`.
-    Shared(Arc<BoundSocket>, Option<IpAddr>),
-}
-
-impl Path {
-    pub(super) fn send(&self, bytes: &[u8], peer: SocketAddr) -> io::Result<usize> {
-        match self {
-            Self::Own(socket) => udp::send(socket, bytes),
-            Self::Shared(socket, asked) => socket.answer(bytes, peer, *asked),
-        }
-    }
-
-    pub(super) fn own(&self) -> Option<&UdpSocket> {
-        match self {
-            Self::Own(socket) => Some(socket),
-            Self::Shared(..) => None,
-        }
-    }
-
-    /// Makes the kernel split each send into datagrams of `segment` bytes. Returns `false` if the
-    /// kernel cannot split sends, or if the connection uses the listener's socket.
-    pub(super) fn cut_to(&self, segment: usize) -> bool {
-        let socket = self.own();
-        socket.is_some_and(|socket| udp::segment_to(socket, segment).is_ok())
-    }
 }
 
 /// Says which counters include the traffic of a connection. The value changes only in the order of
@@ -132,18 +94,16 @@ pub(crate) struct Connection {
     pub(super) worker: Mutex<Option<threads::Handle>>,
     commands: Mutex<Vec<Command>>,
     pub(super) peer: OnceLock<NodeId>,
-    /// The streams share this state, because applications can read what has arrived after the end of the connection.
-    pub(super) driven: Arc<Handoff<Driven>>,
-    pub(super) outbox: Mutex<Outbox>,
-    /// Notified when the outbox changes. Threads that wait for room or for acknowledgements use
-    /// this field.
-    changed: Condvar,
+    /// The streams share the state, because applications can read what has arrived after the end of the connection.
+    pub(super) state: Arc<Mutex<State>>,
+    /// Wakes the threads that wait for room or for acknowledgements.
+    pub(super) changed: Condvar,
     pub(super) next_request: AtomicU64,
     /// The number of threads that wait for the peer, for example for a reply.
     pub(super) waiting: AtomicUsize,
-    /// The statistics for the public API. [`tell_info`](Self::tell_info) updates them.
+    /// The statistics for the public API. They have their own lock, because the reactor must not wait for the state.
     info: Mutex<Arc<ConnectionInfo>>,
-    /// True if the statistics are too old. The next thread that unlocks the session then updates them.
+    /// True if the statistics are too old. The next turn then updates them.
     pub(super) wants_info: AtomicBool,
     /// Says which counters include the traffic of this connection. A thread that needs both this
     /// lock and the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
@@ -158,40 +118,43 @@ pub(crate) struct Connection {
     pub(super) due: Due,
 }
 
-/// For each application: the number of lost messages. If the map has more than [`MAX_REFUSALS`]
-/// entries, the connection removes the applications that are no longer registered.
-pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
-
-/// The number of lost messages from one application to one peer. The application learns about a
-/// loss when it calls `flush`. `told` is the number of lost messages that `flush` has already
-/// reported.
-///
-/// If several threads are waiting in `flush` when messages are lost, each call reports the loss. If
-/// no call is waiting, the next call reports the loss.
-#[derive(Debug, Default)]
-pub(crate) struct Loss {
-    pub(super) messages: u64,
-    pub(super) told: u64,
-    /// True if the peer refused the last of these messages, because it had no such application.
-    pub(super) was_refused: bool,
+/// Everything that the lock of a connection protects.
+pub(super) struct State {
+    pub(super) session: Session,
+    pub(super) delivery: Delivery,
+    pub(super) reading: Reading,
+    /// `None` while a thread sends with it. So one thread sends at a time, and the packets stay in order.
+    pub(super) sender: Option<Sender>,
+    /// True if data waits for a thread that is about to send: the one that has the sender, or the worker.
+    pub(super) has_more: bool,
+    /// Wakes the worker when the socket has data.
+    pub(super) poller: Poller,
+    /// True after a panic has stopped a turn. No thread uses QUIC after that, because its state may be wrong.
+    pub(super) is_broken: bool,
+    /// The datagram that closes the connection.
+    pub(super) farewell: Vec<u8>,
+    /// How often the timer has checked the connection since everybody was told of its end. `None` until then.
+    pub(super) looks_after_end: Option<usize>,
 }
 
-/// The information that a new connection needs about earlier connections to the same peer.
-#[derive(Default, Clone)]
-pub(crate) struct Past {
-    /// The lost messages. A message is lost if its connection ends before the peer has acknowledged
-    /// the message. Later connections to the same peer share this map.
-    losses: Losses,
-    /// Earlier connections to the same peer that may not have ended yet. Messages on these
-    /// connections must arrive before messages on this connection. The weak references do not keep
-    /// the connections alive.
-    pub(super) replaced: Vec<Weak<Connection>>,
-}
+pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
-/// The maximum number of replaced connections that a connection remembers. Two nodes normally have
-/// only one or two, because most of them end within seconds. The others have streams, but rarely
-/// messages for which a new message must wait.
-const MAX_REPLACED: usize = 16;
+impl State {
+    /// Takes the lock for a call of an application. Returns `None` if the caller is a logger that quiche has called,
+    /// because this thread then holds such a lock already.
+    pub(super) fn enter(state: &Mutex<Self>) -> Option<Guard<'_>> {
+        (!holds_lock()).then(|| state.lock())
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_broken || self.session.phase == Phase::Ended
+    }
+
+    /// Returns true if datagrams wait for room in the socket.
+    pub(super) fn is_socket_full(&self) -> bool {
+        self.sender.as_ref().is_some_and(Sender::is_full)
+    }
+}
 
 /// Creates a connection. Its worker thread waits for events from `set`, in which `key` identifies
 /// the connection. The worker thread first handles `commands`.
@@ -224,9 +187,17 @@ pub(super) fn new(
         side: Some(side),
         ..ConnectionInfo::empty(addr, ConnectionState::Handshaking)
     };
-    let session = Session::new(start, &context.config, &context.counters, now);
-    let driven = Driven::new(session, Sender::new(gso, max), poller);
-    let max_message_bytes = context.config.max_message_bytes;
+    let state = State {
+        session: Session::new(start, &context.config, &context.counters, now),
+        delivery: Delivery::default(),
+        reading: Reading::default(),
+        sender: Some(Sender::new(gso, max)),
+        has_more: false,
+        poller,
+        is_broken: false,
+        farewell: Vec::new(),
+        looks_after_end: None,
+    };
     Ok(Arc::new_cyclic(|me| Connection {
         id,
         side,
@@ -237,8 +208,7 @@ pub(super) fn new(
         path,
         commands: Mutex::new(commands),
         peer: OnceLock::new(),
-        driven: Arc::new(Handoff::new(driven)),
-        outbox: Mutex::new(Outbox::new(side == Side::Dialed, max_message_bytes)),
+        state: Arc::new(Mutex::new(state)),
         changed: Condvar::new(),
         next_request: AtomicU64::new(1),
         waiting: AtomicUsize::new(0),
@@ -333,12 +303,11 @@ impl Connection {
     /// Returns the statistics for the public API without waiting. If another thread is using the
     /// connection, the statistics may be old. The other thread then updates them.
     pub(crate) fn info(&self) -> Arc<ConnectionInfo> {
-        self.wants_info.store(true, Relaxed);
-        self.contain(|| {
-            if let Some(driven) = self.driven.try_lock() {
-                self.release(driven);
-            }
-        });
+        match self.state.try_lock() {
+            Some(state) if state.is_over() => {}
+            Some(state) => self.publish_info(&state.session),
+            None => self.wants_info.store(true, Relaxed),
+        }
         self.last_info()
     }
 
@@ -347,76 +316,16 @@ impl Connection {
         Arc::clone(&self.info.lock())
     }
 
-    /// Updates the statistics if they are too old.
-    pub(super) fn tell_info(&self, driven: &Driven) {
-        if !self.wants_info.load(Relaxed) || driven.is_over() {
-            return;
-        }
+    #[cold]
+    pub(super) fn publish_info(&self, session: &Session) {
         self.wants_info.store(false, Relaxed);
-        let outbox = self.outbox.lock();
-        let info = driven.session.figures(&outbox, clock());
-        drop(outbox);
-        self.set_info(info);
-    }
-
-    pub(super) fn set_info(&self, info: ConnectionInfo) {
-        let before = std::mem::replace(&mut *self.info.lock(), Arc::new(info));
-        drop(before);
+        let info = Arc::new(session.figures(clock()));
+        *self.info.lock() = info;
     }
 
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Sized + '_ {
-        (self.driven.lock(), self.outbox.lock())
-    }
-
-    /// Returns the information that the next connection to the same peer needs. The information
-    /// includes this connection and the connections that it has replaced, because they may have
-    /// unfinished work.
-    #[cold]
-    pub(crate) fn past(&self) -> Past {
-        self.forget_gone();
-        let mut past = self.past.lock().clone();
-        if self.info.lock().state != ConnectionState::Down {
-            past.replaced.push(self.weak());
-        }
-        let excess = past.replaced.len().saturating_sub(MAX_REPLACED);
-        past.replaced.drain(..excess);
-        past
-    }
-
-    /// Stores the information about earlier connections to the peer. The caller must do this before
-    /// any thread sends data on this connection.
-    #[cold]
-    pub(crate) fn inherit(&self, past: Past) {
-        *self.past.lock() = past;
-    }
-
-    /// Removes ended connections from `replaced`. Even a weak reference keeps the memory of an
-    /// ended connection allocated.
-    pub(super) fn forget_gone(&self) {
-        let replaced = &mut self.past.lock().replaced;
-        replaced.retain(|connection| connection.strong_count() > 0);
-    }
-
-    pub(super) fn losses(&self) -> Losses {
-        Arc::clone(&self.past.lock().losses)
-    }
-
-    #[cold]
-    pub(super) fn add_losses(&self, of_apps: &[(Arc<str>, u64)], was_refused: bool) {
-        let losses = self.losses();
-        let mut losses = losses.lock();
-        for (app, messages) in of_apps.iter().filter(|(_, messages)| *messages > 0) {
-            let loss = losses.entry(Arc::clone(app)).or_default();
-            loss.messages += messages;
-            loss.was_refused = was_refused;
-        }
-        if losses.len() > MAX_REFUSALS {
-            // An application that is no longer registered cannot call `flush`. So it never asks for
-            // its losses, and this code forgets them. The event about the end of the connection
-            // still reports the number of lost messages.
-            losses.retain(|app, _| self.context.registry.get(app).is_some());
-        }
+        self.state.lock()
     }
 
     pub(super) fn peer_name(&self) -> NodeId {
@@ -424,42 +333,39 @@ impl Connection {
         self.peer.get().unwrap_or(&self.context.node).clone()
     }
 
-    /// Unlocks the outbox. Then wakes the threads that wait for a change in the outbox.
-    pub(super) fn unlock(&self, mut outbox: MutexGuard<'_, Outbox>) {
-        let has_changed = std::mem::take(&mut outbox.has_changed);
-        let writers = match std::mem::take(&mut outbox.has_room) {
-            true => Some(std::mem::take(&mut outbox.writers)),
-            false => None,
-        };
-        drop(outbox);
-        if has_changed || writers.is_some() {
+    /// Wakes the threads that wait for what has changed in the outbox.
+    pub(super) fn wake_waiters(&self, session: &mut Session) {
+        let outbox = &mut session.outbox;
+        let has_room = std::mem::take(&mut outbox.has_room);
+        if std::mem::take(&mut outbox.has_changed) || has_room {
             self.changed.notify_all();
         }
-        for writer in writers.into_iter().flatten() {
-            writer.fill(());
+        if has_room {
+            outbox.writers.drain(..).for_each(|writer| writer.fill(()));
         }
     }
 
-    /// Calls `look` again after each change of the outbox, until it returns a value. Looks at least every
-    /// [`LOOK_AGAIN`]. Returns `None` if the deadline has passed. Does not wait if this thread is running a handler of
-    /// an application ([`is_turning`]).
-    pub(super) fn await_outbox<T>(
+    /// Calls `look` after each change of the outbox, and at least every [`LOOK_AGAIN`]. Returns its first value,
+    /// together with the lock. Returns `None` at `deadline`, or at once if this thread [`must_not_wait`].
+    pub(super) fn await_session<T>(
         &self,
         deadline: Instant,
-        mut look: impl FnMut(&mut Outbox) -> Option<T>,
-    ) -> Option<T> {
-        let mut outbox = self.outbox.lock();
+        mut look: impl FnMut(&mut Session) -> Option<T>,
+    ) -> Option<(T, Guard<'_>)> {
+        if holds_lock() {
+            return None;
+        }
+        let mut state = self.state.try_lock_until(deadline + LOCK_PATIENCE)?;
         loop {
-            let found = look(&mut outbox);
-            if found.is_some() || is_turning() {
-                return found;
+            if let Some(found) = look(&mut state.session) {
+                return Some((found, state));
             }
             let now = clock();
-            if now >= deadline {
+            if now >= deadline || must_not_wait() {
                 return None;
             }
             let until = deadline.min(now + LOOK_AGAIN);
-            self.changed.wait_until(&mut outbox, until);
+            self.changed.wait_until(&mut state, until);
         }
     }
 }

@@ -3,9 +3,9 @@
 //! Most data goes directly into the inbox of its application. But some applications have an
 //! *inline* handler. This is a function that runs on the thread that has received the data.
 //!
-//! Application code must not run while a thread holds the connection's locks. So each call of
+//! Application code must not run while a thread holds the connection's lock. So each call of
 //! application code first waits in a queue, as an [`Effect`]. The thread that has received the data
-//! releases the locks, and then makes the calls in the order of the queue.
+//! releases the lock, and then makes the calls in the order of the queue.
 
 use std::{
     borrow::Cow,
@@ -17,13 +17,15 @@ use std::{
 use super::{
     Connection,
     calls::{Awaited, Outcome, Then, Waiter},
+    connection::Guard,
     raw::RawPipe,
+    role::Role,
     session::{Host, Refusal, Taken, outbox::Outbox, outgoing::Unit, protocol, refusal},
 };
 use crate::{
     delivery::{
-        inbox::{Inbox, InlineMessages, InlineRequests, Message},
-        request::{PendingRequest, Request},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT},
+        request::{Answer, PendingRequest, Request},
         stream::Stream,
     },
     observe::counts::DropReason,
@@ -37,11 +39,15 @@ use crate::{
     },
 };
 
+/// After this number of effects, the thread sends their results, so that the peer can already use them. A higher number
+/// would save system calls, but the peer would wait longer.
+const EFFECTS_AT_ONCE: usize = 16;
+
 /// The connection keeps an empty queue of [`Effect`]s for later, if the capacity of the queue is at
 /// most this value. It frees a larger queue, to save memory.
 const MAX_SPARE_EFFECTS: usize = 64;
 
-/// Work that must wait until the connection's locks are released, because most of this work runs
+/// Work that must wait until the connection's lock is released, because most of this work runs
 /// application code.
 pub(super) enum Effect {
     /// The outcome of a request, and the application's function that receives this outcome.
@@ -83,10 +89,9 @@ impl Delivery {
         !self.effects.is_empty() && !self.is_running
     }
 
-    /// Returns the work in `effects`. The calling thread must then do this work.
-    pub(super) fn take(&mut self) -> VecDeque<Effect> {
-        self.is_running = true;
-        std::mem::take(&mut self.effects)
+    /// Returns true if the peer has sent something to an application.
+    pub(super) fn is_used(&self) -> bool {
+        self.asked_at.is_some() || !self.effects.is_empty()
     }
 
     /// Returns whether the peer has sent a message, a request or a datagram to an application so recently
@@ -94,14 +99,70 @@ impl Delivery {
     pub(super) fn is_asked(&self, now: Instant) -> bool {
         self.asked_at.is_some_and(|at| now < at + RECEIVE_PATIENCE)
     }
+}
 
-    /// Notes that the work from [`take`](Self::take) is done. `effects` is the queue that `take`
-    /// returned. The queue is now empty, and the connection can use its memory again.
-    pub(super) fn end(&mut self, effects: VecDeque<Effect>) {
-        self.is_running = false;
-        if self.effects.is_empty() && effects.capacity() <= MAX_SPARE_EFFECTS {
-            self.effects = effects;
+impl Connection {
+    /// Runs the waiting effects in their order, each without the lock. Does nothing if another thread is running them.
+    pub(super) fn run_effects<'a>(
+        &'a self,
+        mut state: Guard<'a>,
+        buffer: &mut [u8],
+        now: Instant,
+    ) -> Guard<'a> {
+        if !state.delivery.has_work() {
+            return state;
         }
+        state.delivery.is_running = true;
+        let mut done = 0;
+        while let Some(effect) = state.delivery.effects.pop_front() {
+            // The data of other threads must not wait for a handler.
+            if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
+                self.finish_turn(&mut state, buffer, now);
+            }
+            done += 1;
+            drop(state);
+            let role = Role::Inline(Some(self.address()));
+            state = match role.play(|| effect.run(now)) {
+                Some((app, id, answer)) => self.reply_at_once(&app, id, answer),
+                None => self.state.lock(),
+            };
+        }
+        state.delivery.is_running = false;
+        state.delivery.effects.shrink_to(MAX_SPARE_EFFECTS);
+        if state.session.is_stalled() {
+            // Requests may have waited until there was room for their replies.
+            self.waker.wake();
+        }
+        state
+    }
+}
+
+impl Effect {
+    /// Calls the application. For a request, returns the name of the application, the request's id and the answer.
+    fn run(self, now: Instant) -> Option<(Arc<str>, u64, Answer)> {
+        match self {
+            Self::Reply { then, outcome } => then(outcome),
+            Self::Request {
+                handler,
+                inbox,
+                id,
+                request,
+            } => {
+                inbox.figures.requests_received.fetch_add(1, Relaxed);
+                let answer = match now >= request.deadline() {
+                    true => Answer::Expired,
+                    false => handler(&request),
+                };
+                return Some((Arc::clone(&inbox.name), id, answer));
+            }
+            Self::Message { handler, message } => handler(message),
+            Self::Stream { inbox, stream } => {
+                if let Err(stream) = inbox.deliver_stream(stream) {
+                    stream.reset(NOBODY_TAKES_IT);
+                }
+            }
+        }
+        None
     }
 }
 

@@ -39,8 +39,8 @@ use crate::{
         udp::{self, BoundSocket, Listener},
     },
     transport::{
-        Command, Connection, Context, Datagram,
-        connection::{self, Path},
+        Command, Connection, Context, Datagram, connection,
+        sender::Path,
         session::Start,
         timer,
         tls::closing_config,
@@ -454,7 +454,7 @@ impl Endpoint {
     /// - Another accepted connection has the same peer address. The kernel would deliver all
     ///   datagrams from this address to the socket of the other connection.
     fn path_to(&self, addr: SocketAddr, asked: Option<IpAddr>) -> Path {
-        let shared = || Path::Shared(Arc::clone(&self.listener), asked);
+        let shared = || Path::Shared(Arc::clone(&self.listener), addr, asked);
         let accepted = self.connections().filter(|it| it.side == Side::Accepted);
         let has_own = |it: &&Arc<Connection>| it.path.own().is_some();
         let own = accepted.clone().filter(has_own).count();

@@ -13,17 +13,15 @@ use std::{
     time::Instant,
 };
 
+use parking_lot::Mutex;
+
 use crate::{
     delivery::stream::{Given, Pipe},
     names::NodeId,
     transport::{
-        connection::{Connection, LOOK_AGAIN, clock},
-        drive::{Driven, is_turning},
-        handoff::Handoff,
-        session::{
-            RawRead,
-            outbox::{Gate, Outbox},
-        },
+        connection::{Connection, Guard, LOOK_AGAIN, State, clock},
+        role::must_not_wait,
+        session::{Phase, RawRead, Session},
         slot::Slot,
     },
 };
@@ -34,7 +32,7 @@ use crate::{
 /// connection, whose socket would occupy the port of the node.
 pub(crate) struct RawPipe {
     connection: Weak<Connection>,
-    driven: Arc<Handoff<Driven>>,
+    state: Arc<Mutex<State>>,
     id: u64,
     peer: NodeId,
 }
@@ -43,15 +41,21 @@ impl RawPipe {
     pub(super) fn new(connection: &Connection, id: u64) -> Self {
         Self {
             connection: connection.weak(),
-            driven: Arc::clone(&connection.driven),
+            state: Arc::clone(&connection.state),
             id,
             peer: connection.peer_name(),
         }
     }
 
+    fn lock(&self) -> io::Result<Guard<'_>> {
+        State::enter(&self.state).ok_or_else(Self::late)
+    }
+
     fn connection(&self) -> io::Result<Arc<Connection>> {
-        let ended = || self.ended(&self.driven.lock().reason);
-        self.connection.upgrade().ok_or_else(ended)
+        match self.connection.upgrade() {
+            Some(connection) => Ok(connection),
+            None => Err(self.ended(&self.lock()?.session.reason)),
+        }
     }
 
     fn ended(&self, reason: &str) -> io::Error {
@@ -59,38 +63,35 @@ impl RawPipe {
         io::Error::new(io::ErrorKind::ConnectionAborted, why)
     }
 
-    fn check(&self, gate: &Gate) -> io::Result<()> {
-        match gate {
-            Gate::Closed { reason } => Err(self.ended(reason)),
+    fn check(&self, session: &Session) -> io::Result<()> {
+        match session.phase {
+            Phase::Ended => Err(self.ended(&session.reason)),
             _ => Ok(()),
         }
     }
 
     /// Reads what arrived before the connection ended.
     fn read_rest(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut driven = self.driven.lock();
-        if driven.reason.is_empty() {
+        let mut state = self.lock()?;
+        if state.session.phase != Phase::Ended {
             return Err(self.ended("it is ending"));
         }
         // After a panic, QUIC cannot be trusted with these bytes.
-        let read = (!driven.is_broken).then(|| driven.session.read_raw(self.id, buffer));
-        match read {
+        match (!state.is_broken).then(|| state.session.read_raw(self.id, buffer)) {
             Some(RawRead::Done(read)) => read,
-            Some(RawRead::Wait(_)) | None => Err(self.ended(&driven.reason)),
+            Some(RawRead::Wait(_)) | None => Err(self.ended(&state.session.reason)),
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Outbox)) {
-        if let Some(connection) = self.connection.upgrade() {
-            let mut outbox = connection.outbox.lock();
-            change(&mut outbox);
-            connection.unlock(outbox);
-            connection.nudge();
+    /// Calls `change` with the session and the id of this stream, unless the connection has ended.
+    fn change(&self, change: impl FnOnce(&mut Session, u64) + Send + 'static) {
+        if let (Some(connection), id) = (self.connection.upgrade(), self.id) {
+            connection.change(move |session, _| change(session, id));
         }
     }
 
     fn late() -> io::Error {
-        let why = if is_turning() {
+        let why = if must_not_wait() {
             "this thread cannot wait here, because it reads what peers send"
         } else {
             "the peer took too long"
@@ -111,20 +112,19 @@ impl Pipe for RawPipe {
         let mut read = None;
         loop {
             if read.is_none() {
-                connection
-                    .with_session(|session, _| read = Some(session.read_raw(self.id, buffer)));
+                read = connection.with_session(|session, _| session.read_raw(self.id, buffer));
             }
             let slot = match read.take() {
                 Some(RawRead::Done(read)) => return read,
                 Some(RawRead::Wait(slot)) => slot,
                 None => return self.read_rest(buffer),
             };
-            if clock() >= deadline || is_turning() {
+            if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
             // Reads the bytes as soon as they arrive. So one datagram can acknowledge them and tell the
             // peer that there is room for more.
-            connection.send_and_wait(&slot, deadline, |session| {
+            connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 read = Some(session.read_raw(self.id, buffer));
             });
             if read.is_none() && !slot.is_done() {
@@ -135,54 +135,51 @@ impl Pipe for RawPipe {
 
     fn write(&self, bytes: Given<'_>, deadline: Instant) -> io::Result<usize> {
         let connection = self.connection()?;
-        let mut outbox = connection.outbox.lock();
+        let mut state = self.lock()?;
         loop {
-            self.check(&outbox.gate)?;
-            if let Some(count) = outbox.write_raw(self.id, bytes)? {
-                drop(outbox);
-                connection.nudge();
+            self.check(&state.session)?;
+            if let Some(count) = state.session.outbox.write_raw(self.id, bytes)? {
+                connection.send_queued(state);
                 return Ok(count);
             }
             let now = clock();
-            if now >= deadline || is_turning() {
+            if now >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
             let slot = Arc::new(Slot::default());
-            outbox.writers.push(Arc::clone(&slot));
-            drop(outbox);
-            connection.send_and_wait(&slot, deadline.min(now + LOOK_AGAIN), |_| ());
-            outbox = connection.outbox.lock();
-            outbox.writers.retain(|other| !Arc::ptr_eq(other, &slot));
+            state.session.outbox.writers.push(Arc::clone(&slot));
+            connection.send_and_wait(state, &slot, deadline.min(now + LOOK_AGAIN), |_| ());
+            state = self.lock()?;
+            let writers = &mut state.session.outbox.writers;
+            writers.retain(|other| !Arc::ptr_eq(other, &slot));
         }
     }
 
     fn flush(&self, deadline: Instant) -> io::Result<()> {
         let connection = self.connection()?;
-        let outcome = connection.await_outbox(deadline, |outbox| match self.check(&outbox.gate) {
-            Ok(()) => outbox.is_written(self.id).then_some(Ok(())),
+        let outcome = connection.await_session(deadline, |session| match self.check(session) {
+            Ok(()) => session.outbox.is_written(self.id).then_some(Ok(())),
             error => Some(error),
         });
-        outcome.unwrap_or_else(|| Err(Self::late()))
+        outcome.ok_or_else(Self::late)?.0
     }
 
     fn release(&self) {
-        self.change(|outbox| outbox.give_back_raw(self.id));
+        self.change(|session, id| session.outbox.give_back_raw(id));
     }
 
     fn finish(&self) {
-        self.change(|outbox| outbox.finish_raw(self.id));
+        self.change(|session, id| session.outbox.finish_raw(id));
     }
 
     fn reset(&self, code: u64) {
-        self.change(|outbox| outbox.reset_raw(self.id, code));
+        self.change(move |session, id| session.outbox.reset_raw(id, code));
     }
 
     fn stop(&self) {
-        match self.connection.upgrade() {
-            Some(connection) => {
-                connection.with_session(|session, turn| session.stop_raw(turn, self.id));
-            }
-            None => self.driven.lock().session.forget_raw(self.id),
+        self.change(Session::stop_raw);
+        if let (0, Ok(mut state)) = (self.connection.strong_count(), self.lock()) {
+            state.session.forget_raw(self.id);
         }
     }
 }

@@ -43,6 +43,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
+    /// The number of turns in which a thread need not look whether the socket has more data.
+    pub(super) trusted_turns: u32,
 }
 
 impl Reading {

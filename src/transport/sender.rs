@@ -1,13 +1,46 @@
 //! Sends the datagrams of one connection. On Linux, one system call can send several datagrams: the
 //! kernel splits the data into datagrams. This feature is called GSO (`UDP_SEGMENT`).
 
-use std::{io, time::Instant};
-
-use super::{
-    connection::{Connection, Path},
-    session::Session,
+use std::{
+    io,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    sync::Arc,
 };
-use crate::{sys::udp, wire::close::CloseReason};
+
+use crate::sys::udp::{self, BoundSocket};
+
+/// The socket that a connection uses.
+#[derive(Debug)]
+pub(super) enum Path {
+    /// The connection's own socket. This socket is connected to the peer.
+    Own(UdpSocket),
+    /// The listener's socket, the peer's address, and the address of this host that the peer has asked. The
+    /// reactor reads this socket and passes the datagrams to the connection with `Command::Inject`.
+    Shared(Arc<BoundSocket>, SocketAddr, Option<IpAddr>),
+}
+
+impl Path {
+    pub(super) fn send(&self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Own(socket) => udp::send(socket, bytes),
+            Self::Shared(socket, peer, asked) => socket.answer(bytes, *peer, *asked),
+        }
+    }
+
+    pub(super) fn own(&self) -> Option<&UdpSocket> {
+        match self {
+            Self::Own(socket) => Some(socket),
+            Self::Shared(..) => None,
+        }
+    }
+
+    /// Makes the kernel split each send into datagrams of `segment` bytes. Returns `false` if the
+    /// kernel cannot split sends, or if the connection uses the listener's socket.
+    pub(super) fn cut_to(&self, segment: usize) -> bool {
+        let socket = self.own();
+        socket.is_some_and(|socket| udp::segment_to(socket, segment).is_ok())
+    }
+}
 
 /// The value of [`Sender::segment`] if the kernel does not split sends.
 const UNCUT: usize = usize::MAX;
@@ -21,10 +54,7 @@ pub(super) struct Sender {
     /// The size in bytes of the datagrams into which the kernel splits a send.
     segment: usize,
     /// True if one send can contain several datagrams.
-    gso: bool,
-    /// The datagram that closes the connection. The timer sends this datagram several times,
-    /// because the peer never acknowledges it.
-    pub(super) farewell: Vec<u8>,
+    pub(super) gso: bool,
 }
 
 impl Sender {
@@ -43,46 +73,21 @@ impl Sender {
         !self.unsent.is_empty()
     }
 
-    /// Sends the datagrams that QUIC creates. Stops if QUIC has no more datagrams, or if the socket
-    /// is full.
-    pub(super) fn send(
-        &mut self,
-        connection: &Connection,
-        session: &mut Session,
-        buffer: &mut [u8],
-        now: Instant,
-    ) {
-        let unsent = std::mem::take(&mut self.unsent);
-        // If the connection is closing, QUIC must create the closing datagram below, because the
-        // timer repeats that datagram later. The old datagrams in `unsent` could fill the socket
-        // again, and this function would return too early. So it drops the old datagrams.
-        let is_closing = session.is_closing() && self.farewell.is_empty();
-        if !is_closing && !self.put(connection, session, &unsent, self.unsent_segment, now) {
-            return;
-        }
-        loop {
-            let batch = session.fill(buffer, self.gso, now);
-            let datagrams = &buffer[..batch.bytes];
-            if !datagrams.is_empty() && session.is_closing() {
-                self.farewell = datagrams.to_vec();
-            }
-            if !self.put(connection, session, datagrams, batch.segment, now) || batch.is_last {
-                return;
-            }
-        }
+    /// Forgets the datagrams that wait for room.
+    pub(super) fn clear(&mut self) {
+        self.unsent = Vec::new();
     }
 
-    /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be
-    /// shorter. If the socket is full, stores the remaining datagrams and returns `false`.
-    fn put(
-        &mut self,
-        connection: &Connection,
-        session: &mut Session,
-        batch: &[u8],
-        segment: usize,
-        now: Instant,
-    ) -> bool {
-        let (path, addr) = (&connection.path, connection.addr);
+    /// Tries again to send the datagrams that wait for room. The result is that of [`send`](Self::send).
+    #[cold]
+    pub(super) fn retry(&mut self, path: &Path) -> bool {
+        let unsent = std::mem::take(&mut self.unsent);
+        self.send(path, &unsent, self.unsent_segment)
+    }
+
+    /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be shorter. If the
+    /// socket is full, keeps the remaining datagrams. Returns true if the peer's host has reported a closed port.
+    pub(super) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
         // The kernel now splits each send into pieces of `self.segment` bytes. If the batch
         // contains several datagrams, each piece must have exactly the size of a datagram. A single
         // datagram only has to fit into one piece.
@@ -97,25 +102,25 @@ impl Sender {
             self.gso = path.cut_to(segment);
             self.segment = segment;
         }
-        let mut rest = batch;
+        let (mut rest, mut was_refused) = (batch, false);
         while !rest.is_empty() {
             // If the kernel splits sends (GSO), one send contains the whole batch.
             let most = if self.gso { usize::MAX } else { segment };
             let length = most.min(rest.len());
             let piece = &rest[..length];
-            let error = path.send(piece, addr).err();
+            let error = path.send(piece).err();
             match error.as_ref().map(io::Error::kind) {
                 Some(io::ErrorKind::Interrupted) => continue,
                 Some(io::ErrorKind::WouldBlock) => {
                     self.unsent = rest.to_vec();
                     self.unsent_segment = segment;
-                    return false;
+                    return was_refused;
                 }
                 // An ICMP message about an earlier datagram has caused this error. The kernel has not
                 // sent the current datagram, so this code sends it again.
                 Some(io::ErrorKind::ConnectionRefused) => {
-                    session.note_refused(now, CloseReason::Refused);
-                    let _ = path.send(piece, addr);
+                    was_refused = true;
+                    let _ = path.send(piece);
                 }
                 _ if error.is_some_and(|error| udp::is_about_batches(&error))
                     && self.avoid_batches(path, length <= segment) =>
@@ -128,7 +133,7 @@ impl Sender {
             }
             rest = &rest[length..];
         }
-        true
+        was_refused
     }
 
     /// Makes the kernel stop splitting sends, because it has refused one. Returns `true` if the sender must try

@@ -26,9 +26,12 @@ use std::{
 use parking_lot::Mutex;
 
 use super::connection::Connection;
-use crate::sys::{
-    threads,
-    waker::{PollSet, Woken},
+use crate::{
+    sys::{
+        threads,
+        waker::{PollSet, Woken},
+    },
+    wire::close::CloseReason,
 };
 
 /// When a node ends, it waits at most this long for the worker threads that serve several connections.
@@ -121,7 +124,7 @@ impl Shared {
         loop {
             if let Err(error) = self.set.sleep(|key, woken| ready.push((key, woken))) {
                 let connections = std::mem::take(&mut *self.connections.lock());
-                return connections.values().for_each(|it| it.fail(&error));
+                return connections.values().for_each(|it| fail(it, &error));
             }
             for (key, woken) in ready.drain(..) {
                 let connection = self.connections.lock().get(&key).cloned();
@@ -153,13 +156,18 @@ impl Shared {
                 // The system has refused another thread, so this one must also run application code.
                 Err(_) => {
                     let back = connection.move_to(self.set.clone(), connection.id.0);
-                    let _ = back.inspect_err(|error| connection.fail(error));
+                    let _ = back.inspect_err(|error| fail(connection, error));
                     connection.serve(Woken::BY_ALL, false).is_some()
                 }
             },
             Some(_) => true,
         }
     }
+}
+
+/// Ends a connection because its worker cannot sleep.
+fn fail(connection: &Connection, error: &io::Error) {
+    connection.end(CloseReason::Io(error.to_string()));
 }
 
 /// Moves a connection to a new worker thread, which serves only this connection.
@@ -186,7 +194,7 @@ fn run_alone(connection: &Connection, set: &PollSet) {
         }
         woken = match set.sleep_for(&connection.waker) {
             Ok(woken) => woken,
-            Err(error) => return connection.fail(&error),
+            Err(error) => return fail(connection, &error),
         };
     }
 }

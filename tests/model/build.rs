@@ -6,23 +6,11 @@
 
 use std::{env, fs, path::Path};
 
-const FILES: [&str; 4] = ["due.rs", "handoff.rs", "reader.rs", "slot.rs"];
+const FILES: [&str; 3] = ["due.rs", "reader.rs", "slot.rs"];
 
 /// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which test must find the
 /// bug.
-const PLANTED: [(&str, &str, &str, &str); 7] = [
-    (
-        "no_second_look",
-        "handoff.rs",
-        "if !self.has_work.load(SeqCst) {\n                return;",
-        "if true {\n                return;",
-    ),
-    (
-        "looks_before_letting_go",
-        "handoff.rs",
-        "            drop(state);\n            fence(SeqCst);\n            if !self.has_work.load(SeqCst) {",
-        "            let has_work = self.has_work.load(SeqCst);\n            drop(state);\n            if !has_work {",
-    ),
+const PLANTED: [(&str, &str, &str, &str); 5] = [
     (
         "sleeps_although_filled",
         "slot.rs",

@@ -25,7 +25,7 @@ impl Session {
     /// Checks the peer's certificate as soon as the TLS handshake has ended. If this node opened the
     /// connection, it then sends its own name in the frame HELLO.
     #[cold]
-    pub(super) fn advance(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn advance(&mut self, turn: &Turn<'_>) {
         let is_checked = self.refusal.is_some() || self.closing.is_some();
         if is_checked || !self.quic.is_established() {
             return;
@@ -36,7 +36,7 @@ impl Session {
                 self.phase = Phase::Hello;
                 if self.side == Side::Dialed {
                     let hello = turn.host.hello();
-                    turn.outbox.push_control(Control::Hello(hello.into()));
+                    self.outbox.push_control(Control::Hello(hello.into()));
                     self.expect(CONTROL, StreamKind::Control, "", MAX_HELLO_BYTES);
                 }
             }
@@ -46,16 +46,14 @@ impl Session {
         }
     }
 
-    /// Closes the connection if this node has refused the peer's certificate. Returns `true` in this case.
+    /// Closes the connection if this node has refused the peer's certificate.
     ///
     /// The caller must first send the last packets of the TLS handshake. The peer needs them to decrypt the
     /// packet that closes the connection.
-    pub(crate) fn refuse_certificate(&mut self) -> bool {
-        let refusal = self.refusal.take();
-        refusal.is_some_and(|(code, reason)| {
+    pub(crate) fn refuse_certificate(&mut self) {
+        if let Some((code, reason)) = self.refusal.take() {
             self.close_for(code, reason);
-            true
-        })
+        }
     }
 
     /// Returns the node name from the peer's certificate. TLS has already checked the issuer. This function
@@ -88,16 +86,15 @@ impl Session {
     /// Checks HELLO, the frame in which the peer sends its name. If this node opened the connection, reports the
     /// peer. Otherwise, answers with this node's own HELLO.
     #[cold]
-    pub(super) fn take_hello(&mut self, turn: &mut Turn<'_>, hello: Hello) -> Result<(), Refusal> {
+    pub(super) fn take_hello(&mut self, turn: &Turn<'_>, hello: Hello) -> Result<(), Refusal> {
         self.check_hello(&turn.host.hello(), &hello)?;
-        self.marks_ends = hello.marks_ends();
-        turn.outbox.marks_ends = self.marks_ends;
+        self.outbox.marks_ends = hello.marks_ends();
         self.phase = Phase::Ready;
         if self.side == Side::Dialed {
             self.report_up(hello);
         } else {
             let own = turn.host.hello();
-            turn.outbox.push_control(Control::Hello(own.into()));
+            self.outbox.push_control(Control::Hello(own.into()));
             self.greeted = Some(hello);
         }
         Ok(())
@@ -137,10 +134,10 @@ impl Session {
 
     /// Accepts the peer that this node has dialled, with the frame READY. A second call does nothing.
     #[cold]
-    pub(super) fn accept(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn accept(&mut self, now: Instant) {
         if self.phase == Phase::Ready && self.side == Side::Dialed {
-            turn.outbox.push_control(Control::Ready(true));
-            self.come_up(turn.now);
+            self.outbox.push_control(Control::Ready(true));
+            self.come_up(now);
         }
     }
 

@@ -42,11 +42,12 @@ const MAX_PINGS: usize = 64;
 const PROBE_TIMEOUTS: usize = 3;
 
 /// A health ping asks whether the main thread of a node still runs. If the main thread has run within this
-/// time, another thread answers the ping. Otherwise, the main thread must answer the ping itself.
+/// time, or within a tenth of the ping interval, another thread answers the ping. Otherwise, the main thread must answer
+/// the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
 pub(super) struct Health {
-    heard_at: Instant,
+    pub(super) heard_at: Instant,
     /// When the peer's host reported that the peer's port is closed, or that the peer does not know this
     /// connection. The next datagram from the peer clears this value.
     refused: Option<(Instant, CloseReason)>,
@@ -163,8 +164,7 @@ impl Session {
 
     /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
     #[cold]
-    pub(super) fn look_after_peer(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now;
+    pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
         // Anybody can forge the report that the peer's port is closed. So this node waits for
         // `REFUSED_PATIENCE` before it closes the connection. If the cluster also considers the peer dead,
         // this node does not wait.
@@ -174,9 +174,8 @@ impl Session {
         {
             self.close_for(CloseCode::AddressChanged, reason);
         }
-        let stretched = turn.host.ping_interval();
         if self.next_ping_at(stretched).is_some_and(|at| now >= at) {
-            self.send_health_ping(turn);
+            self.send_health_ping(now);
         }
         let is_ending = self.closing.is_some() || self.phase == Phase::Draining;
         let interval = self.ping_interval(stretched);
@@ -188,7 +187,7 @@ impl Session {
 
     /// Sends a regular health ping. If the previous one has no answer yet, counts it as missed.
     #[cold]
-    fn send_health_ping(&mut self, turn: &mut Turn<'_>) {
+    fn send_health_ping(&mut self, now: Instant) {
         let mut pings = self.health.pings.values();
         if pings.any(|(_, waiter)| waiter.is_none()) {
             self.health.missed += 1;
@@ -198,36 +197,36 @@ impl Session {
             }
         }
         self.find_missed_ends();
-        self.ping_now(turn);
+        self.ping_now(now);
     }
 
     /// Sends a health ping, and waits a full interval before the next one.
-    pub(super) fn ping_now(&mut self, turn: &mut Turn<'_>) {
-        self.health.asked_at = turn.now;
-        self.ping(turn, None);
+    pub(super) fn ping_now(&mut self, now: Instant) {
+        self.health.asked_at = now;
+        self.ping(now, None);
     }
 
     /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
-    pub(crate) fn ping(&mut self, turn: &mut Turn<'_>, waiter: Option<Sender<Duration>>) {
+    pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
         // An application can see the connection before the command `Accept` arrives here. READY must come first.
-        self.accept(turn);
+        self.accept(now);
         let id = self.health.next_ping;
         self.health.next_ping += 1;
-        self.health.pings.insert(id, (turn.now, waiter));
+        self.health.pings.insert(id, (now, waiter));
         while self.health.pings.len() > MAX_PINGS {
             self.health.pings.pop_first();
         }
-        turn.outbox.push_control(Control::Ping(Ping { id }));
+        self.outbox.push_control(Control::Ping(Ping { id }));
     }
 
     #[cold]
-    pub(super) fn on_ping(&mut self, turn: &mut Turn<'_>, id: u64) {
+    pub(super) fn on_ping(&mut self, turn: &Turn<'_>, id: u64) {
         let age = turn.host.reactor_age();
-        if age <= REACTOR_FRESH {
+        if age <= REACTOR_FRESH.max(turn.host.ping_interval() / 10) {
             let reactor_age_ms = age.as_millis() as u64;
             let pong = Control::Pong(Pong { id, reactor_age_ms });
-            turn.outbox.push_control(pong);
+            self.outbox.push_control(pong);
         } else if self.notices.len() <= super::MAX_KEPT_NOTICES {
             self.notices.push_back(Notice::Pinged { id });
         }

@@ -98,6 +98,17 @@ impl Incoming {
         self.decoder.buffered() + self.leftover.len() + blocked
     }
 
+    /// Tells the peer that no application on this node wants the stream.
+    ///
+    /// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a STOP_SENDING, the QUIC
+    /// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
+    /// streams forever.
+    #[cold]
+    fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
+        self.refused = true;
+        outbox.push_control(Control::Refused(id));
+    }
+
     pub(super) fn wake_readers(&mut self) {
         self.readers.drain(..).for_each(|reader| reader.fill(()));
     }
@@ -197,7 +208,7 @@ impl Session {
     /// Reads a stream. Does nothing if it is too early to read this stream, for example during the handshake.
     fn visit(&mut self, turn: &mut Turn<'_>, piece: &mut [u8], id: u64) -> Result<(), Refusal> {
         let may_read = match self.phase {
-            Phase::Handshaking => false,
+            Phase::Handshaking | Phase::Ended => false,
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
@@ -252,7 +263,7 @@ impl Session {
         if incoming.preamble.is_none() && self.is_theirs(id) {
             // The peer has ended the stream before this node knew the purpose of the stream. This node must
             // also end its own direction of the stream. Otherwise, the stream would stay open.
-            self.reset_half(turn, id);
+            self.reset_half(id);
         }
         if incoming.is(StreamKind::LargeRequest) && incoming.frames == 0 {
             self.count(|counts| counts.requests_withdrawn += 1);
@@ -343,7 +354,7 @@ impl Session {
             incoming.is_waiting = !self.open(turn, id, incoming, &preamble)?;
             if incoming.is_waiting || preamble.kind == StreamKind::Raw {
                 incoming.leftover = input.to_vec();
-                if incoming.fin && self.marks_ends && !incoming.is_waiting {
+                if incoming.fin && self.outbox.marks_ends && !incoming.is_waiting {
                     incoming.leftover.pop();
                 }
                 return Ok(incoming.is_waiting);
@@ -377,7 +388,7 @@ impl Session {
         match self.hand_over(turn, id, incoming, unit)? {
             Taken::Yes => {}
             Taken::Later(unit) => incoming.blocked = Some(unit),
-            Taken::Unwanted => refuse(turn, id, incoming),
+            Taken::Unwanted => incoming.refuse(id, &mut self.outbox),
         }
         Ok(incoming.blocked.is_some())
     }
@@ -451,8 +462,8 @@ impl Session {
             if !self.may_open(kind) || !self.offer_raw(turn, id, &preamble.app) {
                 // The peer may also wait for bytes from this node. So this node ends its own direction of the
                 // stream, too.
-                self.reset_half(turn, id);
-                refuse(turn, id, incoming);
+                self.reset_half(id);
+                incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
             // The peer keeps the same limit. But a new stream may arrive before the end of an earlier one, and must
@@ -461,7 +472,7 @@ impl Session {
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
         } else if kind == StreamKind::Messages && !turn.host.has_app(&preamble.app) {
-            refuse(turn, id, incoming);
+            incoming.refuse(id, &mut self.outbox);
         }
         Ok(true)
     }
@@ -548,7 +559,9 @@ impl Session {
                     self.count(|counts| counts.requests_withdrawn += 1);
                     return Ok(Taken::Yes);
                 }
-                return turn.host.take_request(&preamble.app, unit, turn.outbox);
+                return turn
+                    .host
+                    .take_request(&preamble.app, unit, &mut self.outbox);
             }
             StreamKind::Replies | StreamKind::LargeReply => {
                 self.take_reply(turn, incoming.app(), unit)?;
@@ -560,13 +573,13 @@ impl Session {
 
     /// Passes a reply to the caller that waits for it.
     fn take_reply(
-        &self,
+        &mut self,
         turn: &mut Turn<'_>,
         app: &str,
         unit: Cow<'_, [u8]>,
     ) -> Result<(), Refusal> {
         let (id, status, payload) = framing::split_reply(unit).map_err(protocol)?;
-        let (Some(awaited), Some(peer)) = (turn.outbox.answered(id), &self.peer) else {
+        let (Some(awaited), Some(peer)) = (self.outbox.answered(id), &self.peer) else {
             // The caller gave up before the reply arrived.
             self.count(|counts| counts.replies_late += 1);
             return Ok(());
@@ -606,7 +619,7 @@ impl Session {
                     return Err(protocol(FramingError::Preamble));
                 }
                 if phase == Phase::Up {
-                    self.open_gate(turn.outbox);
+                    self.enter(Phase::InUse);
                     self.notices.push_back(Notice::Used);
                 } else if phase == Phase::Draining {
                     // This connection will close soon, because a new connection replaces it. But the peer has
@@ -617,19 +630,19 @@ impl Session {
             }
             (_, Some(Control::Ping(ping))) => self.on_ping(turn, ping.id),
             (_, Some(Control::Pong(pong))) => self.on_pong(turn.now, &pong),
-            (_, Some(Control::MessageAck(ack))) => turn.outbox.acknowledge(ack.stream, ack.count),
+            (_, Some(Control::MessageAck(ack))) => self.outbox.acknowledge(ack.stream, ack.count),
             (_, Some(Control::Refused(stream))) => {
                 // The peer wants no data on this stream. If the peer has opened the stream itself, the first
                 // bytes of the stream may arrive after this frame. So this node remembers the refusal.
-                let is_to_come = !turn.outbox.knows(stream) && self.is_theirs(stream);
-                turn.outbox.refuse(stream, &mut self.quic, NOBODY_TAKES_IT);
+                let is_to_come = !self.outbox.knows(stream) && self.is_theirs(stream);
+                self.outbox.refuse(stream, &mut self.quic, NOBODY_TAKES_IT);
                 if is_to_come && self.early_refusals.len() < outbox::MAX_RAW_STREAMS {
                     self.early_refusals.insert(stream);
                 }
                 self.pace.must_send = true;
             }
             (_, Some(Control::Withdrawn(request))) => {
-                if turn.outbox.asked.remove(&request) || self.withdraw_blocked(request) {
+                if self.outbox.asked.remove(&request) || self.withdraw_blocked(request) {
                     self.count(|counts| counts.requests_withdrawn += 1);
                 } else {
                     // The withdrawn request may arrive after this frame, because different streams have no
@@ -638,8 +651,8 @@ impl Session {
                 }
             }
             (_, Some(Control::Unanswered(requests))) => {
-                turn.outbox.peer_awaits = Some(requests);
-                turn.outbox.has_changed = true;
+                self.outbox.peer_awaits = Some(requests);
+                self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
             // An earlier `Drained` proves nothing, because the peer may not have known this node's last streams.
@@ -661,12 +674,13 @@ impl Session {
     }
 
     /// Tells the peer how many of its messages have reached the applications' inboxes.
-    pub(super) fn acknowledge(&mut self, outbox: &mut outbox::Outbox) {
+    pub(super) fn acknowledge(&mut self) {
         for stream in self.unacknowledged.drain(..) {
             if let Some(Some(incoming)) = self.streams.get_mut(&stream) {
                 incoming.acknowledged = incoming.delivered;
                 let count = incoming.delivered;
-                outbox.push_control(Control::MessageAck(MessageAck { stream, count }));
+                self.outbox
+                    .push_control(Control::MessageAck(MessageAck { stream, count }));
             }
         }
     }
@@ -676,10 +690,10 @@ impl Session {
     /// Ends this node's direction of a stream that the peer has opened, because no application takes the
     /// stream.
     #[cold]
-    fn reset_half(&mut self, turn: &mut Turn<'_>, id: u64) {
+    fn reset_half(&mut self, id: u64) {
         self.early_refusals.remove(&id);
-        turn.outbox.adopt_raw(id);
-        turn.outbox.reset_raw(id, NOBODY_TAKES_IT);
+        self.outbox.adopt_raw(id);
+        self.outbox.reset_raw(id, NOBODY_TAKES_IT);
     }
 
     /// Offers an application a stream on which the peer sends plain bytes. Returns `false` if this node has
@@ -689,9 +703,9 @@ impl Session {
         if !turn.host.take_stream(app, id) {
             return false;
         }
-        turn.outbox.adopt_raw(id);
+        self.outbox.adopt_raw(id);
         if self.early_refusals.remove(&id) {
-            turn.outbox.refuse(id, &mut self.quic, NOBODY_TAKES_IT);
+            self.outbox.refuse(id, &mut self.quic, NOBODY_TAKES_IT);
         }
         true
     }
@@ -726,7 +740,7 @@ impl Session {
                 self.pace.must_send |= self.read_bytes >= self.config.stream_window / 4 || fin;
                 incoming.fin = fin;
                 // The last byte only marks the end.
-                let count = count.saturating_sub(usize::from(fin && self.marks_ends));
+                let count = count.saturating_sub(usize::from(fin && self.outbox.marks_ends));
                 if !fin || count > 0 {
                     return RawRead::Done(Ok(count));
                 }
@@ -748,7 +762,7 @@ impl Session {
     }
 
     /// Stops reading a stream, because the application wants no more bytes from it.
-    pub(crate) fn stop_raw(&mut self, turn: &mut Turn<'_>, id: u64) {
+    pub(crate) fn stop_raw(&mut self, id: u64) {
         let Some(Some(incoming)) = self.streams.get_mut(&id) else {
             return;
         };
@@ -756,7 +770,7 @@ impl Session {
         if !is_over && !incoming.refused {
             incoming.leftover = Vec::new();
             incoming.wake_readers();
-            refuse(turn, id, incoming);
+            incoming.refuse(id, &mut self.outbox);
             is_over = self.discard(id) != Reading::Waiting;
         }
         if is_over {
@@ -781,15 +795,4 @@ fn read_quic(quic: &mut Quic, id: u64, buffer: &mut [u8]) -> quiche::Result<(usi
         Ok((0, false)) => Err(quiche::Error::Done),
         received => received,
     }
-}
-
-/// Tells the peer that no application on this node wants the stream.
-///
-/// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a STOP_SENDING, the QUIC
-/// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
-/// streams forever.
-#[cold]
-fn refuse(turn: &mut Turn<'_>, id: u64, incoming: &mut Incoming) {
-    incoming.refused = true;
-    turn.outbox.push_control(Control::Refused(id));
 }

@@ -25,11 +25,11 @@ use std::{
 
 pub(super) use self::incoming::RawRead;
 pub(crate) use self::outbox::MAX_RAW_STREAMS;
-pub(super) use self::pace::LITTLE_BYTES;
+pub(super) use self::pace::{LITTLE_BYTES, MIN_ROOM_BYTES};
 use self::{
     health::Health,
     incoming::Incoming,
-    outbox::{CONTROL, Gate, Outbox},
+    outbox::{CONTROL, Outbox},
     pace::Pace,
     withdrawal::Early,
 };
@@ -86,6 +86,8 @@ pub(super) enum Phase {
     /// A new connection replaces this one. Both nodes only finish the work that they have already started
     /// here.
     Draining,
+    /// The connection has ended. Applications can still read what has arrived on their streams.
+    Ended,
 }
 
 /// The functions with which a connection reaches the rest of its node, for example the applications.
@@ -132,7 +134,6 @@ pub(super) type Refusal = (CloseCode, CloseReason);
 
 /// The parameters that most functions of [`Session`] need.
 pub(super) struct Turn<'a> {
-    pub(super) outbox: &'a mut Outbox,
     pub(super) host: &'a mut dyn Host,
     /// A buffer for the bytes that the session reads from a stream.
     pub(super) piece: &'a mut [u8],
@@ -158,6 +159,9 @@ pub(super) struct Session {
     counters: Arc<Counters>,
     pub(super) quic: Quic,
     pub(super) phase: Phase,
+    /// Why the connection has ended. Empty until then.
+    pub(super) reason: String,
+    pub(super) outbox: Outbox,
     /// The name of the peer. `None` until this node has checked the peer's certificate.
     pub(super) peer: Option<NodeId>,
     /// Reports for the node's main thread. They wait here while the main thread's queue is full.
@@ -176,9 +180,6 @@ pub(super) struct Session {
     streams: BTreeMap<u64, Option<Box<Incoming>>>,
     /// Streams with bytes that must wait, for example because an application's inbox is full.
     stalled: BTreeSet<u64>,
-    /// True if the peer's half of a raw stream ends with a byte that the application must not get; see
-    /// [`Hello::marks_ends`].
-    marks_ends: bool,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
     /// The ids of streams for which the frame `Refused` arrived before the first bytes of the stream. The
@@ -222,6 +223,8 @@ impl Session {
             counters: Arc::clone(counters),
             quic: start.quic,
             phase: Phase::Handshaking,
+            reason: String::new(),
+            outbox: Outbox::new(start.side == Side::Dialed, config.max_message_bytes),
             peer: None,
             notices: VecDeque::new(),
             expected: start.expected,
@@ -231,7 +234,6 @@ impl Session {
             health: Health::new(now),
             streams: BTreeMap::new(),
             stalled: BTreeSet::new(),
-            marks_ends: false,
             unacknowledged: Vec::new(),
             early_refusals: BTreeSet::new(),
             early_withdrawals: Early::default(),
@@ -268,6 +270,7 @@ impl Session {
             // An empty datagram is not a QUIC packet, so it does not prove that the peer is alive.
             return;
         }
+        self.pace.has_received = true;
         self.pace.must_send |= bytes.len() > LITTLE_BYTES || bytes.len() > 2 * segment;
         for datagram in bytes.chunks_mut(segment) {
             let is_private = self.side == Side::Dialed || !self.quic.is_established();
@@ -290,13 +293,6 @@ impl Session {
                 self.notices.push_back(Notice::Stray { datagram });
             }
         }
-    }
-
-    /// Handles a datagram that has arrived on the socket for new connections.
-    #[cold]
-    pub(super) fn inject(&mut self, mut datagram: Datagram, now: Instant) {
-        self.pace.must_send = true;
-        self.take_in(&mut datagram.bytes, now);
     }
 
     fn take_in(&mut self, datagram: &mut [u8], now: Instant) {
@@ -338,40 +334,39 @@ impl Session {
             Command::Controls(frames) => {
                 for frame in frames {
                     if let Control::LeaveAck(_) = frame {
-                        turn.outbox.told_unanswered.get_or_insert(0);
-                        turn.outbox.tell_unanswered();
+                        self.outbox.told_unanswered.get_or_insert(0);
+                        self.outbox.tell_unanswered();
                     }
-                    turn.outbox.push_control(frame);
+                    self.outbox.push_control(frame);
                 }
             }
-            Command::Accept => self.accept(turn),
+            Command::Accept => self.accept(turn.now),
             Command::Use if self.phase == Phase::Up => {
-                turn.outbox.push_control(Control::Use(true));
-                self.open_gate(turn.outbox);
+                self.outbox.push_control(Control::Use(true));
+                self.enter(Phase::InUse);
             }
             // The peer does not use this connection yet, so there is no work to finish.
             Command::Drain if self.phase == Phase::Ready => self.close(CloseCode::Duplicate),
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
                 self.deadline = Some(turn.now + self.config.drain_timeout);
-                self.phase = Phase::Draining;
+                self.enter(Phase::Draining);
                 // A new connection replaces this one. Applications can send on the new connection only after
                 // this connection has sent its remaining data or has closed. So this node must notice quickly
                 // if the peer is gone. In the phase `Draining`, it therefore sends pings more often. This call
                 // restarts the interval until the next ping, and sets the number of unanswered pings to 0.
                 self.health.begin_anew(turn.now);
-                turn.outbox.set_gate(Gate::Superseded);
             }
             Command::Use | Command::Drain => {}
             Command::Doubt(is_doubtful) => {
                 self.health.is_doubtful = is_doubtful;
                 // Checks the peer now, because the next regular check may be much later.
-                self.look_after_peer(turn);
+                self.look_after_peer(turn.host.ping_interval(), turn.now);
             }
-            Command::Ping => self.ping_now(turn),
+            Command::Ping => self.ping_now(turn.now),
             Command::Close(code) => self.close(code),
             Command::StartSync(frames) => {
-                if self.syncs(turn.outbox) < MAX_SYNCS {
-                    let stream = turn.outbox.start_sync(&frames);
+                if self.syncs() < MAX_SYNCS {
+                    let stream = self.outbox.start_sync(&frames);
                     // The peer's answer on this stream does not say what it contains. So this call stores the
                     // kind of the stream.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
@@ -389,31 +384,39 @@ impl Session {
             Command::AnswerSync { stream, frames } => {
                 // Each answer stays in memory until the peer has read the answer. Without the limit
                 // `MAX_SYNCS`, a peer could start many syncs and fill this node's memory.
-                if self.syncs(turn.outbox) > MAX_SYNCS {
+                if self.syncs() > MAX_SYNCS {
                     self.counters.sync_floods.fetch_add(1, Relaxed);
                     self.close(CloseCode::Overloaded);
                 } else {
-                    turn.outbox.finish_sync(stream, &frames);
+                    self.outbox.finish_sync(stream, &frames);
                 }
             }
-            // The thread that serves the connection handles these commands itself, so they never arrive here.
-            Command::Inject(_) | Command::Abandon => {}
+            Command::Inject(mut datagram) => {
+                self.pace.must_send = true;
+                self.take_in(&mut datagram.bytes, turn.now);
+            }
+            // The worker carries out this command itself.
+            Command::Abandon => {}
             #[cfg(test)]
             Command::Panic => panic!("asked to panic"),
         }
     }
 
-    fn open_gate(&mut self, outbox: &mut Outbox) {
-        self.phase = Phase::InUse;
-        outbox.set_gate(Gate::Open);
+    /// Changes to a phase for which callers may wait.
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.outbox.has_changed = true;
     }
 
     /// Returns the number of unfinished syncs on this connection, whichever node has started them. In a
     /// *sync*, two nodes exchange their lists of members.
-    fn syncs(&self, outbox: &Outbox) -> usize {
+    fn syncs(&self) -> usize {
         let streams = self.incoming();
         let incoming = streams.filter(|(_, stream)| stream.is(StreamKind::Sync));
-        let all: BTreeSet<u64> = incoming.map(|(id, _)| id).chain(outbox.syncs()).collect();
+        let all: BTreeSet<u64> = incoming
+            .map(|(id, _)| id)
+            .chain(self.outbox.syncs())
+            .collect();
         all.len()
     }
 
@@ -423,25 +426,25 @@ impl Session {
         let stats = self.quic.stats();
         let wear = wear_of(&stats);
         if wear >= self.worn_at {
-            self.on_worn(turn.outbox, wear);
+            self.on_worn(wear);
         }
-        let streams = self.streams.len() + turn.outbox.len();
+        let streams = self.streams.len() + self.outbox.len();
         self.pace.note_repairs(&stats, streams, turn.now);
-        self.note_path_size(turn.outbox);
+        self.note_path_size();
         if self.phase == Phase::Handshaking {
             self.advance(turn);
         }
         self.read_streams(turn);
         self.read_datagrams(turn.host);
-        self.acknowledge(turn.outbox);
+        self.acknowledge();
         // Tells the peer which applications this node has, as soon as the peer accepts this frame.
         if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
             && let Some((version, names)) = turn.host.new_apps(self.told_apps)
         {
             self.told_apps = version;
-            turn.outbox.push_control(Control::Apps(Apps { names }));
+            self.outbox.push_control(Control::Apps(Apps { names }));
         }
-        if turn.outbox.is_flooded() {
+        if self.outbox.is_flooded() {
             self.close(CloseCode::Overloaded);
         }
         self.on_time(turn);
@@ -455,8 +458,8 @@ impl Session {
             let after = self.config.dial_timeout;
             self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
         }
-        self.look_after_peer(turn);
-        for (awaited, withdrawal) in turn.outbox.expire(now) {
+        self.look_after_peer(turn.host.ping_interval(), turn.now);
+        for (awaited, withdrawal) in self.outbox.expire(now) {
             self.counters.note_given_up(withdrawal);
             if let (Some(peer), Waiter::Then { timeout, .. }) = (&self.peer, &awaited.waiter) {
                 let (peer, timeout) = (peer.clone(), *timeout);
@@ -464,14 +467,13 @@ impl Session {
                 turn.host.take_reply(awaited, outcome);
             }
         }
-        turn.outbox.tell_unanswered();
+        self.outbox.tell_unanswered();
         if self.phase == Phase::Draining {
-            self.drain(turn);
+            self.drain(now);
         }
     }
 
-    /// Does the work of QUIC's timer if it has expired. QUIC reads the clock itself. It also logs here, and a logger
-    /// may send. So the caller must not hold the outbox's lock.
+    /// Does the work of QUIC's timer if it has expired. QUIC reads the clock itself.
     pub(super) fn on_quic_time(&mut self, now: Instant) {
         if self.quic.timeout_instant().is_none_or(|at| now < at) {
             return;
@@ -494,6 +496,7 @@ impl Session {
             self.quic.timeout_instant(),
             self.ack_deadline(),
             self.deadline,
+            self.outbox.next_expiry,
             self.refused_until(),
             self.next_ping_at(ping_interval),
         ]
@@ -507,26 +510,26 @@ impl Session {
     }
 
     #[cold]
-    fn drain(&mut self, turn: &mut Turn<'_>) {
-        let has_raws = self.has_raws(turn.outbox);
-        let is_settled = turn.outbox.is_idle() && self.syncs(turn.outbox) == 0;
+    fn drain(&mut self, now: Instant) {
+        let has_raws = self.has_raws();
+        let is_settled = self.outbox.is_idle() && self.syncs() == 0;
         if is_settled && !has_raws && !self.drained {
             self.drained = true;
-            turn.outbox.push_control(Control::Drained(true));
-            turn.outbox.has_changed = true;
+            self.outbox.push_control(Control::Drained(true));
+            self.outbox.has_changed = true;
         }
         // The peer may still read a stream that has ended here. So this node waits until the peer has finished, too.
-        let may_stay = is_settled && turn.outbox.had_raws;
+        let may_stay = is_settled && self.outbox.had_raws;
         if has_raws || may_stay {
             self.deadline = None;
         } else {
-            let limit = turn.now + self.config.drain_timeout;
+            let limit = now + self.config.drain_timeout;
             self.deadline.get_or_insert(limit);
         }
         // Applications can send on the new connection only after this connection has sent its remaining messages or
         // has closed. So if the peer is silent, this node soon closes this connection.
-        let is_silent = self.health.is_silent(turn.now, self.config.ping_interval) && !may_stay;
-        let is_late = self.is_late(turn.now);
+        let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
+        let is_late = self.is_late(now);
         if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {
             self.close(CloseCode::Duplicate);
         }
@@ -534,9 +537,9 @@ impl Session {
 
     /// Returns whether an application uses a stream of this connection to send or receive plain bytes. A stream
     /// counts until both nodes have ended their directions.
-    fn has_raws(&self, outbox: &Outbox) -> bool {
+    fn has_raws(&self) -> bool {
         let mut streams = self.incoming();
-        streams.any(|(_, it)| it.is(StreamKind::Raw)) || outbox.has_raws()
+        streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
     }
 
     /// Asks the node's main thread for a new connection, because a key has encrypted much. At the limit, closes
@@ -546,7 +549,7 @@ impl Session {
     /// finds fresh keys. A connection with streams is replaced at half of the limit. Otherwise, a peer could soon
     /// have many old connections.
     #[cold]
-    fn on_worn(&mut self, outbox: &Outbox, wear: u64) {
+    fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
         if wear >= max {
             self.worn_at = u64::MAX;
@@ -556,7 +559,7 @@ impl Session {
             return;
         }
         self.worn_at = max.min(wear + max / 64);
-        let may_wait = wear < max / 2 && self.has_raws(outbox);
+        let may_wait = wear < max / 2 && self.has_raws();
         if self.phase == Phase::InUse && !may_wait {
             self.notices.push_back(Notice::Worn);
         }
@@ -601,15 +604,12 @@ impl Session {
     /// Tells all waiting callers that the connection has ended. Keeps the raw streams, because applications can
     /// still read what has arrived.
     #[cold]
-    pub(super) fn end(
-        &mut self,
-        host: &mut dyn Host,
-        waiters: VecDeque<Awaited>,
-        reason: &CloseReason,
-    ) {
-        for awaited in waiters {
+    pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
+        self.enter(Phase::Ended);
+        self.reason = reason.to_string();
+        for awaited in self.outbox.close() {
             if let Some(peer) = self.peer.clone() {
-                let reason = reason.to_string();
+                let reason = self.reason.clone();
                 host.take_reply(awaited, Err(RequestError::Disconnected { peer, reason }));
             }
         }
@@ -620,6 +620,11 @@ impl Session {
         self.stalled.clear();
         // Callers then stop waiting for an answer, because their channels close.
         self.health.pings.clear();
+    }
+
+    /// Returns true if an application of this node has used the connection.
+    pub(super) fn is_used(&self) -> bool {
+        self.has_talked() || !self.outbox.requests.is_empty()
     }
 
     /// Returns whether bytes of a stream must wait, for example because an application's inbox is full.
@@ -661,16 +666,17 @@ impl Session {
 
     /// Returns the connection's state and statistics for the public API.
     #[cold]
-    pub(super) fn figures(&self, outbox: &Outbox, now: Instant) -> ConnectionInfo {
+    pub(super) fn figures(&self, now: Instant) -> ConnectionInfo {
         let state = match self.phase {
             Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => {
                 ConnectionState::Handshaking
             }
             Phase::InUse => ConnectionState::Established,
             Phase::Draining => ConnectionState::Draining,
+            Phase::Ended => ConnectionState::Down,
         };
         let stats = self.quic.stats();
-        let mut streams = outbox.ids();
+        let mut streams = self.outbox.ids();
         streams.extend(self.streams.keys());
         let mut info = ConnectionInfo {
             peer: self.peer.clone().or_else(|| self.expected.clone()),
@@ -682,6 +688,7 @@ impl Session {
             received_packets: stats.recv as u64,
             lost_packets: stats.lost as u64,
             streams: streams.len() as u64,
+            last_error: (self.phase == Phase::Ended).then(|| self.reason.clone()),
             up: self.up_at.map(|at| now.saturating_duration_since(at)),
             ..ConnectionInfo::empty(self.addr, state)
         };

@@ -1,9 +1,7 @@
 //! Stores the data that waits to be sent on one connection, and this node's requests that wait for a reply.
 //!
-//! Any thread can add data to the outbox while it holds the outbox's lock. No thread holds this lock for
-//! long: a thread with the lock makes no system call and builds no packet. Later, the thread that sends the
-//! packets gives all waiting data to the QUIC library (quiche). So one packet can contain the data of many
-//! threads.
+//! Any thread can add data. The thread that sends next gives all waiting data to QUIC, so one packet can contain the
+//! data of many threads.
 //!
 //! A *unit* is one message, request or reply of an application. The frames that nodes exchange for their own
 //! work are units too. A connection has these outgoing streams:
@@ -108,34 +106,12 @@ fn urgency(kind: StreamKind) -> u8 {
     }
 }
 
-/// Whether applications may send data on the connection.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) enum Gate {
-    /// No, because the connection is not ready yet.
-    #[default]
-    Shut,
-    Open,
-    /// No, because a new connection replaces this one.
-    Superseded,
-    /// No, because the connection has ended.
-    Closed {
-        reason: String,
-    },
-}
-
-impl Gate {
-    pub(crate) fn is_closed(&self) -> bool {
-        matches!(self, Self::Closed { .. })
-    }
-}
-
 /// The memory for waiting requests that an empty list keeps, in requests.
 const MAX_SPARE_REQUESTS: usize = 64;
 
 /// The data that waits to be sent on a connection, and this node's requests that wait for a reply.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    pub(crate) gate: Gate,
     is_dialer: bool,
     next_uni: u64,
     next_bidi: u64,
@@ -154,7 +130,7 @@ pub(crate) struct Outbox {
     /// The number of refused messages that no stream counts any more. This node has reported them to the
     /// sender, or has removed their stream. [`Outgoing::unacknowledged`] counts all other refused messages.
     refused: u64,
-    /// True if the peer expects a last byte in each half of a raw stream; see
+    /// True if each half of a raw stream ends with a byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
     /// Has one more reference for each finished half of a raw stream that has not arrived completely.
@@ -203,11 +179,6 @@ impl Outbox {
             max_datagram: MIN_ROOM_BYTES,
             ..Self::default()
         }
-    }
-
-    pub(crate) fn set_gate(&mut self, gate: Gate) {
-        self.gate = gate;
-        self.has_changed = true;
     }
 
     /// Queues a frame on the control stream.
@@ -880,10 +851,9 @@ impl Outbox {
         self.streams.keys().copied().collect()
     }
 
-    /// Drops all waiting data, and accepts no more. Returns the requests that wait for a reply.
+    /// Drops all waiting data. Returns the requests that wait for a reply.
     #[cold]
-    pub(crate) fn close(&mut self, reason: String) -> VecDeque<Awaited> {
-        self.gate = Gate::Closed { reason };
+    pub(crate) fn close(&mut self) -> VecDeque<Awaited> {
         self.has_room = true;
         // Drops the waiting data now, because it counts towards the memory limit of the process.
         self.streams.clear();

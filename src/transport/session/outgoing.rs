@@ -272,7 +272,7 @@ impl Drop for Outgoing {
 }
 
 /// A message, request or reply that waits to be sent. Small ones are copied. Larger ones are split into
-/// frames before the caller locks the outbox, so that other threads wait less.
+/// frames before the caller locks the connection, so that other threads wait less.
 pub(crate) enum Unit<'a> {
     Small { head: &'a [u8], payload: &'a [u8] },
     Frames(Vec<Bytes>),

@@ -11,7 +11,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Phase, Session, outbox::Outbox};
+use super::{Phase, Session};
 use crate::{
     sys::udp::{MAX_BATCH_BYTES, MAX_SEGMENTS},
     transport::{MIN_DATAGRAM_BYTES, token::ID_BYTES},
@@ -43,6 +43,9 @@ const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 /// A connection can count as idle only after this node has sent no application data on it for this time.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
+/// If applications send again within this time, more will probably follow. Waking a thread takes about as long.
+const BURST: Duration = Duration::from_micros(30);
+
 /// The bytes of a packet around an application datagram: the first byte, the peer's connection id, the longest packet
 /// number, the AEAD tag (RFC 9000 §17.3), and the type and the length of the frame (RFC 9221 §4).
 const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
@@ -55,6 +58,8 @@ pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
     pub(crate) must_send: bool,
+    /// True if datagrams have arrived since the last write, so that the peer may expect an acknowledgement.
+    pub(super) has_received: bool,
     /// When this node began to delay an acknowledgement. `None` if no acknowledgement is delayed.
     ack_owed_at: Option<Instant>,
     /// When this node last sent an acknowledgement without data.
@@ -121,6 +126,12 @@ impl Session {
         self.phase == Phase::InUse && is_slow && is_silent && is_calm && self.closing.is_none()
     }
 
+    /// Returns true if this node has just sent application data, and the peer has not answered yet.
+    pub(crate) fn is_in_burst(&self, now: Instant) -> bool {
+        let is_recent = |at| at > self.health.heard_at && now < at + BURST;
+        self.pace.talked_at.is_some_and(is_recent)
+    }
+
     /// Returns true if this node has ever sent application data.
     pub(crate) fn has_talked(&self) -> bool {
         self.pace.talked_at.is_some()
@@ -132,13 +143,14 @@ impl Session {
     }
 
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
-    /// `has_received` is true if the peer may expect an acknowledgement.
-    pub(crate) fn write(&mut self, outbox: &mut Outbox, has_received: bool, now: Instant) {
+    pub(crate) fn write(&mut self, now: Instant) {
+        let has_received = std::mem::take(&mut self.pace.has_received);
         let is_used = matches!(self.phase, Phase::InUse | Phase::Draining);
         let is_quiet = is_used && !self.pace.is_after_much(now);
-        if outbox.has_work() {
+        if self.outbox.has_work() {
             let is_recent = |at: Instant| now < at + ACK_AFTER;
-            self.pace.is_lonely &= self.pace.ack_owed_at.is_none()
+            self.pace.is_lonely &= !has_received
+                && self.pace.ack_owed_at.is_none()
                 && !self.pace.lone_ack_at.take().is_some_and(is_recent);
         } else if is_quiet && !self.pace.must_send && !self.is_closing() {
             if !has_received {
@@ -150,7 +162,7 @@ impl Session {
             }
             self.pace.lone_ack_at = Some(now);
         }
-        let written = outbox.write(&mut self.quic);
+        let written = self.outbox.write(&mut self.quic);
         if written.has_spoken {
             self.pace.talked_at = Some(now);
         }
@@ -215,15 +227,15 @@ impl Session {
     }
 
     /// Notes how large datagrams the network path carries, as soon as QUIC has found out.
-    pub(crate) fn note_path_size(&mut self, outbox: &mut Outbox) {
+    pub(crate) fn note_path_size(&mut self) {
         let Some(size) = self.quic.pmtu() else {
             return;
         };
         let max = size.max(MIN_DATAGRAM_BYTES) - DATAGRAM_OVERHEAD;
-        if max == outbox.max_datagram {
+        if max == self.outbox.max_datagram {
             return;
         }
-        outbox.max_datagram = max;
+        self.outbox.max_datagram = max;
         // Removes the application datagrams that no longer fit into a packet. QUIC would never send them, and
         // they would block all later ones.
         let before = self.quic.dgram_send_queue_len();

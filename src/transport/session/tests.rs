@@ -128,19 +128,23 @@ mod of_two {
 
     struct End {
         session: Session,
-        outbox: Outbox,
         node: Node,
     }
 
     impl End {
         fn turn(&mut self, now: Instant, act: impl FnOnce(&mut Session, &mut Turn<'_>)) {
             let mut turn = Turn {
-                outbox: &mut self.outbox,
                 host: &mut self.node,
                 piece: &mut vec![0; 65_536],
                 now,
             };
             act(&mut self.session, &mut turn);
+        }
+
+        /// Gives QUIC what waits, as after a datagram from the peer.
+        fn write(&mut self, now: Instant) {
+            self.session.pace.has_received = true;
+            self.session.write(now);
         }
 
         fn on_time(&mut self, now: Instant) {
@@ -159,7 +163,7 @@ mod of_two {
         /// Gives `other` all datagrams that this end has to send. Returns `false` if there were none.
         fn carry(&mut self, other: &mut Self, now: Instant) -> bool {
             let mut has_said = false;
-            self.session.write(&mut self.outbox, true, now);
+            self.write(now);
             if self.session.must_send() {
                 while let Some((mut bytes, segment)) = self.next_batch(true, now) {
                     has_said = true;
@@ -226,7 +230,6 @@ mod of_two {
             let cluster: ClusterName = identity.cluster().clone();
             End {
                 session: Session::new(start, &config, &Arc::default(), now),
-                outbox: Outbox::new(is_first, config.max_message_bytes),
                 node: Node {
                     hello: Hello {
                         cluster,
@@ -266,7 +269,7 @@ mod of_two {
         let mut ends = pair(now);
         exchange(&mut ends, now);
         // The ping comes before the command that accepts the peer.
-        ends[0].turn(now, |session, turn| session.ping(turn, None));
+        ends[0].turn(now, |session, turn| session.ping(turn.now, None));
         settle(&mut ends, now);
         assert_eq!(ends.each_ref().map(|end| end.session.phase), [Phase::Up; 2]);
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
@@ -280,15 +283,20 @@ mod of_two {
         ends[1].node.has_room = false;
         for text in [&b"first"[..], b"second"] {
             let unit = Unit::new(&[], text);
-            assert!(ends[0].outbox.offer(StreamKind::Messages, &app, &unit, 0));
+            assert!(
+                ends[0]
+                    .session
+                    .outbox
+                    .offer(StreamKind::Messages, &app, &unit, 0)
+            );
         }
         settle(&mut ends, now);
-        assert_eq!(ends[0].outbox.messages_of(&app), (0, 2));
+        assert_eq!(ends[0].session.outbox.messages_of(&app), (0, 2));
         ends[1].node.has_room = true;
         ends[1].turn(now, |session, turn| session.proceed(turn));
         settle(&mut ends, now);
         assert_eq!(ends[1].node.messages, [&b"first"[..], b"second"]);
-        assert_eq!(ends[0].outbox.messages_of(&app), (2, 2));
+        assert_eq!(ends[0].session.outbox.messages_of(&app), (2, 2));
         ends[0].session.close(CloseCode::Shutdown);
         settle(&mut ends, now);
         let reason = ends[1].session.close_reason(&ends[1].node.hello.node);
@@ -298,7 +306,7 @@ mod of_two {
     /// Takes all datagrams that the session has to send, and drops them. Returns their number.
     fn lose(end: &mut End, now: Instant) -> usize {
         let mut count = 0;
-        end.session.write(&mut end.outbox, true, now);
+        end.write(now);
         if end.session.must_send() {
             while count < 100 && end.next_batch(false, now).is_some() {
                 count += 1;
@@ -376,13 +384,13 @@ mod of_two {
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
         settle(&mut ends, now);
         let [first, second] = &mut ends;
-        let id = first.outbox.open_raw(&"none".into()).unwrap();
+        let id = first.session.outbox.open_raw(&"none".into()).unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
         // No application takes the stream, so the second node gives it up at once.
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
-        first.outbox.finish_raw(id);
-        first.turn(now, |session, turn| session.stop_raw(turn, id));
+        first.session.outbox.finish_raw(id);
+        first.session.stop_raw(id);
         assert!(lose(first, now) > 0);
         second.carry(first, now);
         // Without a lost packet, the only time-out is that of an idle connection.
@@ -406,7 +414,7 @@ mod of_two {
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
         settle(&mut ends, now);
         let [first, second] = &mut ends;
-        let id = first.outbox.open_raw(&"none".into()).unwrap();
+        let id = first.session.outbox.open_raw(&"none".into()).unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
@@ -414,7 +422,7 @@ mod of_two {
         std::thread::sleep(first.session.quic.timeout().unwrap());
         let later = Instant::now();
         first.on_time(later);
-        first.outbox.finish_raw(id);
+        first.session.outbox.finish_raw(id);
         assert!(lose(first, later) > 0);
         // Without a lost packet, the only time-out is that of an idle connection.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
@@ -440,7 +448,7 @@ mod of_two {
         let mut ends = pair_with(config, now);
         settle(&mut ends, now);
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
-        let id = ends[0].outbox.open_raw(&"orders".into()).unwrap();
+        let id = ends[0].session.outbox.open_raw(&"orders".into()).unwrap();
         ends[0].session.expect(id, StreamKind::Raw, "orders", 0);
         settle(&mut ends, now);
         (ends, id)
@@ -484,7 +492,7 @@ mod of_two {
                 end.on_time(now);
             }
             let bytes = Given::Borrowed(&piece[..10_000]);
-            ends[0].outbox.write_raw(id, bytes).unwrap();
+            ends[0].session.outbox.write_raw(id, bytes).unwrap();
             settle(&mut ends, now);
             while let RawRead::Done(Ok(count @ 1..)) = ends[1].session.read_raw(id, &mut piece) {
                 total += count;
@@ -519,12 +527,12 @@ mod of_two {
         };
         assert!((0..10).all(|_| pass(&mut ends)), "nobody uses the stream");
         // The second node finishes its direction first, and reads late.
-        ends[1].outbox.finish_raw(id);
+        ends[1].session.outbox.finish_raw(id);
         let bytes = Given::Borrowed(b"the last words");
-        ends[0].outbox.write_raw(id, bytes).unwrap();
-        ends[0].outbox.finish_raw(id);
+        ends[0].session.outbox.write_raw(id, bytes).unwrap();
+        ends[0].session.outbox.finish_raw(id);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.stop_raw(turn, id));
+        ends[0].session.stop_raw(id);
         assert!((0..10).all(|_| pass(&mut ends)), "some bytes are unread");
         let mut read = [0; 100];
         for expected in [14, 0] {
@@ -580,8 +588,8 @@ mod of_two {
         let now = Instant::now();
         let (mut ends, id) = with_a_stream(now);
         let bytes = Given::Borrowed(b"question");
-        ends[0].outbox.write_raw(id, bytes).unwrap();
-        ends[0].outbox.finish_raw(id);
+        ends[0].session.outbox.write_raw(id, bytes).unwrap();
+        ends[0].session.outbox.finish_raw(id);
         settle(&mut ends, now);
         for expected in [8, 0] {
             let count = ends[1].session.read_raw(id, &mut [0; 10]);
@@ -593,7 +601,10 @@ mod of_two {
         }
         settle(&mut ends, now);
         let bytes = Given::Borrowed(b"answer");
-        assert_eq!(ends[1].outbox.write_raw(id, bytes).unwrap(), Some(6));
+        assert_eq!(
+            ends[1].session.outbox.write_raw(id, bytes).unwrap(),
+            Some(6)
+        );
     }
 
     #[test]
@@ -607,7 +618,12 @@ mod of_two {
         let [first, second] = &mut ends;
         let app: Arc<str> = "orders".into();
         let unit = Unit::new(&[], &[0; 1_000]);
-        assert!(first.outbox.offer(StreamKind::Messages, &app, &unit, 0));
+        assert!(
+            first
+                .session
+                .outbox
+                .offer(StreamKind::Messages, &app, &unit, 0)
+        );
         first.carry(second, now);
         assert_eq!(second.node.messages.len(), 1);
         // The acknowledgement is late. When it arrives, the first node has repeated only a part of the message.
@@ -617,7 +633,7 @@ mod of_two {
         first.session.quic.send(&mut [0; 300]).unwrap();
         second.carry(first, later);
         lose(first, later);
-        let id = first.outbox.open_raw(&"orders".into()).unwrap();
+        let id = first.session.outbox.open_raw(&"orders".into()).unwrap();
         first.session.expect(id, StreamKind::Raw, "orders", 0);
         first.carry(second, later);
         assert_eq!(second.node.accepted, [id]);
@@ -649,10 +665,13 @@ mod of_two {
     }
 
     impl Script {
-        fn play(&mut self, session: &mut Session, turn: &mut Turn<'_>, id: u64) {
+        fn play(&mut self, session: &mut Session, id: u64, now: Instant) {
             while self.to_write > 0 {
                 let piece = vec![7; self.to_write.min(3_000)];
-                let Some(count) = turn.outbox.write_raw(id, Given::Borrowed(&piece)).unwrap()
+                let Some(count) = session
+                    .outbox
+                    .write_raw(id, Given::Borrowed(&piece))
+                    .unwrap()
                 else {
                     break;
                 };
@@ -677,20 +696,20 @@ mod of_two {
             if self.to_write > 0 {
                 return;
             }
-            let written_at = *self.written_at.get_or_insert(turn.now);
+            let written_at = *self.written_at.get_or_insert(now);
             self.is_finished |= match self.finish {
                 Finish::AtOnce => true,
-                Finish::After(pause) => turn.now >= written_at + pause,
+                Finish::After(pause) => now >= written_at + pause,
                 Finish::InAnswer => self.has_read_end,
             };
             if self.is_finished {
-                turn.outbox.finish_raw(id);
+                session.outbox.finish_raw(id);
             }
             if self.is_finished
                 && (self.has_read_end || !self.reads_end && self.read == self.to_read)
             {
-                session.stop_raw(turn, id);
-                turn.outbox.give_back_raw(id);
+                session.stop_raw(id);
+                session.outbox.give_back_raw(id);
                 self.is_over = true;
             }
         }
@@ -719,11 +738,7 @@ mod of_two {
 
     impl Wire {
         #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-        fn turn(
-            &mut self,
-            ends: &mut [End; 2],
-            mut act: impl FnMut(usize, &mut Session, &mut Turn<'_>),
-        ) {
+        fn turn(&mut self, ends: &mut [End; 2], mut act: impl FnMut(usize, &mut Session, Instant)) {
             let now = Instant::now();
             while self.under_way.front().is_some_and(|it| it.0 <= now)
                 && let Some((_, to, mut bytes)) = self.under_way.pop_front()
@@ -736,9 +751,9 @@ mod of_two {
                 end.on_time(now);
                 end.turn(now, |session, turn| {
                     session.proceed(turn);
-                    act(index, session, turn);
+                    act(index, session, now);
                 });
-                end.session.write(&mut end.outbox, true, now);
+                end.write(now);
                 if end.session.must_send() {
                     while let Some((bytes, _)) = end.next_batch(false, now) {
                         if self.chance.below(100) >= self.lost_percent {
@@ -786,8 +801,8 @@ mod of_two {
                 for script in &mut script {
                     script.reads_end = script.finish == Finish::InAnswer || chance.below(2) == 0;
                 }
-                ends[opener].turn(now, |session, turn| {
-                    let id = turn.outbox.open_raw(&"orders".into()).unwrap();
+                ends[opener].turn(now, |session, _| {
+                    let id = session.outbox.open_raw(&"orders".into()).unwrap();
                     session.expect(id, StreamKind::Raw, "orders", 0);
                     scripts.insert(id, script);
                 });
@@ -804,19 +819,19 @@ mod of_two {
             let mut is_over = false;
             while !is_over {
                 let late = now.elapsed() > Duration::from_secs(30);
-                wire.turn(&mut ends, |side, session, turn| {
-                    let (arrived, sent) = turn.outbox.messages_of(&app);
+                wire.turn(&mut ends, |side, session, now| {
+                    let (arrived, sent) = session.outbox.messages_of(&app);
                     if messages_left > 0 && arrived == sent {
                         // Other data fills the congestion window.
                         messages_left -= 1;
                         let unit = Unit::new(&[], &large);
-                        turn.outbox.offer(StreamKind::Messages, &app, &unit, 0);
+                        session.outbox.offer(StreamKind::Messages, &app, &unit, 0);
                     }
                     for (id, script) in &mut scripts {
-                        let is_known = opened_by(*id) == side || turn.outbox.knows(*id);
+                        let is_known = opened_by(*id) == side || session.outbox.knows(*id);
                         if !script[side].is_over && (is_known || script[side].written_at.is_some())
                         {
-                            script[side].play(session, turn, *id);
+                            script[side].play(session, *id, now);
                         }
                     }
                 });

@@ -1,7 +1,7 @@
 //! Checks how the threads of a connection hand work to each other. No thread may miss a wake-up or wait for ever,
 //! whatever the order of their steps.
 //!
-//! The code is the library's own, from `src/transport/{handoff,slot,reader,due}.rs`. The module `sync` replaces its
+//! The code is the library's own, from `src/transport/{slot,reader,due}.rs`. The module `sync` replaces its
 //! locks and atomics, so that this program decides which thread runs next.
 //!
 //! A model is a small program with a few threads that use this code (`models.rs`). If a model has few steps, it runs in
@@ -35,7 +35,6 @@ macro_rules! code {
         mod $name {
             use crate::sync;
             mod due { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/due.rs")); }
-            mod handoff { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/handoff.rs")); }
             mod reader { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/reader.rs")); }
             mod slot { include!(concat!(env!("OUT_DIR"), "/", stringify!($name), "/slot.rs")); }
             include!("models.rs");
@@ -45,8 +44,6 @@ macro_rules! code {
 
 code!(
     real,
-    no_second_look,
-    looks_before_letting_go,
     sleeps_although_filled,
     looks_before_it_sets,
     plans_without_a_second_look,
@@ -100,10 +97,6 @@ fn main() {
     );
     in_all_orders("no time is missed", real::no_time_is_missed);
     in_many_orders(
-        "nothing stays in the outbox",
-        real::nothing_stays_in_the_outbox,
-    );
-    in_many_orders(
         "all callers get their replies",
         real::all_callers_get_their_replies,
     );
@@ -114,15 +107,7 @@ fn main() {
 
     println!("what the scheduler reports from here on are bugs that were planted");
     std::panic::set_hook(Box::new(|_| {}));
-    let planted: [(&str, fn()); 7] = [
-        (
-            "no_second_look",
-            no_second_look::nothing_stays_in_the_outbox,
-        ),
-        (
-            "looks_before_letting_go",
-            looks_before_letting_go::nothing_stays_in_the_outbox,
-        ),
+    let planted: [(&str, fn()); 5] = [
         (
             "sleeps_although_filled",
             sleeps_although_filled::whoever_waits_for_a_slot_is_woken,

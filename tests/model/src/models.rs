@@ -11,7 +11,6 @@ use std::{
 
 use self::{
     due::Due,
-    handoff::Handoff,
     reader::{Reader, Reading},
     slot::Slot,
 };
@@ -24,44 +23,6 @@ use crate::{
 /// A time that no model reaches.
 fn far() -> Instant {
     Instant::now() + Duration::from_secs(3_600)
-}
-
-/// Two callers send while the connection's own thread is busy. Everything must be sent exactly once.
-pub(crate) fn nothing_stays_in_the_outbox() {
-    struct Shared {
-        outbox: Mutex<Vec<u32>>,
-        driver: Handoff<Vec<u32>>,
-    }
-    impl Shared {
-        fn drive_out(&self, sent: &mut Vec<u32>) {
-            sent.append(&mut self.outbox.lock());
-        }
-    }
-    let shared = Arc::new(Shared {
-        outbox: Mutex::default(),
-        driver: Handoff::new(Vec::new()),
-    });
-    let callers = [1, 2].map(|unit| {
-        let shared = Arc::clone(&shared);
-        thread::spawn(move || {
-            shared.outbox.lock().push(unit);
-            shared.driver.note_work();
-            shared.driver.offer(|sent| shared.drive_out(sent));
-        })
-    });
-    // This is the connection's own thread. At the end of its work, it must look for new messages.
-    let mut driver = shared.driver.lock();
-    shared.driver.take_work();
-    shared.drive_out(&mut driver);
-    let drive_out = |sent: &mut Vec<u32>| shared.drive_out(sent);
-    shared.driver.release(driver, drive_out);
-    for caller in callers {
-        caller.join().expect("it does not panic");
-    }
-    assert_eq!(*shared.outbox.lock(), [], "left in the outbox");
-    let mut sent = shared.driver.try_lock().expect("nobody has it").clone();
-    sent.sort_unstable();
-    assert_eq!(sent, [1, 2]);
 }
 
 /// One thread waits for a value while another one provides it.
@@ -79,8 +40,8 @@ pub(crate) fn whoever_waits_for_a_slot_is_woken() {
 struct Wire {
     socket: Mutex<Socket>,
     changed: Condvar,
-    driven: Handoff<Reading>,
-    outbox: Mutex<Vec<usize>>,
+    /// Stands for the lock of the connection.
+    reading: Mutex<Reading>,
     /// The number of threads that wait for a reply.
     waiting: Mutex<usize>,
     slots: Vec<Slot<()>>,
@@ -98,10 +59,7 @@ struct Socket {
 }
 
 impl Wire {
-    fn send_all(&self, reading: &mut Reading, now: Instant) {
-        for id in std::mem::take(&mut *self.outbox.lock()) {
-            self.peer.send(id).expect("the peer is there");
-        }
+    fn finish_turn(&self, reading: &mut Reading, now: Instant) {
         reading.look(now, false);
         self.watch(reading);
     }
@@ -115,27 +73,22 @@ impl Wire {
     }
 
     fn request(&self, id: usize, now: Instant) {
-        self.outbox.lock().push(id);
-        self.driven.note_work();
+        let mut reading = self.reading.lock();
         let is_alone = {
             let mut waiting = self.waiting.lock();
             *waiting += 1;
             *waiting == 1
         };
         let slot = &self.slots[id];
-        let mut reads = false;
-        let reading = self.driven.grab();
-        let reading = reading.or_else(|| is_alone.then(|| self.driven.lock()));
-        if let Some(mut reading) = reading {
-            if is_alone && !slot.is_done() {
-                reads = true;
-                reading.take(now);
-                self.watch(&reading);
-            }
-            self.driven.take_work();
-            self.send_all(&mut reading, now);
-            self.driven.release(reading, |reading| self.send_all(reading, now));
+        let mut reads = is_alone;
+        if reads {
+            reading.take(now);
+            self.watch(&reading);
         }
+        // A thread unlocks while it sends.
+        drop(reading);
+        self.peer.send(id).expect("the peer is there");
+        self.finish_turn(&mut self.reading.lock(), now);
         while reads {
             let mut socket = self.socket.lock();
             while socket.replies.is_empty() {
@@ -143,16 +96,14 @@ impl Wire {
             }
             let replies = std::mem::take(&mut socket.replies);
             drop(socket);
-            let mut reading = self.driven.lock();
+            let mut reading = self.reading.lock();
             replies.iter().for_each(|reply| self.slots[*reply].fill(()));
             if slot.is_done() {
                 let is_alone = *self.waiting.lock() == 1;
                 reading.leave(now, is_alone);
             }
             reads = matches!(reading.by, Reader::Caller { .. });
-            self.driven.take_work();
-            self.send_all(&mut reading, now);
-            self.driven.release(reading, |reading| self.send_all(reading, now));
+            self.finish_turn(&mut reading, now);
         }
         slot.wait(far());
         *self.waiting.lock() -= 1;
@@ -169,14 +120,12 @@ impl Wire {
                 return;
             }
             drop(socket);
-            let mut reading = self.driven.lock();
+            let mut reading = self.reading.lock();
             if reading.by == Reader::Worker {
                 let replies = std::mem::take(&mut self.socket.lock().replies);
                 replies.iter().for_each(|reply| self.slots[*reply].fill(()));
             }
-            self.driven.take_work();
-            self.send_all(&mut reading, now);
-            self.driven.release(reading, |reading| self.send_all(reading, now));
+            self.finish_turn(&mut reading, now);
         }
     }
 
@@ -192,9 +141,7 @@ impl Wire {
             }
             drop(socket);
             let later = now + Duration::from_secs(10);
-            let mut reading = self.driven.lock();
-            self.send_all(&mut reading, later);
-            self.driven.release(reading, |reading| self.send_all(reading, later));
+            self.finish_turn(&mut self.reading.lock(), later);
         }
     }
 }
@@ -209,8 +156,7 @@ fn with_wire(slots: usize, callers: impl FnOnce(&Arc<Wire>, Instant)) {
     let wire = Arc::new(Wire {
         socket: Mutex::new(socket),
         changed: Condvar::new(),
-        driven: Handoff::new(Reading::default()),
-        outbox: Mutex::default(),
+        reading: Mutex::default(),
         waiting: Mutex::default(),
         slots: (0..slots).map(|_| Slot::default()).collect(),
         peer: peer.clone(),

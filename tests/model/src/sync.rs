@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicU64, fence};
+pub(crate) use shuttle::sync::atomic::AtomicU64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
@@ -21,11 +21,6 @@ impl<T> Mutex<T> {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         MutexGuard(self.0.lock().ok())
-    }
-
-    pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        let guard = self.0.try_lock().ok()?;
-        Some(MutexGuard(Some(guard)))
     }
 }
 

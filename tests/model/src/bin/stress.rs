@@ -18,9 +18,6 @@ mod real {
     mod due {
         include!(concat!(env!("OUT_DIR"), "/real/due.rs"));
     }
-    mod handoff {
-        include!(concat!(env!("OUT_DIR"), "/real/handoff.rs"));
-    }
     mod reader {
         include!(concat!(env!("OUT_DIR"), "/real/reader.rs"));
     }
@@ -33,11 +30,7 @@ mod real {
 const TIMES: usize = 2_000;
 
 fn main() {
-    let models: [(&str, fn()); 5] = [
-        (
-            "nothing stays in the outbox",
-            real::nothing_stays_in_the_outbox,
-        ),
+    let models: [(&str, fn()); 4] = [
         (
             "whoever waits for a slot is woken",
             real::whoever_waits_for_a_slot_is_woken,

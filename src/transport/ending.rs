@@ -1,0 +1,114 @@
+//! The end of a connection, in three steps:
+//!
+//! 1. The worker tells the callers that wait, and then the reactor ([`Notice::Down`]).
+//! 2. The timer repeats the closing datagram.
+//! 3. The timer lets go of the connection, and the reactor forgets it ([`Notice::Gone`]).
+
+use std::{
+    os::fd::AsFd,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Connection, Notice,
+    connection::{State, clock},
+    drive::RETRY_AFTER,
+    session::Phase,
+};
+use crate::{observe::counts::DropReason, sys::udp, wire::close::CloseReason};
+
+/// The timer's thread waits at most this long for room in the reactor's queue.
+const GONE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The datagram that closes a connection can be lost, and the peer never acknowledges it. So this node sends it again
+/// after each of these pauses.
+const CLOSE_REPEATS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(60)];
+
+impl Connection {
+    /// Ends the connection, and tells the callers and the reactor. Later calls do nothing.
+    #[cold]
+    pub(super) fn end(&self, reason: CloseReason) {
+        self.contain(|| {
+            let (mut state, now) = (self.state.lock(), clock());
+            if state.session.phase == Phase::Ended {
+                return;
+            }
+            let unacknowledged = self.count_losses(&state);
+            self.begin_turn(&mut state, &mut [], now, |session, turn| {
+                session.end(turn.host, &reason);
+            });
+            state.delivery.recent = None;
+            let mut notices = std::mem::take(&mut state.session.notices);
+            notices.push_back(Notice::Down {
+                reason,
+                unacknowledged,
+            });
+            drop(self.run_effects(state, &mut [], now));
+            for notice in notices {
+                // This thread may wait for room, because it holds no lock and the reactor always reads the queue.
+                let _ = self.context.notices.send(Box::new((self.id, notice)));
+            }
+            self.context.reactor.wake();
+            let socket = self.path.own();
+            if let Some(socket) = socket {
+                // A caller may still wait for data from this socket.
+                udp::wake_readers(socket);
+            }
+            let mut state = self.state.lock();
+            state.poller.leave(&self.waker, socket.map(AsFd::as_fd));
+            state.looks_after_end = Some(0);
+            drop(state);
+            self.context.timer.set(self, clock(), false);
+        });
+    }
+
+    /// Counts the messages that the peer has not acknowledged as lost, and returns their number.
+    fn count_losses(&self, state: &State) -> u64 {
+        let outbox = &state.session.outbox;
+        let (all, of_apps) = (outbox.unacknowledged(), outbox.unacknowledged_by_app());
+        self.context
+            .count(|counts| counts.messages_unacknowledged += all);
+        self.add_losses(&of_apps, false);
+        for (app, count) in of_apps {
+            let figures = self.context.registry.figures_of(&app);
+            figures.drop_for(DropReason::Unacknowledged, count);
+        }
+        all
+    }
+
+    /// Repeats the closing datagram. The first call sends nothing, because this node has just sent the datagram.
+    /// Returns `true` if the timer must call this function again.
+    #[cold]
+    pub(super) fn repeat_farewell(&self, state: &mut State, now: Instant) -> bool {
+        let has_room = !self.context.notices.is_full();
+        let Some(looks) = state.looks_after_end.filter(|_| has_room) else {
+            // Another thread is still ending the connection, or the reactor has no room for the last notice.
+            self.context.timer.set(self, now + RETRY_AFTER, false);
+            return true;
+        };
+        state.looks_after_end = Some(looks + 1);
+        if state.farewell.is_empty() {
+            return false;
+        }
+        if looks > 0 {
+            let _ = self.path.send(&state.farewell);
+        }
+        let next = CLOSE_REPEATS.get(looks);
+        if let Some(after) = next {
+            self.context.timer.set(self, now + *after, false);
+        }
+        next.is_some()
+    }
+
+    /// Drops the timer's reference to the connection. Then tells the node's main thread that the
+    /// connection is gone.
+    pub(super) fn leave(self: Arc<Self>) {
+        let (context, connection) = (Arc::clone(&self.context), self.id);
+        drop(self);
+        // Ignores an error. If the node's main thread has ended, nobody needs this report.
+        let gone = Box::new((connection, Notice::Gone));
+        let _ = context.notices.send_timeout(gone, GONE_PATIENCE);
+        context.reactor.wake();
+    }
+}

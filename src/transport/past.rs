@@ -1,0 +1,99 @@
+//! What a connection must know about earlier connections to the same peer: which of them still have messages under
+//! way, and which messages they have lost.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+
+use super::{Connection, session::outbox::MAX_REFUSALS};
+use crate::observe::rows::ConnectionState;
+
+/// For each application: the number of lost messages. If the map has more than [`MAX_REFUSALS`]
+/// entries, the connection removes the applications that are no longer registered.
+pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
+
+/// The number of lost messages from one application to one peer. The application learns about a
+/// loss when it calls `flush`. `told` is the number of lost messages that `flush` has already
+/// reported.
+///
+/// If several threads are waiting in `flush` when messages are lost, each call reports the loss. If
+/// no call is waiting, the next call reports the loss.
+#[derive(Debug, Default)]
+pub(crate) struct Loss {
+    pub(super) messages: u64,
+    pub(super) told: u64,
+    /// True if the peer refused the last of these messages, because it had no such application.
+    pub(super) was_refused: bool,
+}
+
+/// The information that a new connection needs about earlier connections to the same peer.
+#[derive(Default, Clone)]
+pub(crate) struct Past {
+    /// The lost messages. A message is lost if its connection ends before the peer has acknowledged
+    /// the message. Later connections to the same peer share this map.
+    losses: Losses,
+    /// Earlier connections to the same peer that may not have ended yet. Messages on these
+    /// connections must arrive before messages on this connection. The weak references do not keep
+    /// the connections alive.
+    pub(super) replaced: Vec<Weak<Connection>>,
+}
+
+/// The maximum number of replaced connections that a connection remembers. Two nodes normally have
+/// only one or two, because most of them end within seconds. The others have streams, but rarely
+/// messages for which a new message must wait.
+const MAX_REPLACED: usize = 16;
+
+impl Connection {
+    /// Returns the information that the next connection to the same peer needs. The information
+    /// includes this connection and the connections that it has replaced, because they may have
+    /// unfinished work.
+    #[cold]
+    pub(crate) fn past(&self) -> Past {
+        self.forget_gone();
+        let mut past = self.past.lock().clone();
+        if self.last_info().state != ConnectionState::Down {
+            past.replaced.push(self.weak());
+        }
+        let excess = past.replaced.len().saturating_sub(MAX_REPLACED);
+        past.replaced.drain(..excess);
+        past
+    }
+
+    /// Stores the information about earlier connections to the peer. The caller must do this before
+    /// any thread sends data on this connection.
+    #[cold]
+    pub(crate) fn inherit(&self, past: Past) {
+        *self.past.lock() = past;
+    }
+
+    /// Removes ended connections from `replaced`. Even a weak reference keeps the memory of an
+    /// ended connection allocated.
+    pub(super) fn forget_gone(&self) {
+        let replaced = &mut self.past.lock().replaced;
+        replaced.retain(|connection| connection.strong_count() > 0);
+    }
+
+    pub(super) fn losses(&self) -> Losses {
+        Arc::clone(&self.past.lock().losses)
+    }
+
+    #[cold]
+    pub(super) fn add_losses(&self, of_apps: &[(Arc<str>, u64)], was_refused: bool) {
+        let losses = self.losses();
+        let mut losses = losses.lock();
+        for (app, messages) in of_apps.iter().filter(|(_, messages)| *messages > 0) {
+            let loss = losses.entry(Arc::clone(app)).or_default();
+            loss.messages += messages;
+            loss.was_refused = was_refused;
+        }
+        if losses.len() > MAX_REFUSALS {
+            // An application that is no longer registered cannot call `flush`. So it never asks for
+            // its losses, and this code forgets them. The event about the end of the connection
+            // still reports the number of lost messages.
+            losses.retain(|app, _| self.context.registry.get(app).is_some());
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Remembers what the current thread is doing for the library, so that a call of the application can tell whether it
+//! may wait.
+
+use std::cell::Cell;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The thread belongs to the application, or runs a handler that may wait.
+    Free,
+    /// The thread runs an inline handler for the connection with this memory address, or for none.
+    Inline(Option<usize>),
+    /// The thread holds the lock of a connection. The only application code that can run now is a logger, which quiche
+    /// calls.
+    Locked,
+}
+
+thread_local! {
+    static ROLE: Cell<Role> = const { Cell::new(Role::Free) };
+}
+
+impl Role {
+    pub(super) fn current() -> Self {
+        ROLE.get()
+    }
+
+    /// Runs `act` in this role. The thread gets its earlier role back, even after a panic.
+    pub(super) fn play<T>(self, act: impl FnOnce() -> T) -> T {
+        let _earlier = Earlier(ROLE.replace(self));
+        act()
+    }
+}
+
+struct Earlier(Role);
+
+impl Drop for Earlier {
+    fn drop(&mut self) {
+        ROLE.set(self.0);
+    }
+}
+
+/// Returns true if this thread must not wait for a peer, because it may have to read the peer's answer itself.
+pub(crate) fn must_not_wait() -> bool {
+    Role::current() != Role::Free
+}
+
+/// Returns true if the caller is a logger that quiche has called.
+pub(crate) fn holds_lock() -> bool {
+    Role::current() == Role::Locked
+}
+
+/// Runs application code that must not wait for a peer.
+pub(crate) fn run_inline(act: impl FnOnce()) {
+    match Role::current() {
+        Role::Free => Role::Inline(None).play(act),
+        Role::Inline(_) | Role::Locked => act(),
+    }
+}
