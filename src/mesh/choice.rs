@@ -121,13 +121,13 @@ impl Mesh {
         boot: BootId,
     ) -> Result<(), (CloseCode, &'static str)> {
         let unknown = Peer::default();
-        let peer = self.peers.get(node).unwrap_or(&unknown);
+        let peer = self.peers.get(node).map_or(&unknown, Box::as_ref);
         let is_of_other = peer.boot.is_some_and(|known| known != boot);
         let is_crowded = peer.links.len() >= MAX_LINKS && !is_of_other;
         let is_counted = peer.links.is_empty() && !self.clingy.contains(node);
         // The peer may already send requests on the connection, and a refusal would end them. So this node
         // refuses it only if no other peer can make room, not even soon.
-        let can_make_room = || self.linked().any(|other| !self.is_needed(other));
+        let can_make_room = || self.linked().iter().any(|other| !self.is_needed(other));
         let is_full = is_counted && self.has_reached_limit(0) && !can_make_room();
         Err(if *node == self.me && boot == self.boot {
             (CloseCode::SelfDial, ITSELF)
@@ -284,16 +284,10 @@ impl Mesh {
         }
     }
 
-    /// Returns true if this node would be connected to as many peers as it may, with `fewer` less than now. Counts
-    /// the peers only if there are enough connections, because a node can know thousands of peers.
+    /// Returns true if this node would be connected to as many peers as it may, with `fewer` less than now.
     fn has_reached_limit(&self, fewer: usize) -> bool {
         let is_reached = |count: usize| count >= fewer && self.is_too_many(count - fewer);
-        is_reached(self.up) && is_reached(self.linked().count())
-    }
-
-    fn linked(&self) -> impl Iterator<Item = &NodeId> {
-        let linked = self.peers.iter().filter(|(_, peer)| !peer.links.is_empty());
-        linked.map(|(node, _)| node)
+        is_reached(self.up) && is_reached(self.linked().len())
     }
 
     /// Returns true if this node keeps its connection to the peer although it has too many.

@@ -174,7 +174,8 @@ impl Mesh {
     /// succeeds, or until `until`. If an earlier dial has failed, its pause still counts.
     pub fn ask(&mut self, now: Instant, node: &NodeId, until: Instant) {
         let peer = self.peers.get_mut(node);
-        let is_missed = |peer: &&mut Peer| peer.kind == PeerKind::Alive && peer.links.is_empty();
+        let is_missed =
+            |peer: &&mut Box<Peer>| peer.kind == PeerKind::Alive && peer.links.is_empty();
         let Some(peer) = peer.filter(is_missed) else {
             return;
         };
@@ -189,7 +190,7 @@ impl Mesh {
     /// dial.
     pub(super) fn schedule(&mut self, now: Instant, node: &NodeId, pace: Pace) {
         let wants_dial = |peer: &Peer| peer.addr.is_some() && self.wants_dial(now, node, peer);
-        let is_wanted = !self.stopped && self.peers.get(node).is_some_and(wants_dial);
+        let is_wanted = !self.stopped && self.peers.get(node).is_some_and(|peer| wants_dial(peer));
         let peer = self.peers.get_mut(node).filter(|_| is_wanted);
         let Some(peer) = peer else {
             self.set_due(node, None);
@@ -303,7 +304,7 @@ impl Mesh {
         let peer = &self.peers[node];
         let other = peer.taken_by.as_ref().and_then(|it| self.peers.get(it));
         let is_there = |it: &Peer| !it.links.is_empty() && it.addr == peer.addr;
-        let is_taken = peer.addr == Some(self.addr) || other.is_some_and(is_there);
+        let is_taken = peer.addr == Some(self.addr) || other.is_some_and(|it| is_there(it));
         is_taken && peer.kind == PeerKind::Gone
     }
 

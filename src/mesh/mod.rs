@@ -257,7 +257,8 @@ pub struct Mesh {
     boot: BootId,
     rng: Rng,
     last_connection: ConnectionId,
-    peers: BTreeMap<NodeId, Peer>,
+    /// The boxes keep the tree small, whose nodes are half empty.
+    peers: BTreeMap<NodeId, Box<Peer>>,
     /// The number of members that are alive, without this node.
     living: usize,
     near: Near,
@@ -481,8 +482,15 @@ impl Mesh {
 
     /// Returns the connected peers, each with the connection on which this node sends to the peer.
     pub fn connected(&self) -> impl Iterator<Item = (&NodeId, ConnectionId)> {
-        let peers = self.peers.iter();
-        peers.filter_map(|(node, peer)| Some((node, peer.connection()?)))
+        // Many callers never take an item, so the set is made only for the first one.
+        let linked = std::iter::once_with(|| self.linked()).flatten();
+        linked.filter_map(|node| Some((node, self.connection_to(node)?)))
+    }
+
+    /// Returns the peers that have a link. Looks at the connections, because a node can know thousands of peers.
+    fn linked(&self) -> BTreeSet<&NodeId> {
+        let links = self.connections.keys().filter_map(|id| self.link(*id));
+        links.map(|link| &link.node).collect()
     }
 
     /// Returns the living members that are near to `node`.

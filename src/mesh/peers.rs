@@ -10,6 +10,8 @@
 use std::{
     collections::VecDeque,
     net::SocketAddr,
+    ops::{Deref, DerefMut},
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
@@ -24,7 +26,7 @@ use crate::{
 /// hint.
 pub(super) const HINT_DIALS: u64 = 3;
 
-/// The maximum number of boot ids in [`Peer::superseded`]. When the list is full, this node drops
+/// The maximum number of boot ids in [`Contact::superseded`]. When the list is full, this node drops
 /// the oldest entry.
 const MAX_SUPERSEDED: usize = 8;
 
@@ -53,6 +55,32 @@ pub(super) struct Peer {
     /// The newest boot id that this node has learnt from gossip or from a handshake. A node gets a
     /// new boot id when its process restarts.
     pub(super) recorded_boot: Option<BootId>,
+    /// True if this node has reported the peer as connected, and not yet as disconnected.
+    pub(super) announced: bool,
+    /// True if this node must dial the peer, although the peer is connected. For example, the peer
+    /// may have restarted, or the connection may need new keys.
+    pub(super) verify: bool,
+    pub(super) failures: u32,
+    /// When the peer died or left. The pauses between the dials grow with its absence.
+    pub(super) gone_at: Option<Instant>,
+    /// True if the peer left. False if it died.
+    pub(super) has_left: bool,
+    /// When this node will dial the peer. Only `Mesh::set_due` changes this field, because
+    /// `Mesh::due` contains the same time.
+    pub(super) due: Option<Instant>,
+    /// Until this time, this node does not dial the peer, because the peer has the lower id and
+    /// dials first.
+    pub(super) grace_until: Option<Instant>,
+    /// True if the peer has ended the last connection to make room. This node then dials the peer
+    /// only for an application.
+    pub(super) has_given_way: bool,
+    /// Most members of a large cluster are never dialled, so the first change allocates this part.
+    contact: Option<Box<Contact>>,
+}
+
+/// What this node knows of a peer from dials and connections. Its fields can be used like those of [`Peer`].
+#[derive(Debug, Default)]
+pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
     /// After the peer has restarted, this node can still get connections to the peer's old process.
@@ -74,37 +102,33 @@ pub(super) struct Peer {
     /// connection id at that time. With these values, `Mesh::handle_used` recognises an older USE
     /// that arrives later.
     pub(super) used: Option<(Instant, ConnectionId)>,
-    /// True if this node has reported the peer as connected, and not yet as disconnected.
-    pub(super) announced: bool,
     pub(super) dialing: Option<ConnectionId>,
-    /// True if this node must dial the peer, although the peer is connected. For example, the peer
-    /// may have restarted, or the connection may need new keys.
-    pub(super) verify: bool,
     /// The earliest time for the next exchange of member lists, while the peer is considered dead.
     pub(super) ask_at: Option<Instant>,
     /// The connected node that now uses this peer's address. This node sets the field when it dials
     /// the peer and another node answers.
     pub(super) taken_by: Option<NodeId>,
-    pub(super) failures: u32,
-    /// When the peer died or left. The pauses between the dials grow with its absence.
-    pub(super) gone_at: Option<Instant>,
-    /// True if the peer left. False if it died.
-    pub(super) has_left: bool,
     /// How often this node has dialled the peer since the end of their last stable connection. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
     pub(super) dials: u64,
     pub(super) last_error: Option<String>,
-    /// When this node will dial the peer. Only `Mesh::set_due` changes this field, because
-    /// `Mesh::due` contains the same time.
-    pub(super) due: Option<Instant>,
-    /// Until this time, this node does not dial the peer, because the peer has the lower id and
-    /// dials first.
-    pub(super) grace_until: Option<Instant>,
     /// Until this time, an application needs a connection to the peer. `None` while there is one.
     pub(super) asked_until: Option<Instant>,
-    /// True if the peer has ended the last connection to make room. This node then dials the peer
-    /// only for an application.
-    pub(super) has_given_way: bool,
+}
+
+impl Deref for Peer {
+    type Target = Contact;
+
+    fn deref(&self) -> &Contact {
+        static NONE: LazyLock<Contact> = LazyLock::new(Contact::default);
+        self.contact.as_deref().unwrap_or_else(|| &NONE)
+    }
+}
+
+impl DerefMut for Peer {
+    fn deref_mut(&mut self) -> &mut Contact {
+        self.contact.get_or_insert_default()
+    }
 }
 
 impl Peer {
@@ -194,7 +218,7 @@ impl Mesh {
             peer.kind = PeerKind::Gone;
             peer.verify = false;
             peer.gone_at = Some(now);
-            peer.ask_at = None;
+            peer.contact.iter_mut().for_each(|it| it.ask_at = None);
             self.on_population(now, node, false);
         }
         self.schedule(now, node, Pace::Backoff);
