@@ -21,7 +21,7 @@ use std::{fs, path::Path, time::Duration};
 use crossbeam_channel::{after, select};
 use jiff::Timestamp;
 use nodosum::{
-    App, Node, NotReady, Ready, RegisterError,
+    App, Builder, Node, NotReady, Ready, RegisterError, StartError,
     unversioned::json::{self, Json},
 };
 use rustix::process::{DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setrlimit};
@@ -75,10 +75,10 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     // disturb the cluster, so this command must fail here.
     let socket = bind(&place(args.admin.path.as_deref(), identity.node())?)?;
     settings::publish(&settings);
-    let node = builder.start().map_err(start_failure)?;
+    let (node, _echo) = start_with_echo(builder, start_failure)?;
     let leave_timeout = args.leave_timeout;
     let served = serve(&node, args, socket);
-    let (_echo, server) = served.inspect_err(|_| drop(node.shutdown(leave_timeout)))?;
+    let server = served.inspect_err(|_| drop(node.shutdown(leave_timeout)))?;
     let mut upkeep = Upkeep::new(settings, seeds, Notify::from_env());
     let exit = wait_for_the_end(&node, &signals, &mut upkeep);
     upkeep.notify.send("STOPPING=1");
@@ -96,11 +96,10 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Registers the application `echo`, starts the admin server, and writes the ports file. After an error, the caller
+/// Starts the admin server, and writes the ports file. After an error, the caller
 /// must shut down the node.
-fn serve(node: &Node, args: &Run, socket: Bound) -> Result<(App, Server), Failure> {
+fn serve(node: &Node, args: &Run, socket: Bound) -> Result<Server, Failure> {
     let admin = socket.path.clone();
-    let echo = register_echo(node)?;
     let server = Server::start(node.clone(), socket)?;
     if let Some(path) = &args.ports_file
         && let Err(failure) = write_ports(path, node, &admin)
@@ -117,7 +116,7 @@ fn serve(node: &Node, args: &Run, socket: Bound) -> Result<(App, Server), Failur
         admin:% = admin.display();
         "running"
     );
-    Ok((echo, server))
+    Ok(server)
 }
 
 /// Writes the addresses of the node to the file that the user names with `--ports-file`.
@@ -193,14 +192,19 @@ pub(crate) fn raise_descriptor_limit() {
     }
 }
 
-/// Registers the built-in application `echo` and the built-in queries `echo` and `clock`.
+/// Starts a node with the built-in application `echo` and the built-in queries `echo` and `clock`.
 ///
 /// - The node answers requests and queries to `echo` with the bytes that it has received.
 /// - The node answers the query `clock` with its time.
 /// - If a message to `echo` arrives, the node sends no answer. It logs the sender and the size of the message at DEBUG.
-pub(crate) fn register_echo(node: &Node) -> Result<App, Failure> {
+pub(crate) fn start_with_echo(
+    builder: Builder,
+    refused: impl FnOnce(StartError) -> Failure,
+) -> Result<(Node, App), Failure> {
+    let failed = |error: RegisterError| Failure::failed(format!("{ECHO}: {error}"));
+    // So the first record names the application. In a large cluster, all members would otherwise need a second one.
+    let app = builder.register(ECHO).map_err(failed)?;
     let register = || {
-        let app = node.register(ECHO)?;
         app.on_request(ECHO_WORKERS, |request| Ok(request.payload.clone()))?;
         app.on_message(1, |message| {
             log::debug!(
@@ -208,13 +212,15 @@ pub(crate) fn register_echo(node: &Node) -> Result<App, Failure> {
                 app = ECHO, peer:% = message.from, bytes = message.payload.len();
                 "message received"
             );
-        })?;
-        node.on_query(ECHO, |query| Some(query.payload.clone()))?;
-        let nanos = || Timestamp::now().as_nanosecond();
-        node.on_query(CLOCK, move |_| Some(nanos().to_string().into()))?;
-        Ok(app)
+        })
     };
-    register().map_err(|error: RegisterError| Failure::failed(format!("{ECHO}: {error}")))
+    register().map_err(failed)?;
+    let node = builder.start().map_err(refused)?;
+    let nanos = || Timestamp::now().as_nanosecond();
+    node.on_query(ECHO, |query| Some(query.payload.clone()))
+        .and_then(|()| node.on_query(CLOCK, move |_| Some(nanos().to_string().into())))
+        .map_err(failed)?;
+    Ok((node, app))
 }
 
 #[cfg(test)]

@@ -208,8 +208,7 @@ impl Demo {
             None => builder.http(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
         };
         let refused = |error| Failure::failed(format!("{} did not start: {error}", dir.display()));
-        let node = builder.start().map_err(refused)?;
-        let echo = run::register_echo(&node)?;
+        let (node, echo) = run::start_with_echo(builder, refused)?;
         self.members.push(Member { node, echo });
         Ok(())
     }
