@@ -17,16 +17,15 @@
 )]
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{BufRead as _, BufReader, Write},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
-    sync::{Arc, Mutex, PoisonError},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use nodosum::{App, EventKind, Node, NodeId, ca::Authority, unversioned::Rng};
+use nodosum::{App, EventKind, Events, Node, NodeId, ca::Authority, unversioned::Rng};
 use serde_json::{Value, json};
 
 use super::load::raise_descriptor_limit;
@@ -66,8 +65,8 @@ fn name(index: usize) -> String {
 }
 
 /// Returns the time since 1970 in seconds, which all processes share.
-fn wall() -> f64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+fn wall(at: SystemTime) -> f64 {
+    let since = at.duration_since(UNIX_EPOCH);
     since.map_or(0.0, |since| since.as_secs_f64())
 }
 
@@ -209,8 +208,8 @@ pub(crate) fn run(crowd: &Crowd, own: &[&str], out: &mut dyn Write) -> Result<()
     )?;
     say("the same, 99th percentile", millis(part(0.99)))?;
 
+    let at = wall(SystemTime::now());
     drop(hosts.pop());
-    let at = wall();
     until(&mut hosts, &json!({"deaths": killed}), stay)?;
     let died = ask_all(&mut hosts, &json!("died"))?;
     let mut died: Vec<f64> = died
@@ -300,17 +299,27 @@ fn until(hosts: &mut [Host], question: &Value, wanted: usize) -> Result<(), Stri
     }
 }
 
-/// The members whose death a node has reported.
-#[derive(Debug, Default)]
-struct Seen {
-    dead: BTreeSet<NodeId>,
-    died_at: f64,
-}
-
 struct Member {
     node: Node,
     app: App,
-    seen: Arc<Mutex<Seen>>,
+    /// `None` until the cluster is whole.
+    events: Option<Events>,
+    /// When the node has reported the death of each member.
+    deaths: BTreeMap<NodeId, f64>,
+}
+
+impl Member {
+    /// Reads the new events. They have their own times, so no thread has to wait for them and disturb the nodes.
+    fn catch_up(&mut self) -> Result<(), String> {
+        while let Some(event) = self.events.as_ref().and_then(Events::try_recv) {
+            match event.kind {
+                EventKind::MemberDead { node, .. } => _ = self.deaths.insert(node, wall(event.at)),
+                EventKind::Lagged { .. } => return Err(format!("{} lost events", self.node.id())),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Runs some nodes of the cluster in this process, and answers the questions on standard input.
@@ -324,7 +333,7 @@ pub(crate) fn host(crowd: &Crowd, out: &mut dyn Write) -> Result<(), String> {
             let first = members.first().ok_or("no nodes")?;
             json!({"seed": first.node.quic_addr().to_string()})
         } else {
-            answer(&members, crowd.members, &question)?
+            answer(&mut members, crowd.members, &question)?
         };
         writeln!(out, "{answer}").map_err(text)?;
         out.flush().map_err(text)?;
@@ -348,39 +357,26 @@ fn begin(crowd: &Crowd, question: &Value) -> Result<Vec<Member>, String> {
             .seeds(question["seed"].as_str())
             .start()
             .map_err(text)?;
-        let seen = Arc::new(Mutex::new(Seen::default()));
-        Ok(Member { node, app, seen })
+        Ok(Member {
+            node,
+            app,
+            events: None,
+            deaths: BTreeMap::new(),
+        })
     };
     (index("from")..index("to")).map(start).collect()
 }
 
-/// Notes from now on who dies.
-fn watch(node: &Node, seen: &Mutex<Seen>) {
-    let events = node.events();
-    while let Some(event) = events.recv() {
-        if let EventKind::MemberDead { node, .. } = event.kind {
-            let mut seen = lock(seen);
-            seen.dead.insert(node);
-            seen.died_at = wall();
-        }
-    }
-}
-
-fn lock(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn answer(members: &[Member], all: usize, question: &Value) -> Result<Value, String> {
-    let seen = || members.iter().map(|member| lock(&member.seen));
+fn answer(members: &mut [Member], all: usize, question: &Value) -> Result<Value, String> {
+    members.iter_mut().try_for_each(Member::catch_up)?;
     Ok(match question {
         Value::String(what) if what == "whole" => {
             let is_whole = |member: &&Member| member.node.status().members.alive == all;
             json!(members.iter().filter(is_whole).count())
         }
         Value::String(what) if what == "watch" => {
-            for Member { node, seen, .. } in members {
-                let (node, seen) = (node.clone(), Arc::clone(seen));
-                thread::spawn(move || watch(&node, &seen));
+            for member in members {
+                member.events = Some(member.node.events());
             }
             Value::Null
         }
@@ -389,24 +385,27 @@ fn answer(members: &[Member], all: usize, question: &Value) -> Result<Value, Str
             json!(members.iter().map(alive).collect::<Vec<_>>())
         }
         Value::String(what) if what == "died" => {
-            json!(seen().map(|seen| seen.died_at).collect::<Vec<_>>())
+            let last = |member: &Member| member.deaths.values().copied().fold(0.0, f64::max);
+            json!(members.iter().map(last).collect::<Vec<_>>())
         }
         Value::String(what) if what == "links" => {
             json!(members.iter().map(|member| member.node.peers().len()).max())
         }
         question if question["deaths"].is_u64() => {
             let wanted = question["deaths"].as_u64().unwrap_or(0) as usize;
-            json!(seen().filter(|seen| seen.dead.len() >= wanted).count())
+            json!(
+                members
+                    .iter()
+                    .filter(|it| it.deaths.len() >= wanted)
+                    .count()
+            )
         }
         question if question["wrong"].is_u64() => {
             let stay = question["wrong"].as_u64().unwrap_or(0) as usize;
             let living: BTreeSet<String> = (0..stay).map(name).collect();
             let is_wrong = |node: &&NodeId| living.contains(node.as_str());
-            json!(
-                seen()
-                    .map(|seen| seen.dead.iter().filter(is_wrong).count())
-                    .sum::<usize>()
-            )
+            let dead = members.iter().flat_map(|member| member.deaths.keys());
+            json!(dead.filter(is_wrong).count())
         }
         question => json!(requests(members, question)?),
     })
