@@ -43,7 +43,7 @@ const fn promise(
     }
 }
 
-const PROMISES: [Promise; 15] = {
+const PROMISES: [Promise; 19] = {
     use Candidate::{Nodosum, WithoutEvidence};
     use Limit::{AtLeast, AtMost, OfOther, Published};
     [
@@ -116,6 +116,10 @@ const PROMISES: [Promise; 15] = {
         ),
         promise("E14", "known_within_1_s", 3_600, Nodosum, AtLeast(100.0)),
         promise("E15", "longest_turn_", 10_000, Nodosum, AtMost(50.0)),
+        promise("E16", "joined_after", 1_000, Nodosum, AtMost(60.0)),
+        promise("E16", "crash_mistakes", 1_000, Nodosum, AtMost(0.0)),
+        promise("E16", "healed_after", 1_000, Nodosum, AtMost(60.0)),
+        promise("E16", "connections_at_most", 1_000, Nodosum, AtMost(32.0)),
     ]
 };
 

@@ -38,14 +38,16 @@ pub(super) enum Belief {
     Left,
 }
 
+type Doubts = [Option<Instant>; Doubt::ALL.len()];
+
 /// Data that few members need.
 #[derive(Debug, Default)]
 pub(super) struct Rare {
     /// The statement by which an operator forced the member out. The statement takes effect when this node considers
     /// the member dead.
-    pub(super) forced: Option<ForcedLeave>,
+    pub(super) forced: Option<Box<ForcedLeave>>,
     /// The time of the last doubt of each kind. A doubt is a sign on a connection that the member may be dead.
-    doubts: [Option<Instant>; Doubt::ALL.len()],
+    doubts: Option<Box<Doubts>>,
     /// The time when this node last used all ways to probe the member: datagram, helpers and connection.
     pub(super) hurried_at: Option<Instant>,
     /// The time when this node last told the member about an accusation that this node does not believe. The member can
@@ -228,7 +230,7 @@ impl Member {
     }
 
     pub(super) fn forced(&self) -> Option<&ForcedLeave> {
-        self.rare().forced.as_ref()
+        self.rare().forced.as_deref()
     }
 
     pub(super) fn drop_forced(&mut self) {
@@ -288,7 +290,7 @@ impl Member {
 
     pub(super) fn note_doubt(&mut self, doubt: Doubt, now: Instant) {
         let rare = self.rare_mut();
-        rare.doubts[doubt as usize] = Some(now);
+        rare.doubts.get_or_insert_default()[doubt as usize] = Some(now);
         rare.is_doubtful = true;
         rare.is_refused |= doubt == Doubt::Refused;
     }
@@ -320,7 +322,7 @@ impl Member {
 
     /// Returns the time of the last answer, and the time of the last doubt of each kind.
     pub(super) fn evidence(&self) -> Evidence {
-        let doubts = Doubt::ALL.into_iter().zip(self.rare().doubts);
+        let doubts = Doubt::ALL.into_iter().zip(self.doubts());
         Evidence {
             last_answer: self.answered_at,
             doubts: doubts
@@ -336,12 +338,16 @@ impl Member {
 
     /// Returns true if this node has lost its connection to the member, and has heard nothing from the member since.
     pub(super) fn is_lost(&self) -> bool {
-        let doubts = [Doubt::Refused, Doubt::Lost].map(|doubt| self.rare().doubts[doubt as usize]);
+        let doubts = [Doubt::Refused, Doubt::Lost].map(|doubt| self.doubts()[doubt as usize]);
         doubts.into_iter().max() > Some(self.answered_at)
     }
 
+    fn doubts(&self) -> Doubts {
+        self.rare().doubts.as_deref().copied().unwrap_or_default()
+    }
+
     fn last_doubt_at(&self) -> Option<Instant> {
-        self.rare().doubts.into_iter().max()?
+        self.doubts().into_iter().max()?
     }
 
     /// Returns whether the member has answered recently and has caused no doubt since then. The answer counts as recent

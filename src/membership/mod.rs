@@ -128,6 +128,9 @@ pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
 /// time: one member accuses the slow member, and two confirm the accusation.
 const DOUBT_ASKERS: usize = 3;
 
+/// The number of members that usually have a connection to a member of a large cluster.
+const WATCHERS: usize = 8;
+
 /// If members answer this many consecutive probes only over connections, [`Swim::is_gossip_blocked`] returns `true`. A
 /// lower number would cause false reports for two reasons. Datagrams can get lost by chance. And in a small cluster,
 /// several consecutive probes can go to the same member. Then perhaps only the host of this member blocks gossip.
@@ -358,7 +361,7 @@ impl Swim {
         };
         let node = forced.node.clone();
         let (dead, hearsay) = (!member.is_live(), member.hearsay);
-        member.rare_mut().forced = Some(forced);
+        member.rare_mut().forced = Some(Box::new(forced));
         if dead && hearsay && self.config.rules.own {
             let soon = self.rng.between(Duration::ZERO, self.config.probe_interval);
             self.check_by(now + soon, &node);
@@ -536,8 +539,12 @@ impl Swim {
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
         // If a member is slow, all other members notice this at the same time. If all of them probed the slow member,
         // one lost answer would be enough to begin a suspicion. So only a few random members start a probe. This also
-        // limits the number of probes in a large cluster.
-        let others = live.saturating_sub(1);
+        // limits the number of probes. In a large cluster, only the few members that have a connection notice anything.
+        let others = if self.is_large() {
+            WATCHERS
+        } else {
+            live.saturating_sub(1)
+        };
         is_deaf || (others > DOUBT_ASKERS && self.rng.index(others) >= DOUBT_ASKERS)
     }
 

@@ -99,6 +99,8 @@ pub(super) struct Relay {
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     pub(super) own: BTreeMap<u32, Probe>,
+    /// The number of the probe in `own` for each target.
+    by_target: BTreeMap<NodeId, u32>,
     relays: BTreeMap<u32, Relay>,
     last_seq: u32,
 }
@@ -148,8 +150,7 @@ impl Probes {
     /// Returns the sequence number of the running probe of `node`. A member is never the target of two running
     /// probes.
     pub(super) fn of(&self, node: &NodeId) -> Option<u32> {
-        let mut own = self.own.iter();
-        own.find_map(|(seq, probe)| (probe.target == *node).then_some(*seq))
+        self.by_target.get(node).copied()
     }
 
     pub(super) fn is_probing(&self, node: &NodeId) -> bool {
@@ -293,10 +294,15 @@ impl Swim {
     /// Returns whether this node may start another check (an additional probe) now. If too many checks are running,
     /// returns false, and plans the check of `node` for a random time soon after `now`.
     fn may_check(&mut self, now: Instant, node: &NodeId) -> bool {
-        if self.probes.count(Purpose::Check) < MAX_CHECKS {
+        if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        let (soonest, latest) = (self.config.probe_timeout, self.config.probe_interval);
+        // The more suspects wait, the later a place becomes free.
+        let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
+        let (soonest, latest) = (
+            self.config.probe_timeout,
+            self.config.probe_interval * batches as u32,
+        );
         let again = now + self.rng.between(soonest, latest);
         self.timers.set(Timer::Check(node.clone()), again);
         false
@@ -392,11 +398,9 @@ impl Swim {
         let seq = self.probes.next_seq();
         let interval = self.config.probe_interval;
         let longest = match self.is_probed_by_all(&target) {
-            // Without helpers, there is nothing to wait for after the time of the first ping. Others have had the same
-            // experience, so this node's own health matters less.
-            true => self
-                .scaled(self.config.hasty_probe())
-                .min(interval + self.slack() * 2),
+            // Others have had the same experience, so this node's own health does not matter. The probe ends together
+            // with the shortest suspicion.
+            true => interval + self.slack(),
             false => self.scaled(interval),
         };
         let end = now + longest;
@@ -410,6 +414,7 @@ impl Swim {
             nacks: BTreeSet::new(),
         };
         self.probes.own.insert(seq, probe);
+        self.probes.by_target.insert(target.clone(), seq);
         let timeout = now + self.config.probe_timeout + self.slack();
         self.timers.set(Timer::ProbeDirect(seq), timeout);
         self.timers.set(Timer::ProbeEnd(seq), end);
@@ -459,7 +464,9 @@ impl Swim {
     fn end_probe(&mut self, seq: u32) -> Option<Probe> {
         self.timers.cancel(&Timer::ProbeDirect(seq));
         self.timers.cancel(&Timer::ProbeEnd(seq));
-        self.probes.own.remove(&seq)
+        let probe = self.probes.own.remove(&seq)?;
+        self.probes.by_target.remove(&probe.target);
+        Some(probe)
     }
 
     /// Stops all probes that this node makes for itself. These probes neither succeed nor fail. Returns the targets

@@ -258,6 +258,19 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
+    /// Spreads a statement that most members have already heard. So this node sends it only a few times.
+    pub(super) fn repeat_statement(&mut self, now: Instant, node: &NodeId, statement: &Statement) {
+        let news = message::encode_statement(Some(&self.id), statement);
+        let most = self.config.retransmits(self.members.live());
+        self.spread(
+            now,
+            node.clone(),
+            Kind::Statement,
+            news,
+            most.saturating_sub(MIN_TRANSMITS),
+        );
+    }
+
     fn spread(&mut self, now: Instant, node: NodeId, kind: Kind, news: Vec<u8>, transmits: u32) {
         if news.len() > self.config.max_payload_bytes {
             self.counters.oversized_news += 1;
@@ -340,7 +353,8 @@ impl Swim {
         let Some(member) = self.members.get(to) else {
             return;
         };
-        let is_refused = member.is_refused();
+        let is_condemned = member.suspicion().is_some_and(|it| it.is_condemned);
+        let is_gone = member.is_refused() || is_condemned && self.is_large();
         let mut payload = message::encode_body(body);
         let statement = statement_about(member, &self.id);
         if let Some(statement) = statement.filter(|_| self.config.rules.buddy) {
@@ -355,9 +369,8 @@ impl Swim {
                 payload.extend(statement);
             }
         }
-        // Adds no news if the member's port is closed. No process there receives the news, but the news would count
-        // as sent.
-        if !is_refused {
+        // Adds no news if the member is probably gone, because the news would count as sent.
+        if !is_gone {
             let max_transmits = self.config.retransmits(self.members.live());
             let max_bytes = self.config.max_payload_bytes;
             let events = &mut self.user_events.queue;

@@ -62,7 +62,8 @@ pub(super) struct Suspicion {
     waits: Waits,
     /// The members that have confirmed the suspicion, at most `waits.wanted`.
     confirmers: BTreeSet<NodeId>,
-    is_condemned: bool,
+    /// True if another member has declared the accused member dead.
+    pub(super) is_condemned: bool,
     /// True if the accused member's host has reported a closed port, and the member has not answered after that.
     pub(super) is_refused: bool,
     /// The number of failed probes by this node. An answer from the accused member sets this number to 0.

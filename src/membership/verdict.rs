@@ -41,8 +41,9 @@
 //! believes, not what it has observed. So an accusation in a sync never counts as a false alarm.
 //!
 //! **Large clusters.** If the cluster has more members than this node can have connections, it sees few closed ports
-//! itself. There, a suspicion begins only with members that are or were connected to the suspect. All others probe the
-//! suspect as soon as a member has declared it dead. If that fails, they do not wait any longer.
+//! itself. There, a suspicion begins only with members that are or were connected to the suspect. The few members that
+//! hear the accusation tell the suspect, and nobody else. Only a declaration of death spreads to all members. Each of
+//! them then probes the member. If that fails, it does not wait any longer.
 //!
 //! # How long it takes to detect a crash
 //!
@@ -160,6 +161,8 @@ impl Swim {
             self.counters.unknown_members += 1;
             return false;
         };
+        // Timers and news keep the name. The copy in the table is shared, and the one in the message is not.
+        let node = &member.node().clone();
         let memory = self.config.refutation_memory();
         let is_doubtful = own && by.is_some_and(|by| by.raises_false_alarms(now, memory));
         let is_dead = matches!(statement, Statement::Dead(_));
@@ -185,8 +188,10 @@ impl Swim {
                 self.suspect(now, node, accuser.clone(), first_hand);
                 if is_dead {
                     self.condemn(now, node, accuser);
+                } else if self.is_large() {
+                    self.warn_accused(now, node, statement);
                 }
-                true
+                is_dead || !self.is_large()
             }
             Belief::Suspect(suspicion) => {
                 if first_hand && suspicion.is_fast() {
@@ -276,9 +281,7 @@ impl Swim {
         if is_shortened && self.is_large() {
             // Now this node also probes the suspect. If all members did so after each accusation, a single slow member
             // would get thousands of pings.
-            let soon = self.config.probe_interval / 4;
-            let wait = self.rng.between(Duration::ZERO, soon);
-            self.check_by(now + wait, node);
+            self.ask_soon(now, node);
         }
         is_shortened
     }
@@ -364,10 +367,14 @@ impl Swim {
         [record, verdict]
     }
 
-    /// Tells other members by gossip that this node suspects `node`.
+    /// Tells other members by gossip that this node suspects `node`. In a large cluster, a closed port makes this a
+    /// verdict, because only a verdict reaches all members. Each of them still probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
-            let statement = Statement::Suspect(member.accusation(&self.id));
+            let statement = match self.is_large() && member.is_refused() {
+                true => Statement::Dead(member.accusation(&self.id)),
+                false => Statement::Suspect(member.accusation(&self.id)),
+            };
             self.spread_statement(now, node, &statement);
         }
     }
@@ -509,9 +516,14 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
+        // In a large cluster, this node has been passing on the verdict of another member for a while.
+        let is_known = self.is_large() && suspicion.is_condemned;
         let verdict = Statement::Dead(member.accusation(&self.id));
         self.declare_dead(now, node, by, Ending::Dead { fast });
-        self.spread_statement(now, node, &verdict);
+        match is_known {
+            true => self.repeat_statement(now, node, &verdict),
+            false => self.spread_statement(now, node, &verdict),
+        }
         self.force_out_if_asked(now, node);
     }
 
