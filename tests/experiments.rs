@@ -23,10 +23,14 @@ use experiments::{Context, EXPERIMENTS};
 use report::{Findings, Row};
 
 fn play(name: &str) -> Findings {
+    play_with(name, None)
+}
+
+fn play_with(name: &str, nodes: Option<usize>) -> Findings {
     let context = Context {
         quick: true,
         threads: 2,
-        nodes: None,
+        nodes,
         tens: std::sync::OnceLock::new(),
     };
     let (.., run) = EXPERIMENTS
@@ -58,6 +62,16 @@ fn evidence_makes_a_crash_known_sooner_than_the_model_knows_it() {
     let findings = play("E2");
     let row = row(&findings, "known_everywhere_p50");
     assert!(row.nodosum < row.model, "{row:?}");
+}
+
+#[test]
+fn a_large_cluster_notices_crashes_in_seconds_and_a_silent_half_in_a_minute() {
+    let findings = play_with("E16", Some(200));
+    let ours = |metric| row(&findings, metric).nodosum;
+    assert!(ours("crash_known_after").is_some_and(|seconds| seconds <= 5.0));
+    assert_eq!(ours("crash_mistakes"), Some(0.0));
+    // No host refuses a datagram here, and only few members have a connection on which they notice the silence.
+    assert_eq!(ours("parted_from_the_first"), Some(100.0));
 }
 
 #[test]

@@ -541,7 +541,7 @@ impl Swim {
         // one lost answer would be enough to begin a suspicion. So only a few random members start a probe. This also
         // limits the number of probes. In a large cluster, only the few members that have a connection notice anything.
         let others = if self.is_large() {
-            WATCHERS
+            WATCHERS.min(self.config.max_connections)
         } else {
             live.saturating_sub(1)
         };

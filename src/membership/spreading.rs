@@ -258,20 +258,23 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Spreads a statement that most members have already heard. So this node sends it only a few times.
-    pub(super) fn repeat_statement(&mut self, now: Instant, node: &NodeId, statement: &Statement) {
-        let news = message::encode_statement(Some(&self.id), statement);
+    /// Returns how many transmissions of the verdict on a condemned member count as done. A few always remain, for the
+    /// members that have missed it.
+    pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
-        self.spread(
-            now,
-            node.clone(),
-            Kind::Statement,
-            news,
-            most.saturating_sub(MIN_TRANSMITS),
-        );
+        let rank = self.news.rank_of(node, Kind::Statement);
+        let sent = rank.map_or(most, |(transmits, ..)| transmits);
+        sent.min(most.saturating_sub(MIN_TRANSMITS))
     }
 
-    fn spread(&mut self, now: Instant, node: NodeId, kind: Kind, news: Vec<u8>, transmits: u32) {
+    pub(super) fn spread(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        kind: Kind,
+        news: Vec<u8>,
+        transmits: u32,
+    ) {
         if news.len() > self.config.max_payload_bytes {
             self.counters.oversized_news += 1;
             self.news.remove(&node, kind);
@@ -354,7 +357,8 @@ impl Swim {
             return;
         };
         let is_condemned = member.suspicion().is_some_and(|it| it.is_condemned);
-        let is_gone = member.is_refused() || is_condemned && self.is_large();
+        let is_last_probe = is_condemned && self.is_large() && matches!(body, Body::Ping { .. });
+        let is_gone = member.is_refused() || is_last_probe;
         let mut payload = message::encode_body(body);
         let statement = statement_about(member, &self.id);
         if let Some(statement) = statement.filter(|_| self.config.rules.buddy) {

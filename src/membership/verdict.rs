@@ -42,8 +42,9 @@
 //!
 //! **Large clusters.** If the cluster has more members than this node can have connections, it sees few closed ports
 //! itself. There, a suspicion begins only with members that are or were connected to the suspect. The few members that
-//! hear the accusation tell the suspect, and nobody else. Only a declaration of death spreads to all members. Each of
-//! them then probes the member. If that fails, it does not wait any longer.
+//! hear the accusation tell the suspect, and nobody else. Only a verdict spreads to all members. A member
+//! gives it after its suspicion, or after one failed probe of a closed port. Each member then probes the suspect. If that
+//! fails and no refutation comes within one probe interval, the suspect is dead.
 //!
 //! # How long it takes to detect a crash
 //!
@@ -517,13 +518,14 @@ impl Swim {
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
         // In a large cluster, this node has been passing on the verdict of another member for a while.
-        let is_known = self.is_large() && suspicion.is_condemned;
+        let sent = match self.is_large() && suspicion.is_condemned {
+            true => self.verdicts_sent(node),
+            false => 0,
+        };
         let verdict = Statement::Dead(member.accusation(&self.id));
         self.declare_dead(now, node, by, Ending::Dead { fast });
-        match is_known {
-            true => self.repeat_statement(now, node, &verdict),
-            false => self.spread_statement(now, node, &verdict),
-        }
+        let news = message::encode_statement(Some(&self.id), &verdict);
+        self.spread(now, node.clone(), Kind::Statement, news, sent);
         self.force_out_if_asked(now, node);
     }
 
