@@ -511,7 +511,11 @@ impl Connection {
         if !state.session.outbox.push_datagram(datagram) {
             return Err(full());
         }
-        self.send_queued(state);
+        // The worker may not get a processor before the queue is full.
+        match state.session.outbox.has_many_datagrams() {
+            true => self.send_now(state, clock()),
+            false => self.send_queued(state),
+        }
         Ok(())
     }
 

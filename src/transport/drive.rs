@@ -22,7 +22,7 @@ use std::{
 use crossbeam_channel::TrySendError;
 
 use super::{
-    Command, Connection, Notice, buffers,
+    Change, Command, Connection, Notice, buffers,
     connection::{Guard, State, clock},
     delivery::Here,
     reader::Reader,
@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     sys::{
-        threads::{self, catch},
+        threads::catch,
         udp::{self, Received},
         waker::{Interest, PollSet, Poller, Woken, rest_after},
     },
@@ -47,6 +47,10 @@ use crate::{
 /// `MAX_RECEIVES` is the maximum number of system calls.
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
+
+/// The maximum number of system calls that send in one turn. Then the worker goes on. Without this limit, the data of
+/// other threads could keep a caller beyond its deadline, or keep the timer from all other connections.
+const MAX_SENDS: usize = 64;
 
 /// If only a few bytes have arrived, the socket is probably empty. So the thread does not read the
 /// socket again. Only once in `LOOK_FOR_MORE` turns, the thread checks whether there is more data.
@@ -104,6 +108,11 @@ impl Connection {
             drop(state);
             return self.waker.wake();
         }
+        self.send_now(state, now);
+    }
+
+    /// Sends what waits in the outbox, even if it was left to the worker.
+    pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
 
@@ -123,15 +132,13 @@ impl Connection {
     }
 
     /// Does the same as [`with_session`](Self::with_session) for a call that cannot fail. If this thread cannot take
-    /// the lock, another one does the work.
+    /// the lock, the worker does the work.
     pub(super) fn change(&self, act: impl FnOnce(&mut Session, Instant) + Send + 'static) {
         self.note_use();
-        let change = |it: &Self| _ = it.with_session(|session, turn| act(session, turn.now));
-        if !holds_lock() {
-            change(self);
-        } else if let Some(connection) = self.weak().upgrade() {
-            // Without a thread, the stream or request stays until the connection ends.
-            let _ = threads::spawn("nd-work-0", move || change(&connection));
+        if holds_lock() {
+            self.command(Command::Change(Change(Box::new(act))));
+        } else {
+            self.with_session(|session, turn| act(session, turn.now));
         }
     }
 
@@ -167,17 +174,22 @@ impl Connection {
             state.has_more = true;
             return self.watch(state);
         };
+        let mut sends_left = MAX_SENDS;
         while !state.is_over() {
             state.has_more = false;
             state.session.pace.must_send |= sender.is_full();
             state.session.write(now);
             self.wake_waiters(&mut state.session);
-            while !state.is_over() && state.session.must_send() {
-                self.send_packets(state, &mut sender, buffer, now);
+            while !state.is_over() && sends_left > 0 && state.session.must_send() {
+                self.send_packets(state, &mut sender, &mut sends_left, buffer, now);
                 // The peer needs the last packets of the handshake to read why it is refused.
                 state.session.refuse_certificate();
             }
-            if !state.has_more {
+            if sends_left == 0 {
+                (state.has_more, state.session.pace.must_send) = (true, true);
+                self.waker.wake();
+            }
+            if !state.has_more || sends_left == 0 {
                 break;
             }
             now = clock();
@@ -188,11 +200,12 @@ impl Connection {
         }
     }
 
-    /// Sends the packets that QUIC makes, until it has no more or the socket is full.
+    /// Sends the packets that QUIC makes, until it has no more, the socket is full or no sends are left.
     fn send_packets(
         &self,
         state: &mut Guard<'_>,
         sender: &mut Sender,
+        sends_left: &mut usize,
         buffer: &mut [u8],
         now: Instant,
     ) {
@@ -201,7 +214,7 @@ impl Connection {
             sender.clear();
         }
         let mut was_refused = sender.is_full() && sender.retry(&self.path);
-        while !sender.is_full() && !state.is_over() {
+        while !sender.is_full() && !state.is_over() && *sends_left > 0 {
             let batch = state.session.fill(buffer, sender.gso, now);
             let datagrams = &buffer[..batch.bytes];
             if datagrams.is_empty() {
@@ -212,6 +225,8 @@ impl Connection {
             }
             was_refused |=
                 Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment));
+            // The worker ends a closed connection, so its last datagram must not be left to the worker.
+            *sends_left -= usize::from(!state.session.is_closing());
             if batch.is_last {
                 break;
             }
@@ -224,8 +239,8 @@ impl Connection {
     /// Reports to the reactor, makes sure that a thread reads the socket, and sets the timer.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
         let retry = now + RETRY_AFTER;
-        // The worker notices room in the socket only while it watches the socket. So the timer tries again, too.
-        let full = state.is_socket_full().then_some(retry);
+        // The worker may be busy, or may not watch the socket. So the timer tries to send the rest, too.
+        let full = (state.is_socket_full() || state.has_more).then_some(retry);
         let untold = self.tell_reactor(&mut state.session).then_some(retry);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
@@ -335,6 +350,7 @@ impl Connection {
     ) {
         let (buffer, now) = (&mut buffers::take().0, clock());
         self.contain(move || {
+            self.make_room(&mut state.session, now);
             let mut reads =
                 is_alone && !is_done(&mut state, now) && self.may_block(&state, now, deadline);
             if reads {
@@ -348,6 +364,15 @@ impl Connection {
                 reads = self.read_once(socket, deadline, &mut is_done, buffer);
             }
         });
+    }
+
+    /// Gives QUIC the waiting data before the end of the turn if a thread waits for room. This may be the calling thread,
+    /// which must not wait in a receive for room that it has made itself.
+    fn make_room(&self, session: &mut Session, now: Instant) {
+        if !session.outbox.writers.is_empty() {
+            session.write(now);
+            self.wake_waiters(session);
+        }
     }
 
     /// Returns whether a thread may wait in a receive until data arrives. Such a receive can last for
@@ -374,6 +399,7 @@ impl Connection {
         let has_received = self.take_received(&mut state, socket, received, buffer, now);
         self.react(&mut state, buffer, now, Vec::new());
         let mut state = self.run_effects(state, buffer, now);
+        self.make_room(&mut state.session, now);
         if is_done(&mut state, now) {
             let asked_at = state.delivery.asked_at;
             let is_quiet = asked_at.is_none_or(|at| now > at + QUIET_AFTER);

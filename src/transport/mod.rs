@@ -466,10 +466,22 @@ pub(crate) enum Command {
     StartSync(Vec<Vec<u8>>),
     /// The peer has sent its member table on this stream. Answer with these frames.
     AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
+    /// Do what a thread could not do itself, because it held the lock of a connection.
+    Change(Change),
     /// End the connection without informing the peer, like a killed process.
     Abandon,
     #[cfg(test)]
     Panic,
+}
+
+type Act = dyn FnOnce(&mut session::Session, Instant) + Send;
+
+pub(crate) struct Change(Box<Act>);
+
+impl std::fmt::Debug for Change {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Change")
+    }
 }
 
 #[cfg(test)]

@@ -340,6 +340,7 @@ impl Session {
                     self.outbox.push_control(frame);
                 }
             }
+            Command::Change(change) => (change.0)(self, turn.now),
             Command::Accept => self.accept(turn.now),
             Command::Use if self.phase == Phase::Up => {
                 self.outbox.push_control(Control::Use(true));

@@ -661,6 +661,10 @@ impl Outbox {
         streams.any(Outgoing::has_work) || !self.resets.is_empty() || !self.datagrams.is_empty()
     }
 
+    pub(crate) fn has_many_datagrams(&self) -> bool {
+        self.datagrams.len() > DATAGRAM_QUEUE / 2
+    }
+
     /// Queues a datagram of an application. Returns `false` if the queue is full.
     pub(crate) fn push_datagram(&mut self, datagram: Vec<u8>) -> bool {
         let has_room = self.datagrams.len() < DATAGRAM_QUEUE;
