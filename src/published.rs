@@ -297,7 +297,7 @@ impl Snapshot {
     /// Wakes all waiting threads. Takes the lock `stage` first, so that no thread misses the change. A thread
     /// that waits for a change holds this lock while it checks the state. The thread releases the lock only
     /// when it falls asleep.
-    fn wake(&self) {
+    pub(crate) fn wake(&self) {
         let stage = self.stage.lock();
         self.changes.fetch_add(1, Relaxed);
         drop(stage);
@@ -410,36 +410,61 @@ impl Snapshot {
         let mut ask_at = now();
         let look = || {
             let found = self.peer(to);
-            if found.is_none() && now() >= ask_at {
-                // Asks again, because a connection can give way before this thread has found it.
-                self.ask(to, deadline);
-                ask_at = now() + LOOK_AGAIN;
-            }
-            let may_come = matches!(self.stage(), Stage::Joining | Stage::Started)
-                && self
-                    .row(to)
-                    .is_some_and(|row| row.is_member(|it| it.status.is_here()));
-            (found.is_some() || !may_come).then_some(found)
+            (found.is_some() || !self.is_coming(to, deadline, &mut ask_at)).then_some(found)
         };
         let found = self.await_change(deadline, look).flatten();
         found.map_or_else(|| self.connection(to), Ok)
     }
 
+    /// Returns true if there is no connection to `to` yet, but one may come by `deadline`. Asks for it at `ask_at` and
+    /// again later, because a connection can give way before the caller has found it.
+    pub(crate) fn is_coming(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
+        let now = now();
+        if now >= deadline || self.peers.read().contains_key(to) {
+            return false;
+        }
+        if now >= *ask_at {
+            self.ask(to, deadline);
+            *ask_at = now + LOOK_AGAIN;
+        }
+        self.may_connect(to)
+    }
+
+    /// Returns true if this node is running and `to` may be alive.
+    pub(crate) fn may_connect(&self, to: &NodeId) -> bool {
+        let is_here = |row: Arc<Row>| row.is_member(|it| it.status.is_here());
+        matches!(self.stage(), Stage::Joining | Stage::Started) && self.row(to).is_some_and(is_here)
+    }
+
     /// Calls `look` after each change until it returns a value, but not after `deadline`. `look` can need the locks of
     /// this module, so this function holds none meanwhile.
-    fn await_change<T>(&self, deadline: Instant, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    pub(crate) fn await_change<T>(
+        &self,
+        deadline: Instant,
+        mut look: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
         loop {
-            let (seen, is_late) = (self.changes.load(Relaxed), now() >= deadline);
+            let (seen, is_late) = (self.changes(), now() >= deadline);
             let found = look();
             if found.is_some() || is_late {
                 return found;
             }
-            // Nobody wakes this thread when the list of applications of a node changes. So it looks again.
-            let until = deadline.min(now() + LOOK_AGAIN);
-            let mut stage = self.stage.lock();
-            if self.changes.load(Relaxed) == seen {
-                self.changed.wait_until(&mut stage, until);
-            }
+            self.await_news(seen, deadline);
+        }
+    }
+
+    /// Returns the number of changes so far.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Relaxed)
+    }
+
+    /// Waits until there are more changes than `seen`, but not after `deadline`. Can return earlier.
+    pub(crate) fn await_news(&self, seen: u64, deadline: Instant) {
+        // Nobody wakes this thread when the list of applications of a node changes. So it looks again.
+        let until = deadline.min(now() + LOOK_AGAIN);
+        let mut stage = self.stage.lock();
+        if self.changes() == seen {
+            self.changed.wait_until(&mut stage, until);
         }
     }
 

@@ -22,18 +22,22 @@ use std::{
 };
 
 use cluster::{Lab, PATIENCE, eventually, id};
-use nodosum::{App, MemberStatus, Node, NodeId, Ready, RequestError};
+use nodosum::{App, Builder, MemberStatus, Node, NodeId, Ready, RequestError};
 
 const MEMBERS: usize = 10;
 
 /// Starts a cluster in which each node can have `max` connections, and waits until all members see each other.
 fn start(lab: &Lab, max: usize) -> Vec<(Node, App)> {
+    start_with(lab, |builder| builder.max_connections(max))
+}
+
+fn start_with(lab: &Lab, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)> {
     let mut nodes: Vec<(Node, App)> = Vec::new();
     for i in 1..=MEMBERS {
         let seed = nodes
             .first()
             .map(|(first, _)| first.quic_addr().to_string());
-        let builder = lab.builder(&format!("n{i}")).max_connections(max);
+        let builder = change(lab.builder(&format!("n{i}")));
         let app = builder.register("echo").unwrap();
         app.on_request_inline(|request| Ok(request.payload.clone()));
         nodes.push((builder.seeds(seed).start().unwrap(), app));
@@ -184,4 +188,46 @@ fn a_member_that_is_gone_fails_at_its_time_out_and_not_later() {
         let gone = members.iter().find(|member| member.node == *last.0.id());
         gone.is_none_or(|gone| gone.status == MemberStatus::Dead)
     });
+}
+
+#[test]
+fn choices_and_leases_count_members_without_a_connection() {
+    let lab = Lab::new("choices");
+    let voters = ["n1", "n2", "n3", "n4", "n5"];
+    let nodes = start_with(&lab, |builder| builder.max_connections(4).voters(voters));
+    let owners = |node: &Node| node.owners("key", MEMBERS, |_| true);
+    for (node, _) in &nodes {
+        let all = node.wait_for(MEMBERS, |_| true, PATIENCE).unwrap();
+        assert_eq!(all.len(), MEMBERS);
+        assert_eq!(owners(node).len(), MEMBERS);
+        assert_eq!(owners(node), owners(&nodes[0].0));
+        assert!(node.majority());
+    }
+    let mut last = 0;
+    for (node, _) in &nodes {
+        let lease = node.lease("job", PATIENCE).unwrap();
+        assert!(lease.fence() > last);
+        last = lease.fence();
+    }
+}
+
+#[test]
+fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
+    let lab = Lab::new("thousands");
+    let nodes = start(&lab, 3);
+    let (node, app) = &nodes[9];
+    let (sender, replies) = crossbeam_channel::unbounded();
+    for (number, to) in others(node).iter().cycle().take(3_000).enumerate() {
+        let sender = sender.clone();
+        let then = move |reply| sender.send((number, reply)).unwrap();
+        app.request_then(to, number.to_string(), PATIENCE, then)
+            .unwrap();
+    }
+    drop(sender);
+    let mut answered = BTreeSet::new();
+    while let Ok((number, reply)) = replies.recv_timeout(PATIENCE) {
+        assert_eq!(reply.unwrap(), number.to_string().as_bytes());
+        assert!(answered.insert(number));
+    }
+    assert_eq!(answered.len(), 3_000);
 }

@@ -8,7 +8,9 @@
 //!    sees all others alive.
 //! 2. Then the cluster is idle, which shows what membership costs.
 //! 3. Nodes send requests to members to which they have no connection.
-//! 4. One process with ten nodes is killed. The others must notice that, and call nobody else dead.
+//! 4. One node sends a request to every member at once.
+//! 5. Every node sends requests to random members for a while. Each must be answered once, or fail.
+//! 6. One process with ten nodes is killed. The others must notice that, and call nobody else dead.
 
 #![expect(
     clippy::disallowed_methods,
@@ -21,6 +23,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Write},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -39,6 +42,13 @@ const NODES_A_PROCESS: usize = 50;
 /// The number of requests to members without a connection.
 const REQUESTS: usize = 200;
 
+/// The number of requests in the steady load, and the pause between two of them. Most need a handshake.
+const STEADY_REQUESTS: usize = 4_000;
+const STEADY_PAUSE: Duration = Duration::from_millis(8);
+
+/// How long a request of many may take.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How long the nodes may take to see each other, and to notice the killed ones.
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -52,6 +62,9 @@ const IDLE: Duration = Duration::from_secs(20);
 const VALID_FOR: Duration = Duration::from_secs(86_400);
 
 const APP: &str = "bench";
+
+/// The number of requests that the nodes of this process have carried out.
+static HANDLED: AtomicU64 = AtomicU64::new(0);
 
 /// The cluster that all processes build together.
 #[derive(Debug, Clone)]
@@ -208,6 +221,31 @@ pub(crate) fn run(crowd: &Crowd, own: &[&str], out: &mut dyn Write) -> Result<()
     )?;
     say("the same, 99th percentile", millis(part(0.99)))?;
 
+    let handled = |hosts: &mut [Host]| Ok::<_, String>(sum(&ask_all(hosts, &json!("handled"))?));
+    let (began, before) = (Instant::now(), handled(&mut hosts)?);
+    let place = hosts.len() - 1;
+    let outcome = hosts[place].ask(&json!({"everybody": members}))?;
+    say(
+        &format!("one node asks all at once: {} replies after", outcome[0]),
+        format!("{:.1} s", began.elapsed().as_secs_f64()),
+    )?;
+    let each = STEADY_REQUESTS.div_ceil(members);
+    let mut outcomes = ask_all(&mut hosts, &json!({"steady": each}))?;
+    outcomes.push(outcome);
+    let count = |place: usize| sum(outcomes.iter().map(|outcome| &outcome[place]));
+    let ran = handled(&mut hosts)? - before;
+    say(
+        "with a steady load after it: answered, failed, carried out",
+        format!("{} {} {ran}", count(0), count(1)),
+    )?;
+    // The connections that the load has opened must not help with the crash.
+    until(
+        &mut hosts,
+        &json!({"within": crowd.max_connections}),
+        members,
+    )?;
+    thread::sleep(IDLE);
+
     let at = wall(SystemTime::now());
     drop(hosts.pop());
     until(&mut hosts, &json!({"deaths": killed}), stay)?;
@@ -229,11 +267,14 @@ pub(crate) fn run(crowd: &Crowd, own: &[&str], out: &mut dyn Write) -> Result<()
         after(died.len().saturating_sub(1)),
     )?;
     let wrong = ask_all(&mut hosts, &json!({"wrong": stay}))?;
-    let wrong: u64 = wrong.iter().filter_map(Value::as_u64).sum();
     say(
         "times that a living member was called dead",
-        wrong.to_string(),
+        sum(&wrong).to_string(),
     )
+}
+
+fn sum<'a>(counts: impl IntoIterator<Item = &'a Value>) -> u64 {
+    counts.into_iter().filter_map(Value::as_u64).sum()
 }
 
 fn text(error: impl std::fmt::Display) -> String {
@@ -272,8 +313,7 @@ fn until(hosts: &mut [Host], question: &Value, wanted: usize) -> Result<(), Stri
     let began = Instant::now();
     let mut told_at = began;
     loop {
-        let counts = ask_all(hosts, question)?;
-        let count: u64 = counts.iter().filter_map(Value::as_u64).sum();
+        let count = sum(&ask_all(hosts, question)?);
         if count == wanted as u64 {
             return Ok(());
         }
@@ -350,7 +390,10 @@ fn begin(crowd: &Crowd, question: &Value) -> Result<Vec<Member>, String> {
         let identity = authority.identity(&name(index).parse().map_err(text)?, VALID_FOR);
         let builder = Node::builder(identity.map_err(text)?);
         let app = builder.register(APP).map_err(text)?;
-        app.on_request_inline(|request| Ok(request.payload.clone()));
+        app.on_request_inline(|request| {
+            HANDLED.fetch_add(1, Relaxed);
+            Ok(request.payload.clone())
+        });
         let node = builder
             .max_connections(crowd.max_connections)
             .workers(1)
@@ -391,6 +434,23 @@ fn answer(members: &mut [Member], all: usize, question: &Value) -> Result<Value,
         Value::String(what) if what == "links" => {
             json!(members.iter().map(|member| member.node.peers().len()).max())
         }
+        Value::String(what) if what == "handled" => json!(HANDLED.load(Relaxed)),
+        question if question["within"].is_u64() => {
+            let max = question["within"].as_u64().unwrap_or(0) as usize;
+            let is_within = |member: &&Member| member.node.peers().len() <= max;
+            json!(members.iter().filter(is_within).count())
+        }
+        question if question["everybody"].is_u64() => {
+            let from = members.first().ok_or("no nodes")?;
+            json!(load((0..all).map(|to| (from, to)), Duration::ZERO)?)
+        }
+        question if question["steady"].is_u64() => {
+            let each = question["steady"].as_u64().unwrap_or(0) as usize;
+            let mut chance = Rng::new(u64::from(std::process::id()));
+            let from = members.iter().cycle().take(each * members.len());
+            let pause = STEADY_PAUSE.mul_f64(all as f64 / members.len() as f64);
+            json!(load(from.map(|from| (from, chance.index(all))), pause)?)
+        }
         question if question["deaths"].is_u64() => {
             let wanted = question["deaths"].as_u64().unwrap_or(0) as usize;
             json!(
@@ -429,4 +489,33 @@ fn requests(members: &[Member], question: &Value) -> Result<Vec<f64>, String> {
         took.push(began.elapsed().as_secs_f64());
     }
     Ok(took)
+}
+
+/// Sends a request from a member to the node with an index, for each of these pairs, and waits for no reply between
+/// them. Returns how many were answered and how many failed. A request without an outcome is an error.
+fn load<'a>(
+    pairs: impl Iterator<Item = (&'a Member, usize)>,
+    pause: Duration,
+) -> Result<[usize; 2], String> {
+    let (sender, outcomes) = crossbeam_channel::unbounded();
+    let mut counts = [0; 2];
+    let mut sent = 0;
+    for (from, to) in pairs {
+        let (sender, to) = (sender.clone(), name(to).parse().map_err(text)?);
+        let then = move |outcome| drop(sender.send(outcome));
+        match from.app.request_then(&to, "load", TIMEOUT, then) {
+            Ok(()) => sent += 1,
+            Err(_) => counts[1] += 1,
+        }
+        thread::sleep(pause);
+    }
+    for _ in 0..sent {
+        let outcome = outcomes.recv_timeout(2 * TIMEOUT);
+        let outcome = outcome.map_err(|_| "a request was neither answered nor failed")?;
+        if let Err(error) = &outcome {
+            eprintln!("{error}");
+        }
+        counts[usize::from(outcome.is_err())] += 1;
+    }
+    Ok(counts)
 }

@@ -253,8 +253,8 @@ impl App {
 
     /// Sends a message to several nodes, one after the other, and returns the result for each node. The whole call takes at
     /// most `timeout`, so one slow node can use up the time of the next ones. This call does not wait for a lost
-    /// connection. It does wait for members to which this node connects on demand, but they come last, and all of them
-    /// are dialled at the same time. To reach all nodes that run this application, including this one, pass
+    /// connection. It does wait for members to which this node connects on demand, but they come last, in the order
+    /// in which they connect. To reach all nodes that run this application, including this one, pass
     /// [`members`](Self::members).
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         let deadline = deadline_after(now(), timeout);
@@ -262,15 +262,26 @@ impl App {
         let snapshot = &self.0.home.snapshot;
         let (far, near): (Vec<_>, Vec<_>) =
             to.iter().partition(|node| snapshot.ask(node, deadline));
+        let mut send = |node: &NodeId, connect_by| match self.send_bytes(
+            node,
+            payload,
+            connect_by,
+            deadline,
+            Connection::send,
+        ) {
+            Ok(()) => delivery.ok.push(node.clone()),
+            Err(kind) => delivery.failed.push((node.clone(), kind)),
+        };
         // One member without a connection must not hold up the others.
-        let near = near.into_iter().map(|node| (node, None));
-        let far = far.into_iter().map(|node| (node, Some(deadline)));
-        for (node, connect_by) in near.chain(far) {
-            match self.send_bytes(node, payload, connect_by, deadline, Connection::send) {
-                Ok(()) => delivery.ok.push(node.clone()),
-                Err(kind) => delivery.failed.push((node.clone(), kind)),
-            }
-        }
+        near.into_iter().for_each(|node| send(node, None));
+        let mut far: Vec<_> = far.into_iter().map(|node| (node, now())).collect();
+        snapshot.await_change(deadline, || {
+            let is_due = |(node, ask_at): &mut (&NodeId, Instant)| {
+                must_not_wait() || !snapshot.is_coming(node, deadline, ask_at)
+            };
+            (far.extract_if(.., is_due)).for_each(|(node, _)| send(node, Some(deadline)));
+            far.is_empty().then_some(())
+        });
         delivery
     }
 

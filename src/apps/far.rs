@@ -1,28 +1,54 @@
 //! Sends requests to members that are not connected yet, without holding up the caller.
 //!
-//! In a large cluster, a node connects to most members only when an application needs that. Then a request
-//! that nobody waits for waits on a thread of its own until the connection is there. So a program can ask a
-//! thousand members at the same time.
+//! In a large cluster, a node connects to most members only when an application needs that. Then a request that
+//! nobody waits for stays in a list. One thread sends each request as soon as its connection is there. So a program can
+//! ask thousands of members at the same time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::app::App;
+use super::{app::App, home::Home};
 use crate::{
     error::{RegisterError, RequestError},
     names::NodeId,
     sys::waker::{deadline_after, now},
-    transport::{Then, must_not_wait},
+    transport::{Then, must_not_wait, run_inline},
 };
 
-/// The maximum number of threads, together with those of the handlers. With more, the caller waits itself.
-const MAX_THREADS: usize = 256;
+/// The maximum memory for waiting requests. If they need more, the caller waits for the connection itself.
+const MAX_BYTES: usize = 64 << 20;
+
+/// The memory that a waiting request needs beside its payload, rounded up.
+const OVERHEAD_BYTES: usize = 1_024;
+
+/// If the connection is there but takes no request yet, the thread tries again after this time. It cannot wait for one
+/// connection, because it serves all others, too.
+const RETRY_AFTER: Duration = Duration::from_millis(1);
+
+/// The requests that wait for a connection.
+#[derive(Default)]
+pub(super) struct Far {
+    /// The requests that the thread has not taken yet.
+    new: Vec<Waiting>,
+    /// The memory for all waiting requests. The thread runs while this is not 0.
+    bytes: usize,
+}
+
+struct Waiting {
+    app: App,
+    to: NodeId,
+    payload: Vec<u8>,
+    deadline: Instant,
+    ask_at: Instant,
+    /// `None` after the request has been sent or has failed.
+    then: Option<Then>,
+}
 
 impl App {
-    /// Returns true if a request to `to` would first have to wait for a connection on demand.
+    /// Returns true if a request to `to` would first have to wait for a connection on demand, and can do so in the list.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let deadline = deadline_after(now(), timeout);
         let home = &self.0.home;
-        home.snapshot.ask(to, deadline) && !must_not_wait() && home.workers.count() < MAX_THREADS
+        home.snapshot.ask(to, deadline) && !must_not_wait() && home.far.lock().bytes < MAX_BYTES
     }
 
     /// Sends a request as soon as there is a connection. Then calls `then` with the reply or an error.
@@ -33,20 +59,76 @@ impl App {
         timeout: Duration,
         then: Then,
     ) -> Result<(), RequestError> {
-        let deadline = deadline_after(now(), timeout);
-        let (app, node, payload) = (self.clone(), to.clone(), payload.to_vec());
-        let body = move || {
-            let left = deadline.saturating_duration_since(now());
-            let mut then = Some(then);
-            let sent = app.request_then_on(&node, &payload, left, &mut then);
-            if let (Err(error), Some(then)) = (sent, then) {
-                then(Err(error));
-            }
+        let request = Waiting {
+            app: self.clone(),
+            to: to.clone(),
+            payload: payload.to_vec(),
+            deadline: deadline_after(now(), timeout),
+            ask_at: now(),
+            then: Some(then),
         };
-        match self.0.home.workers.start(body) {
-            Ok(()) => Ok(()),
-            Err(RegisterError::Stopped) => Err(RequestError::Stopped),
-            Err(_) => Err(RequestError::Busy(to.clone())),
+        let home = self.0.home.clone();
+        let mut far = self.0.home.far.lock();
+        if far.bytes == 0 {
+            let started = self.0.home.workers.start(move || serve(&home));
+            started.map_err(|error| match error {
+                RegisterError::Stopped => RequestError::Stopped,
+                _ => RequestError::Busy(to.clone()),
+            })?;
         }
+        far.bytes += request.bytes();
+        far.new.push(request);
+        drop(far);
+        self.0.home.snapshot.wake();
+        Ok(())
+    }
+}
+
+/// Sends the waiting requests, until there are no more.
+fn serve(home: &Home) {
+    let (mut waiting, mut freed) = (Vec::new(), 0);
+    loop {
+        let seen = home.snapshot.changes();
+        let mut far = home.far.lock();
+        far.bytes -= freed;
+        if far.bytes == 0 {
+            return;
+        }
+        waiting.append(&mut far.new);
+        drop(far);
+        let mut next = None;
+        run_inline(|| next = waiting.iter_mut().filter_map(Waiting::advance).min());
+        let over = waiting.extract_if(.., |request| request.then.is_none());
+        freed = over.map(|request| request.bytes()).sum();
+        if let Some(next) = next {
+            home.snapshot.await_news(seen, next);
+        }
+    }
+}
+
+impl Waiting {
+    fn bytes(&self) -> usize {
+        self.payload.len() + OVERHEAD_BYTES
+    }
+
+    /// Sends the request or lets it fail, if it is time for that. Otherwise, returns the latest time for the next try.
+    fn advance(&mut self) -> Option<Instant> {
+        let (snapshot, to, deadline) = (&self.app.0.home.snapshot, &self.to, self.deadline);
+        if snapshot.is_coming(to, deadline, &mut self.ask_at) {
+            return Some(deadline);
+        }
+        let left = deadline.saturating_duration_since(now());
+        let sent = (self.app).request_then_on(to, &self.payload, left, &mut self.then);
+        let may_pass = |error: &RequestError| match error {
+            RequestError::Busy(_) => true,
+            // The connection has just given way to another one.
+            RequestError::NotConnected(_) => snapshot.may_connect(to),
+            _ => false,
+        };
+        match sent.err()? {
+            error if may_pass(&error) && !left.is_zero() => return Some(now() + RETRY_AFTER),
+            error => self.then.take()?(Err(error)),
+        }
+        None
     }
 }

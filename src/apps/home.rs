@@ -17,6 +17,7 @@ pub(crate) struct Home {
     /// The threads that run the handlers of applications.
     pub(crate) workers: Workers,
     pub(super) loopback: Loopback,
+    pub(super) far: parking_lot::Mutex<super::far::Far>,
 }
 
 impl std::fmt::Debug for Home {
@@ -32,6 +33,7 @@ impl Home {
             snapshot: Arc::default(),
             workers: Workers::default(),
             loopback: Loopback::default(),
+            far: Default::default(),
         })
     }
 

@@ -8,7 +8,8 @@ use crate::{error::NotReady, names::NodeId, node::Node, observe::rows::MemberInf
 
 impl Node {
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
-    /// members, ordered by name. A member counts if it is this node itself, or if it is alive and connected.
+    /// members, ordered by name. A member counts if it is this node itself, or if it is alive and connected. In a
+    /// large cluster, it also counts if this node connects to it on demand.
     ///
     /// ```
     /// # use std::time::Duration;
