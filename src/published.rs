@@ -530,7 +530,8 @@ impl Snapshot {
         let mut rows: Vec<ConnectionInfo> = infos.collect();
         rows.retain(|info| info.state != ConnectionState::Down);
         let linked: BTreeSet<NodeId> = rows.iter().filter_map(|row| row.peer.clone()).collect();
-        let kept = known.values().filter(|row| !row.is_on_demand());
+        let is_kept = |row: &&Arc<Row>| row.peer.as_ref().is_none_or(|peer| peer.is_kept);
+        let kept = known.values().filter(is_kept);
         for member in kept.filter_map(|row| row.member.as_ref()) {
             let is_linked = linked.contains(&member.node);
             if member.is_self || member.status == MemberStatus::Left || is_linked {

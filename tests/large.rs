@@ -188,6 +188,10 @@ fn a_member_that_is_gone_fails_at_its_time_out_and_not_later() {
         let gone = members.iter().find(|member| member.node == *last.0.id());
         gone.is_none_or(|gone| gone.status == MemberStatus::Dead)
     });
+    eventually("no connection to it is missed", || {
+        let is_missed = |row: &nodosum::ConnectionInfo| row.peer.as_ref() == Some(last.0.id());
+        !node.connections().iter().any(is_missed)
+    });
 }
 
 #[test]
@@ -230,4 +234,51 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
         assert!(answered.insert(number));
     }
     assert_eq!(answered.len(), 3_000);
+}
+
+#[test]
+fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
+    let lab = Lab::new("hasty");
+    let nodes = start(&lab, 3);
+    let arrived = Arc::new(Mutex::new(BTreeSet::new()));
+    for (_, app) in &nodes {
+        let arrived = Arc::clone(&arrived);
+        app.on_request_inline(move |request| {
+            assert!(arrived.lock().unwrap().insert(request.payload.clone()));
+            Ok(Vec::new())
+        });
+    }
+    let (mut refused, mut answered) = (Vec::new(), Vec::new());
+    for (node, app) in &nodes {
+        // The first time-outs end before the handshake, and the last ones after it.
+        for (to, micros) in others(node)
+            .iter()
+            .flat_map(|to| [0, 300, 1_500, 6_000].map(|it| (to, it)))
+        {
+            let payload = format!("{} {to} {micros}", node.id()).into_bytes();
+            let (began, timeout) = (Instant::now(), Duration::from_micros(micros));
+            let outcome = match micros {
+                300 => app.request(to, &payload, timeout),
+                _ => app
+                    .request_async(to, &payload, timeout)
+                    .and_then(|it| it.wait()),
+            };
+            assert!(began.elapsed() < PATIENCE / 4);
+            match outcome {
+                Ok(_) => answered.push(payload),
+                Err(error) if !error.may_have_run() => refused.push(payload),
+                Err(_) => {}
+            }
+        }
+        // A request that had only been late would arrive before this one.
+        for to in others(node) {
+            let payload = format!("{} {to}", node.id()).into_bytes();
+            app.request(&to, &payload, PATIENCE).unwrap();
+            answered.push(payload);
+        }
+    }
+    let arrived = arrived.lock().unwrap();
+    assert!(!refused.is_empty());
+    assert!(refused.iter().all(|payload| !arrived.contains(payload)));
+    assert!(answered.iter().all(|payload| arrived.contains(payload)));
 }

@@ -332,6 +332,7 @@ mod tests {
         let wall = SystemTime::UNIX_EPOCH + 20_000 * DAY;
         Page {
             now: Instant::now() + DAY,
+            wanted: "",
             wall,
             stage: Stage::Started,
             status: Status {

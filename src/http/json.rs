@@ -275,6 +275,7 @@ pub fn explanation(
         .with("case", case(&membership.case))
         .with("last_death", case(&membership.last_death))
         .with("connection", connection(&explanation.connection))
+        .with("on_demand", explanation.on_demand)
         .with("when_suspected", suspected.as_ref().map(moment))
         .with("when_dead", dead.as_ref().map(moment))
 }

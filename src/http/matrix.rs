@@ -58,7 +58,7 @@ impl Page<'_> {
                     span class="q0" { "near" }
                     span class="q2" { "far" }
                     span class="q4" { "farthest" } " against the median · "
-                    span class="nolink" { "–" } "says it has no connection · "
+                    span class=(no_link(matrix)) { "–" } "says it has no connection · "
                     span class="silent" { "?" } "the row's node did not answer · "
                     span class="q1 oneway" { "1.0" } "only one end has it"
                 }
@@ -95,6 +95,11 @@ fn step(median: Duration, rtt: Duration) -> u8 {
     }
 }
 
+/// Returns the style of a pair without a connection.
+fn no_link(matrix: &Matrix) -> &'static str {
+    if matrix.is_sparse { "self" } else { "nolink" }
+}
+
 fn cell(matrix: &Matrix, median: Duration, from: &NodeId, to: &NodeId) -> Markup {
     if from == to {
         return html! { td class="self" { "·" } };
@@ -109,7 +114,7 @@ fn cell(matrix: &Matrix, median: Duration, from: &NodeId, to: &NodeId) -> Markup
             td class="silent" title={ (pair) (from) " did not answer" } { "?" }
         },
         Some(None) => html! {
-            td.nolink.oneway[back == Some(true)] title={ (pair) "no connection" } { "–" }
+            td.(no_link(matrix)).oneway[back == Some(true)] title={ (pair) "no connection" } { "–" }
         },
         Some(Some(rtt)) => {
             let millis = rtt.as_secs_f64() * 1e3;
@@ -134,7 +139,7 @@ mod tests {
         let matrix = Matrix {
             nodes: vec![id("a"), id("b"), id("c")],
             rows: [(id("a"), [(id("b"), ms(1))].into()), (id("b"), [].into())].into(),
-            left_out: 0,
+            ..Matrix::default()
         };
         let median = median(&matrix);
         let shown = |from: &str, to: &str| cell(&matrix, median, &id(from), &id(to)).into_string();

@@ -57,7 +57,9 @@
     timer = 0;
     if (paused || document.hidden) return;
     try {
-      const answer = await fetch('?part', { cache: 'no-store', signal: AbortSignal.timeout(5000) });
+      // The node sends only a part of a long table, so it must know what the reader looks for.
+      const words = filter.value.toLowerCase().match(/[\w.-]+/g) || [];
+      const answer = await fetch('?part&find=' + words.join('+'), { cache: 'no-store', signal: AbortSignal.timeout(5000) });
       if (!answer.ok) throw new Error(answer.status);
       take(await answer.text());
       failures = 0;
@@ -83,7 +85,12 @@
     timer = 0;
     plan(0);
   });
-  filter.addEventListener('input', apply);
+  filter.addEventListener('input', () => {
+    apply();
+    clearTimeout(timer);
+    timer = 0;
+    plan(200);
+  });
   document.addEventListener('visibilitychange', () => plan(0));
   document.addEventListener('keydown', event => {
     if (event.key === '/' && document.activeElement !== filter) {
@@ -94,5 +101,5 @@
   apply();
   mark();
   say('live', false);
-  plan(1000);
+  plan(filter.value === '' ? 1000 : 0);
 })();

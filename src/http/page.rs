@@ -72,10 +72,12 @@ pub(crate) struct Page<'a> {
     /// last minute.
     pub(super) before: &'a Figures,
     pub(super) memory: &'a Memory,
+    /// The words that the reader looks for, separated by `+`. They choose the rows of a table that is too long.
+    pub(super) wanted: &'a str,
 }
 
 impl<'a> Page<'a> {
-    pub(crate) fn of(watch: &'a Watch) -> Self {
+    pub(crate) fn of(watch: &'a Watch, wanted: &'a str) -> Self {
         let (shared, memory) = (&watch.shared, &watch.memory);
         let first = memory.samples.front();
         let before = &first.expect("a sample is older than any request").figures;
@@ -91,6 +93,7 @@ impl<'a> Page<'a> {
             figures: shared.figures(),
             before,
             memory,
+            wanted,
         }
     }
 

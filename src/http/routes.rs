@@ -59,7 +59,7 @@ impl Watch {
             return elsewhere("../quic");
         }
         self.renew();
-        let page = Page::of(self);
+        let page = Page::of(self, head.value("find").unwrap_or_default());
         let is_part = head.value("part").is_some();
         let body = if is_part { page.part() } else { page.whole() };
         let policy = page::policy();

@@ -23,6 +23,9 @@ use crate::{
 /// limit does not hide them. The JSON object `/debug/quic` contains all connections.
 const MAX_ROWS: usize = 200;
 
+/// A search uses at most this many words, because each costs a pass over all rows.
+const MAX_WORDS: usize = 8;
+
 const MAX_EVENTS: usize = 60;
 
 /// The width and the height of a sparkline, which is a small line chart, in SVG units.
@@ -50,7 +53,7 @@ impl Page<'_> {
                        #<span title=\"congestion window: bytes under way at most\">Window</span>|\
                        #Out|#In|#Streams|#Ping|#Idle|#Up|Last error";
         let rows = rows.into_iter().map(|row| self.connection(row));
-        let table = table(columns, rows, "No peers: nobody to be connected to.");
+        let table = self.table(columns, rows, "No peers: nobody to be connected to.");
         section("connections", "Connections", &told, &table)
     }
 
@@ -147,7 +150,7 @@ impl Page<'_> {
                 (tile(count(now.suspicions), "suspicions since the start"))
                 (tile(count(now.refutations), "times this node had to refute"))
             }
-            (table(columns, explained, "Nobody is suspected or dead."))
+            (self.table(columns, explained, "Nobody is suspected or dead."))
         };
         let told = "the last minute, where it says nothing else";
         section("gossip", "Gossip", told, &content)
@@ -175,7 +178,7 @@ impl Page<'_> {
             }
         });
         let columns = "Member|Status|Gossip address|#Incarnation|Version|Tags";
-        section("members", "Members", &told, &table(columns, rows, ""))
+        section("members", "Members", &told, &self.table(columns, rows, ""))
     }
 
     pub(super) fn applications(&self) -> Markup {
@@ -183,7 +186,7 @@ impl Page<'_> {
         let rows = rows.map(|(app, of)| self.application(app, of));
         let columns = "Application|#Messages out|#in|Inbox|#Requests in|#out|#In flight|#p50 ≤|#p99 ≤|\
                        Dropped, failed";
-        let table = table(columns, rows, "No application is registered.");
+        let table = self.table(columns, rows, "No application is registered.");
         let told = "rates and latency of the last minute";
         section("applications", "Applications", told, &table)
     }
@@ -199,7 +202,7 @@ impl Page<'_> {
                 td { (lease.text("since")) } td class="n" data-l="Fence" { (lease.number("fence")) }
             }
         });
-        let table = table("Lease|Node|Since|#Fence", rows, "Nobody holds a lease.");
+        let table = self.table("Lease|Node|Since|#Fence", rows, "Nobody holds a lease.");
         html! {
             @if !voters.is_empty() { (section("leases", "Leases", &told, &table)) }
         }
@@ -270,7 +273,7 @@ impl Page<'_> {
             }
         });
         let columns = "Thread|For|#CPU now|#CPU in all";
-        let table = table(columns, rows, "The system does not tell of threads here.");
+        let table = self.table(columns, rows, "The system does not tell of threads here.");
         section("threads", "Threads", &told, &table)
     }
 
@@ -308,7 +311,7 @@ impl Page<'_> {
                 td class="wrap" { (what) }
             }
         });
-        let table = table("At|Event|Node|Why, what", rows, "Nothing has happened yet.");
+        let table = self.table("At|Event|Node|Why, what", rows, "Nothing has happened yet.");
         let told = "times in UTC, the latest first";
         section("events", "Recent events", told, &table)
     }
@@ -334,37 +337,52 @@ impl Page<'_> {
             }
         });
         let columns = "Peer|At|Reason|#Life|#Sent|#Received|#Unacknowledged";
-        let table = table(columns, rows, "None has ended yet.");
+        let table = self.table(columns, rows, "None has ended yet.");
         let told = "the last 64, the latest first";
         section("closed", "Closed connections", told, &table)
     }
-}
 
-/// Returns a table. If there are no rows, returns the text that the caller passes in `none`. In `columns`,
-/// `|` separates the titles. A `#` before a title marks a column with numbers. On narrow screens, the table
-/// looks like a list.
-fn table(columns: &str, rows: impl ExactSizeIterator<Item = Markup>, none: &str) -> Markup {
-    if rows.len() == 0 {
-        return html! { p class="none" { (none) } };
-    }
-    let more = rows.len().saturating_sub(MAX_ROWS);
-    html! {
-        div class="scroll" {
-            table class="stack" {
-                thead {
-                    tr {
-                        @for column in columns.split('|') {
-                            @let title = column.trim_start_matches('#');
-                            th scope="col" class=[(title != column).then_some("n")] {
-                                (PreEscaped(title))
+    /// Returns a table. If there are no rows, returns the text that the caller passes in `none`. In `columns`,
+    /// `|` separates the titles. A `#` before a title marks a column with numbers. On narrow screens, the table
+    /// looks like a list.
+    fn table(
+        &self,
+        columns: &str,
+        rows: impl ExactSizeIterator<Item = Markup>,
+        none: &str,
+    ) -> Markup {
+        if rows.len() == 0 {
+            return html! { p class="none" { (none) } };
+        }
+        let is_long = rows.len() > MAX_ROWS;
+        // The script in the page hides the rows that match only in their markup.
+        let is_wanted = |row: &Markup| {
+            let row = row.0.to_lowercase();
+            self.wanted
+                .split('+')
+                .take(MAX_WORDS)
+                .all(|word| row.contains(word))
+        };
+        let rows: Vec<Markup> = rows.filter(|row| !is_long || is_wanted(row)).collect();
+        let more = rows.len().saturating_sub(MAX_ROWS);
+        html! {
+            div class="scroll" {
+                table class="stack" {
+                    thead {
+                        tr {
+                            @for column in columns.split('|') {
+                                @let title = column.trim_start_matches('#');
+                                th scope="col" class=[(title != column).then_some("n")] {
+                                    (PreEscaped(title))
+                                }
                             }
                         }
                     }
+                    tbody { @for row in rows.iter().take(MAX_ROWS) { tr data-row { (row) } } }
                 }
-                tbody { @for row in rows.take(MAX_ROWS) { tr data-row { (row) } } }
             }
+            @if more > 0 { p class="none" { (more) " more are not shown; the filter finds them" } }
         }
-        @if more > 0 { p class="none" { (more) " more are not shown here" } }
     }
 }
 

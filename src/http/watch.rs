@@ -94,6 +94,8 @@ pub(crate) struct Matrix {
     pub(crate) rows: BTreeMap<NodeId, Row>,
     /// The number of nodes that have no room in the matrix.
     pub(crate) left_out: usize,
+    /// True in a large cluster, where most pairs need no connection.
+    pub(crate) is_sparse: bool,
 }
 
 /// A thread and its load.
@@ -251,10 +253,14 @@ impl Watch {
         // such a member does not answer, its row is empty.
         let here = members.iter();
         let here = here.filter(|member| member.status != MemberStatus::Left);
-        let mut nodes: Vec<NodeId> = here.map(|member| member.node.clone()).collect();
+        let is_sparse = members.iter().any(|member| member.on_demand);
+        // A reader of the page must not make the node open connections.
+        let near = here.clone();
+        let near = near.filter(|member| !is_sparse || member.connected || member.is_self);
+        let mut nodes: Vec<NodeId> = near.map(|member| member.node.clone()).collect();
         nodes.sort_by(|a, b| natural(a.as_str()).cmp(&natural(b.as_str())));
-        let left_out = nodes.len().saturating_sub(MAX_MATRIX);
         nodes.truncate(MAX_MATRIX);
+        let left_out = here.count() - nodes.len();
         if left_out > 0 && !nodes.contains(me) {
             nodes.pop();
             nodes.push(me.clone());
@@ -263,6 +269,7 @@ impl Watch {
             rows: self.shared.rtts.ask(&nodes, MATRIX_BUDGET),
             nodes,
             left_out,
+            is_sparse,
         }
     }
 }

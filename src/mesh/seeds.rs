@@ -495,10 +495,8 @@ impl Mesh {
     /// Returns the reached peer that has this address, or `None` if there is no such peer.
     pub(super) fn peer_at(&self, addr: SocketAddr) -> Option<NodeId> {
         let mut peers = self.peers.iter();
-        let is_there = |(node, peer): &(&NodeId, &Box<Peer>)| {
-            peer.addr == Some(addr) && self.is_reached(node, peer)
-        };
-        peers.find(is_there).map(|(node, _)| node.clone())
+        let there = peers.find(|(node, it)| it.addr == Some(addr) && self.is_reached(node, it));
+        there.map(|(node, _)| node.clone())
     }
 
     /// Returns true if the peer is connected, or lives and needs no connection to this node.

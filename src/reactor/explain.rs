@@ -25,6 +25,9 @@ pub struct Explanation {
     pub membership: membership::Explanation,
     /// The current state of the connection to the member.
     pub connection: ConnectionInfo,
+    /// True if this node connects to the member only when an application needs that. Then a connection that is down is
+    /// no fault.
+    pub on_demand: bool,
     /// The state of the connection when this node most recently began to suspect the member.
     pub when_suspected: Option<Moment>,
     /// The state of the connection when this node most recently declared the member dead.
@@ -63,6 +66,7 @@ impl Reactor {
         Some(Explanation {
             membership,
             connection: self.connection_to(now, node),
+            on_demand: self.cluster.mesh.peer(node).is_some_and(|it| !it.is_kept),
             when_suspected: moment(MemberStatus::Suspect),
             when_dead: moment(MemberStatus::Dead),
         })

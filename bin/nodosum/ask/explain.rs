@@ -36,7 +36,7 @@ fn story(view: &Json) -> String {
     let mut out = format!("{member} {status}, incarnation {incarnation}\n");
     let connection = match view["member"] == view["node"] {
         true => "none: it is the node that was asked".to_owned(),
-        false => connection(&view["connection"]),
+        false => connection(&view["connection"], view.holds("on_demand")),
     };
     line(&mut out, "connection", &connection);
     evidence(&mut out, &view["evidence"]);
@@ -72,8 +72,11 @@ fn clock(at: &str) -> String {
     clean(time.trim_end_matches('Z').get(..12).unwrap_or(time))
 }
 
-fn connection(view: &Json) -> String {
-    let mut words = view.text("state").to_owned();
+fn connection(view: &Json, on_demand: bool) -> String {
+    let mut words = match view.text("state") {
+        "down" if on_demand => "none: it is opened on demand".to_owned(),
+        state => state.to_owned(),
+    };
     let mut when = "last error";
     if words == "established" {
         let [up, idle, ping] =
@@ -144,7 +147,7 @@ fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
         let at = view[key].text("at");
         let is_before_the_end = verdict.is_null() || at <= verdict.text("at");
         if !view[key].is_null() && at >= case.text("began") && is_before_the_end {
-            let then = connection(&view[key]["connection"]);
+            let then = connection(&view[key]["connection"], view.holds("on_demand"));
             told.push((at, format!("the connection {when}: {then}")));
         }
     }

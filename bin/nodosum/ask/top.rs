@@ -11,7 +11,11 @@
 //! mode, the command ends if an update fails. On a terminal, only the first update must succeed. If a later update
 //! fails, the screen shows the error and the command tries again.
 
-use std::{collections::BTreeMap, thread, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    thread,
+    time::Duration,
+};
 
 use nodosum::unversioned::{cpu_time, json::Json};
 use regex::Regex;
@@ -33,6 +37,9 @@ const SLOWEST: Duration = Duration::from_secs(60);
 
 /// The maximum length of a filter that the user types, in characters.
 const MAX_FILTER: usize = 80;
+
+/// The state of a member of a large cluster to which the node needs no connection.
+const FAR: &str = "on demand";
 
 /// Shows the largest numbers first, because people look for the largest numbers.
 pub(crate) const ORDERS: [Order; 8] = [
@@ -71,18 +78,29 @@ fn look(admin: &Admin, with_events: bool, before: Option<&Look>) -> Result<Look,
 }
 
 fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
-    let members = members.list("members").iter();
-    let statuses = members.map(|member| (member.text("node"), member.text("status")));
+    let statuses = members.list("members").iter();
+    let statuses = statuses.map(|member| (member.text("node"), member.text("status")));
     let statuses: BTreeMap<&str, &str> = statuses.collect();
     let before = before.map_or(&[][..], |before| &before.peers);
     let conns = conns.list("connections").iter();
+    let connected: BTreeSet<&str> = conns.clone().map(|conn| conn.text("peer")).collect();
+    let far = members.list("members").iter().filter(|member| {
+        let is_listed = connected.contains(member.text("node")) || member.holds("self");
+        !is_listed && member.text("status") != "left"
+    });
+    let far = far.map(|member| {
+        Json::object()
+            .with("peer_name", member.text("node"))
+            .with("member_status", member.text("status"))
+            .with("state", FAR)
+    });
     let peers = conns.map(|conn| {
         let name = conn["peer"].as_str().unwrap_or("-");
         with_rates(conn, before)
             .with("peer_name", name)
             .with("member_status", *statuses.get(name).unwrap_or(&"-"))
     });
-    peers.collect()
+    peers.chain(far).collect()
 }
 
 /// Returns `conn` with two additional values: the bytes per second in each direction. The values are null if `before`
@@ -239,14 +257,23 @@ impl View {
     }
 }
 
-/// Returns the peers that match the filter, in the selected order.
+/// Returns the peers that match the filter, in the selected order. In a large cluster, suspect and dead members
+/// come first, and only a filter shows the others that have no connection.
 fn rows<'a>(view: &View, now: &'a Look) -> Vec<&'a Json> {
     let filter = view.filter.as_ref();
-    let matches = |row: &&Json| filter.is_none_or(|filter| filter.is_match(row.text("peer_name")));
+    let is_far = |row: &Json| row.text("state") == FAR;
+    let is_well = |row: &Json| !matches!(row.text("member_status"), "suspect" | "dead");
+    let matches = |row: &&Json| match filter {
+        Some(filter) => filter.is_match(row.text("peer_name")),
+        None => !is_far(row) || !is_well(row),
+    };
     let mut rows: Vec<&Json> = now.peers.iter().filter(matches).collect();
     rows.sort_by(|a, b| order(a, b, &[ORDERS[view.order].1, "peer_name"]));
     if view.reverse {
         rows.reverse();
+    }
+    if now.peers.iter().any(is_far) {
+        rows.sort_by_key(|row| is_well(row));
     }
     rows
 }
@@ -486,6 +513,32 @@ mod tests {
         assert_eq!(peers(&view), ["n4", "n2", "n3"]);
         view.filter = Some(Regex::new("[34]").unwrap());
         assert_eq!(peers(&view), ["n4", "n3"]);
+    }
+
+    #[test]
+    fn a_large_cluster_shows_its_problems_first_and_a_filter_finds_every_member() {
+        let member = |node, status| json!({"node": node, "status": status});
+        let members = [
+            ("n2", "alive"),
+            ("n7", "alive"),
+            ("n8", "dead"),
+            ("n9", "left"),
+        ];
+        let members = members.map(|(node, status)| member(node, status));
+        let members = Json::of(&json!({ "members": members }));
+        let conns = Json::of(&json!({"connections": [conn("n2", 0, Some(0.1), 60.0)]}));
+        let now = Look {
+            peers: super::peers(&members, &conns, None),
+            ..second_look()
+        };
+        let names = |view: &View| {
+            let rows = rows(view, &now).into_iter();
+            rows.map(|row| row.text("peer_name")).collect::<Vec<_>>()
+        };
+        let mut view = view();
+        assert_eq!(names(&view), ["n8", "n2"]);
+        view.filter = Some(Regex::new("n").unwrap());
+        assert_eq!(names(&view), ["n8", "n2", "n7"]);
     }
 
     #[test]

@@ -329,7 +329,7 @@ impl Session {
 
     /// Carries out a command from the node's main thread.
     #[cold]
-    pub(super) fn obey(&mut self, turn: &mut Turn<'_>, command: Command) {
+    pub(super) fn obey(&mut self, turn: &Turn<'_>, command: Command) {
         match command {
             Command::Controls(frames) => {
                 for frame in frames {

@@ -101,6 +101,7 @@ const COUNTS: &[&str] = &[
     "events_stale",
     "forced_leaves_asked",
     "idle_timeouts",
+    "large_losses",
     "leaves_over",
     "leaves_unconfirmed",
     "pings_missed",

@@ -5,7 +5,8 @@
 //! Each pair must have exactly one connection. If there are too many nodes for that, the connections
 //! must still link all of them. Then nothing may change any more: no suspicions, no deaths and no
 //! unnecessary datagrams. At the end, some nodes send events, and all others must receive them. One
-//! node also asks for a connection to each of the others.
+//! node also asks for a connection to each of the others. Last, a cluster that is too large for a full
+//! mesh loses some members and gets them back. Each time, it must soon be in one piece again.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -20,7 +21,7 @@ use nodosum::{
 use super::{
     check::MAX_EVENTS_WAITING,
     connections::Phase,
-    script::Script,
+    script::{Memory, Nodes, Script},
     tally::Tally,
     world::{Fate, IDLE, MS, Node, Options, SEC, World, name_of},
 };
@@ -48,6 +49,9 @@ const GOSSIP_TURNS: u64 = 5;
 
 /// How long a node waits for the connections that it asks for at the end.
 const CALL: Duration = Duration::from_secs(5);
+
+/// How long after a change of its members a large cluster must be linked by connections again.
+const RELINKED: u64 = 10 * SEC;
 
 /// Says that `node` has an old record of `about`, or does not see it alive.
 struct Lag {
@@ -392,6 +396,43 @@ impl World {
         }
     }
 
+    /// Lets every fourth node crash, and later start again. The host of the first one is silent, and a node asks for
+    /// a connection to it. This demand must end with its time.
+    fn lose_some(&mut self, core: &[usize]) {
+        let (lost, living): (Vec<usize>, Vec<usize>) = core.iter().partition(|it| *it % 4 == 1);
+        let (Some(&silent), Some(&caller)) = (lost.first(), living.last()) else {
+            return;
+        };
+        for &node in &lost {
+            self.vanish(node);
+            (self.nodes[node].fate, self.nodes[node].host_up) = (Fate::Crashed, node != silent);
+        }
+        let now = self.local(caller);
+        if let Some(process) = &mut self.nodes[caller].process {
+            let until = now + Duration::from_secs(1);
+            process.cluster.mesh.ask(now, &name_of(silent), until);
+        }
+        self.settle(caller);
+        self.tally.count("large_losses");
+        self.expect_linked(&living, "a loss");
+        let cluster = self.cluster(caller);
+        let peer = cluster.and_then(|cluster| cluster.mesh.peer(&name_of(silent)));
+        if peer.is_some_and(|peer| !peer.is_kept && peer.next_dial.is_some()) {
+            self.violate(caller, "still dials for a demand that has ended");
+        }
+        for &node in &lost {
+            self.start(node, Nodes::of([caller]), Memory::Kept, false);
+        }
+        self.expect_linked(core, "a return");
+    }
+
+    fn expect_linked(&mut self, nodes: &[usize], change: &str) {
+        self.run_until(self.now + RELINKED);
+        if let Some(why) = self.split(nodes).filter(|_| self.violation.is_none()) {
+            self.violation = Some(format!("10 s after {change}: {why}"));
+        }
+    }
+
     fn disagreement_of(&self, a: usize, b: usize, is_core: bool) -> Option<String> {
         let (name, other) = (name_of(a), name_of(b));
         let cluster = self.cluster(a)?;
@@ -487,6 +528,9 @@ impl World {
             self.speak(&core, &swim);
             if self.violation.is_none() && core.len() == running {
                 self.call_everybody(&core);
+                if core.len() > self.options.mesh.max_connections {
+                    self.lose_some(&core);
+                }
             }
         }
     }
