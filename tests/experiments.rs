@@ -66,12 +66,12 @@ fn evidence_makes_a_crash_known_sooner_than_the_model_knows_it() {
 
 #[test]
 fn a_large_cluster_notices_crashes_in_seconds_and_a_silent_half_in_a_minute() {
-    let findings = play_with("E16", Some(200));
+    let findings = play_with("E16", Some(400));
     let ours = |metric| row(&findings, metric).nodosum;
     assert!(ours("crash_known_after").is_some_and(|seconds| seconds <= 5.0));
     assert_eq!(ours("crash_mistakes"), Some(0.0));
     // No host refuses a datagram here, and only few members have a connection on which they notice the silence.
-    assert_eq!(ours("parted_from_the_first"), Some(100.0));
+    assert_eq!(ours("parted_from_the_first"), Some(200.0));
 }
 
 #[test]
