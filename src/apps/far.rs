@@ -4,7 +4,11 @@
 //! nobody waits for stays in a list. One thread sends each request as soon as its connection is there. So a program can
 //! ask thousands of members at the same time.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use super::{app::App, home::Home};
 use crate::{
@@ -42,6 +46,10 @@ struct Waiting {
     /// `None` after the request has been sent or has failed.
     then: Option<Then>,
 }
+
+/// The members and applications that have taken no request in this pass. Their later requests are not tried, because a
+/// try copies the payload.
+type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
     /// Returns true if a request to `to` would first have to wait for a connection on demand, and can do so in the list.
@@ -96,11 +104,16 @@ fn serve(home: &Home) {
         }
         waiting.append(&mut far.new);
         drop(far);
-        let mut next = None;
-        run_inline(|| next = waiting.iter_mut().filter_map(Waiting::advance).min());
+        let mut blocked = Blocked::new();
+        run_inline(|| {
+            waiting
+                .iter_mut()
+                .for_each(|it: &mut Waiting| it.advance(&mut blocked))
+        });
         let over = waiting.extract_if(.., |request| request.then.is_none());
         freed = over.map(|request| request.bytes()).sum();
-        if let Some(next) = next {
+        let retry = (!blocked.is_empty()).then(|| now() + RETRY_AFTER);
+        if let Some(next) = waiting.iter().map(|it| it.deadline).chain(retry).min() {
             home.snapshot.await_news(seen, next);
         }
     }
@@ -111,24 +124,32 @@ impl Waiting {
         self.payload.len() + OVERHEAD_BYTES
     }
 
-    /// Sends the request or lets it fail, if it is time for that. Otherwise, returns the latest time for the next try.
-    fn advance(&mut self) -> Option<Instant> {
-        let (snapshot, to, deadline) = (&self.app.0.home.snapshot, &self.to, self.deadline);
-        if snapshot.is_coming(to, deadline, &mut self.ask_at) {
-            return Some(deadline);
+    /// Sends the request or lets it fail, if it is time for that.
+    fn advance(&mut self, blocked: &mut Blocked) {
+        let (snapshot, to) = (&self.app.0.home.snapshot, &self.to);
+        if snapshot.is_coming(to, self.deadline, &mut self.ask_at) {
+            return;
         }
-        let left = deadline.saturating_duration_since(now());
-        let sent = (self.app).request_then_on(to, &self.payload, left, &mut self.then);
-        let may_pass = |error: &RequestError| match error {
-            RequestError::Busy(_) => true,
-            // The connection has just given way to another one.
-            RequestError::NotConnected(_) => snapshot.may_connect(to),
-            _ => false,
-        };
-        match sent.err()? {
-            error if may_pass(&error) && !left.is_zero() => return Some(now() + RETRY_AFTER),
-            error => self.then.take()?(Err(error)),
+        let left = self.deadline.saturating_duration_since(now());
+        let key = (to.clone(), Arc::clone(&self.app.0.inbox.name));
+        if blocked.contains(&key) && !left.is_zero() {
+            return;
         }
-        None
+        let (error, may_pass) =
+            match (self.app).request_then_on(to, &self.payload, left, &mut self.then) {
+                Ok(()) => return,
+                Err(error @ RequestError::Busy(_)) => (error, true),
+                // The connection has just ended, and has taken nothing.
+                Err(RequestError::NotConnected(_) | RequestError::Disconnected { .. }) => (
+                    RequestError::NotConnected(to.clone()),
+                    snapshot.may_connect(to),
+                ),
+                Err(error) => (error, false),
+            };
+        if may_pass && !left.is_zero() {
+            blocked.insert(key);
+        } else if let Some(then) = self.then.take() {
+            then(Err(error));
+        }
     }
 }

@@ -18,14 +18,14 @@
 //! listener. The program is attached to the *reuseport group* (`SO_REUSEPORT`), which contains all
 //! sockets on this port.
 //!
-//! **Several addresses.** A listener on `0.0.0.0` or `[::]` has all addresses of the host. A peer
-//! ignores an answer from another address than the one that it has asked. So the kernel tells the
-//! listener at which address each datagram arrived (`IP_PKTINFO`), and the answer comes from there.
-//!
 //! The program has one instruction, "return 0", which selects the first socket of the group. The
 //! first socket is always the listener, because the node closes the listener last. If a datagram
 //! arrives at the wrong socket anyway, the connection passes the datagram to the reactor. The
 //! *reactor* is the main thread of the node.
+//!
+//! **Several addresses.** A listener on `0.0.0.0` or `[::]` has all addresses of the host. A peer
+//! ignores an answer from another address than the one that it has asked. So the kernel tells the
+//! listener at which address each datagram arrived (`IP_PKTINFO`), and the answer comes from there.
 
 use std::{
     io,

@@ -18,7 +18,7 @@ use super::{
     session::{
         MAX_RAW_STREAMS, MIN_ROOM_BYTES, Phase, Session,
         outbox::Outbox,
-        outgoing::{Confirmation, Unit},
+        send_stream::{Confirmation, Unit},
     },
     slot::Slot,
 };
@@ -511,6 +511,7 @@ impl Connection {
         if !state.session.outbox.push_datagram(datagram) {
             return Err(full());
         }
+        self.note_use();
         // The worker may not get a processor before the queue is full.
         match state.session.outbox.has_many_datagrams() {
             true => self.send_now(state, clock()),

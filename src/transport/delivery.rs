@@ -20,7 +20,7 @@ use super::{
     connection::Guard,
     raw::RawPipe,
     role::Role,
-    session::{Host, Refusal, Taken, outbox::Outbox, outgoing::Unit, protocol, refusal},
+    session::{Host, Refusal, Taken, outbox::Outbox, protocol, refusal, send_stream::Unit},
 };
 use crate::{
     delivery::{

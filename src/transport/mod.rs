@@ -71,7 +71,7 @@ pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use past::Past;
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
-pub(crate) use session::{MAX_RAW_STREAMS, outgoing::process_queued};
+pub(crate) use session::{MAX_RAW_STREAMS, send_stream::process_queued};
 use session::{outbox, withdrawal::Withdrawal};
 pub(crate) use tls::{QUICHE_VERSION, quic_config};
 pub(crate) use workers::IDLE_THREADS;

@@ -11,8 +11,8 @@ mod handshake;
 mod health;
 mod incoming;
 pub(super) mod outbox;
-pub(super) mod outgoing;
 mod pace;
+pub(super) mod send_stream;
 pub(super) mod withdrawal;
 
 use std::{

@@ -22,8 +22,10 @@ use std::{
 };
 
 use super::{
-    outgoing::{Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, Outgoing, Unit, fits_process},
     pace::MIN_ROOM_BYTES,
+    send_stream::{
+        Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
+    },
     withdrawal::{WITHDRAWN, Withdrawal},
 };
 use crate::{
@@ -116,7 +118,7 @@ pub(crate) struct Outbox {
     next_uni: u64,
     next_bidi: u64,
     /// The streams on which this node sends, from the oldest to the newest of each type.
-    streams: BTreeMap<u64, Outgoing>,
+    streams: BTreeMap<u64, SendStream>,
     /// The unanswered large requests that have their own streams. The key is the id of the request. The value
     /// contains the id of the stream and the size of the request.
     large: BTreeMap<u64, (u64, usize)>,
@@ -128,7 +130,7 @@ pub(crate) struct Outbox {
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
     /// The number of refused messages that no stream counts any more. This node has reported them to the
-    /// sender, or has removed their stream. [`Outgoing::unacknowledged`] counts all other refused messages.
+    /// sender, or has removed their stream. [`SendStream::unacknowledged`] counts all other refused messages.
     refused: u64,
     /// True if each half of a raw stream ends with a byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -184,9 +186,9 @@ impl Outbox {
     /// Queues a frame on the control stream.
     pub(crate) fn push_control(&mut self, frame: Control) {
         let begin = if self.is_dialer {
-            Outgoing::open
+            SendStream::open
         } else {
-            Outgoing::answer
+            SendStream::answer
         };
         let control = self.streams.entry(CONTROL);
         let stream = control.or_insert_with(|| begin(StreamKind::Control, &Arc::default()));
@@ -215,7 +217,7 @@ impl Outbox {
         }
     }
 
-    fn existing(&mut self, kind: StreamKind, app: &Arc<str>) -> Option<(u64, &mut Outgoing)> {
+    fn existing(&mut self, kind: StreamKind, app: &Arc<str>) -> Option<(u64, &mut SendStream)> {
         let mut streams = self.streams.iter_mut();
         let found = streams.find(|(_, stream)| stream.is_of(kind, app));
         found.map(|(id, stream)| (*id, stream))
@@ -223,7 +225,7 @@ impl Outbox {
 
     /// Returns the stream on which the application sends data of this kind. Creates the stream if there is
     /// none.
-    fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut Outgoing {
+    fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
             // If there is no place, this function still creates the stream and exceeds the limit. This
@@ -232,7 +234,7 @@ impl Outbox {
             take_id(&mut self.next_uni)
         });
         let stream = self.streams.entry(id);
-        stream.or_insert_with(|| Outgoing::open(kind, app))
+        stream.or_insert_with(|| SendStream::open(kind, app))
     }
 
     /// Makes room for the stream of another application. Returns `false` if all streams are busy.
@@ -246,7 +248,7 @@ impl Outbox {
             let is_of_app = matches!(stream.kind, Messages | Requests | Replies);
             is_of_app && !stream.fin && stream.stopped.is_none()
         });
-        let live: Vec<&mut Outgoing> = streams.collect();
+        let live: Vec<&mut SendStream> = streams.collect();
         if live.len() < MAX_APP_STREAMS {
             return true;
         }
@@ -256,7 +258,7 @@ impl Outbox {
 
     /// Returns the stream of the application's messages if the peer has refused them, because it has no such
     /// application.
-    fn refused(&mut self, app: &Arc<str>) -> Option<(u64, &mut Outgoing)> {
+    fn refused(&mut self, app: &Arc<str>) -> Option<(u64, &mut SendStream)> {
         let stream = self.existing(StreamKind::Messages, app);
         stream.filter(|(_, stream)| stream.stopped.is_some())
     }
@@ -362,7 +364,7 @@ impl Outbox {
     #[cold]
     fn forget_refused(&mut self) {
         let is_refused =
-            |it: &&Outgoing| it.kind == StreamKind::Messages && it.stopped.is_some() && !it.fin;
+            |it: &&SendStream| it.kind == StreamKind::Messages && it.stopped.is_some() && !it.fin;
         let mut refused = self.streams.values().filter(is_refused);
         let oldest = refused.next().map(|stream| Arc::clone(&stream.app));
         if refused.count() >= MAX_REFUSALS {
@@ -455,7 +457,7 @@ impl Outbox {
                 (self.large.len(), sizes.sum::<usize>())
             }
             StreamKind::Replies => {
-                let is_reply = |stream: &&Outgoing| stream.kind == StreamKind::LargeReply;
+                let is_reply = |stream: &&SendStream| stream.kind == StreamKind::LargeReply;
                 let replies = self.streams.values().filter(is_reply);
                 let sizes = replies.clone().map(|stream| stream.unit_bytes);
                 (replies.count(), sizes.sum())
@@ -474,7 +476,7 @@ impl Outbox {
         } else {
             StreamKind::LargeReply
         };
-        let mut stream = Outgoing::open(kind, app);
+        let mut stream = SendStream::open(kind, app);
         stream.unit_bytes = unit.bytes();
         stream.push_unit(unit, request);
         stream.fin = true;
@@ -527,7 +529,7 @@ impl Outbox {
     #[cold]
     pub(crate) fn start_sync(&mut self, frames: &[Vec<u8>]) -> u64 {
         let id = take_id(&mut self.next_bidi);
-        let stream = Outgoing::open(StreamKind::Sync, &Arc::default());
+        let stream = SendStream::open(StreamKind::Sync, &Arc::default());
         self.streams.insert(id, stream);
         self.finish_sync(id, frames);
         id
@@ -537,7 +539,8 @@ impl Outbox {
     #[cold]
     pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
         let stream = self.streams.entry(id);
-        let stream = stream.or_insert_with(|| Outgoing::answer(StreamKind::Sync, &Arc::default()));
+        let stream =
+            stream.or_insert_with(|| SendStream::answer(StreamKind::Sync, &Arc::default()));
         for frame in frames {
             framing::encode_unit(&[], frame, |frame| stream.push(frame));
         }
@@ -560,7 +563,7 @@ impl Outbox {
         self.had_raws = true;
         let id = take_id(&mut self.next_bidi);
         self.streams
-            .insert(id, Outgoing::open(StreamKind::Raw, app));
+            .insert(id, SendStream::open(StreamKind::Raw, app));
         Some(id)
     }
 
@@ -587,7 +590,7 @@ impl Outbox {
     /// Adds a stream that the peer has opened, so that this node can send on it.
     pub(crate) fn adopt_raw(&mut self, id: u64) {
         let stream = self.streams.entry(id);
-        stream.or_insert_with(|| Outgoing::answer(StreamKind::Raw, &Arc::default()));
+        stream.or_insert_with(|| SendStream::answer(StreamKind::Raw, &Arc::default()));
         self.had_raws = true;
     }
 
@@ -623,7 +626,7 @@ impl Outbox {
 
     /// Ends this node's direction of a stream. QUIC first sends the bytes that wait.
     pub(crate) fn finish_raw(&mut self, id: u64) {
-        let is_stopped = |stream: &Outgoing| stream.stopped.is_some();
+        let is_stopped = |stream: &SendStream| stream.stopped.is_some();
         if self.streams.get(&id).is_some_and(is_stopped) {
             // `refuse` has already reset this stream.
             self.streams.remove(&id);
@@ -658,7 +661,7 @@ impl Outbox {
     /// Returns whether anything waits to be sent.
     pub(crate) fn has_work(&self) -> bool {
         let mut streams = self.streams.values();
-        streams.any(Outgoing::has_work) || !self.resets.is_empty() || !self.datagrams.is_empty()
+        streams.any(SendStream::has_work) || !self.resets.is_empty() || !self.datagrams.is_empty()
     }
 
     pub(crate) fn has_many_datagrams(&self) -> bool {
@@ -802,8 +805,11 @@ impl Outbox {
     /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores streams on
     /// which applications send plain bytes, and the control stream, on which health pings never end.
     pub(crate) fn is_written_out(&self) -> bool {
-        let ours = |it: &&Outgoing| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
-        self.streams.values().filter(ours).all(Outgoing::is_settled)
+        let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
+        self.streams
+            .values()
+            .filter(ours)
+            .all(SendStream::is_settled)
     }
 
     /// Returns true if none of the application's data of this kind waits here. If the data consists of
@@ -830,7 +836,7 @@ impl Outbox {
 
     /// Returns how many messages the peer has not acknowledged.
     pub(crate) fn unacknowledged(&self) -> u64 {
-        let waiting = self.streams.values().map(Outgoing::unacknowledged);
+        let waiting = self.streams.values().map(SendStream::unacknowledged);
         self.refused + waiting.sum::<u64>()
     }
 

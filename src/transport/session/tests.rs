@@ -55,7 +55,7 @@ mod of_two {
     use crate::{
         delivery::stream::Given,
         names::{BootId, ClusterName},
-        transport::{calls::Waiter, session::outgoing::Unit, tls::quic_config},
+        transport::{calls::Waiter, session::send_stream::Unit, tls::quic_config},
         trust::testing::Authority,
         wire::{
             control::{Hello, SyncFrame},

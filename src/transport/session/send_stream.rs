@@ -56,7 +56,7 @@ pub(crate) enum Confirmation {
 }
 
 /// One stream on which this node sends, with the bytes that QUIC has not taken yet.
-pub(super) struct Outgoing {
+pub(super) struct SendStream {
     pub(super) kind: StreamKind,
     /// The application that sends on the stream. Empty if the node itself sends on it.
     pub(super) app: Arc<str>,
@@ -86,7 +86,7 @@ pub(super) struct Outgoing {
     pub(super) stopped: Option<u64>,
 }
 
-impl Outgoing {
+impl SendStream {
     /// Prepares a stream that the peer has opened. This node sends only its answer on it.
     pub(super) fn answer(kind: StreamKind, app: &Arc<str>) -> Self {
         Self {
@@ -264,7 +264,7 @@ impl Outgoing {
     }
 }
 
-impl Drop for Outgoing {
+impl Drop for SendStream {
     fn drop(&mut self) {
         self.clear();
         self.confirm(u64::MAX, Confirmation::Lost);
