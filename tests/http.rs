@@ -356,6 +356,30 @@ fn a_dead_peer_holds_no_page_up_and_is_told_with_its_reasons() {
 }
 
 #[test]
+fn the_filter_finds_members_beyond_the_rows_that_a_table_shows() {
+    let _turn = alone();
+    let lab = Lab::new("long");
+    let (nodes, http) = cluster(&lab, 1);
+    for i in 2..=210 {
+        let visitor = lab
+            .builder(&format!("n{i}"))
+            .tag("visit", format!("number-{i}"));
+        let visitor = visitor
+            .max_connections(3)
+            .seed(nodes[0].quic_addr().to_string());
+        let visitor = visitor.start().unwrap();
+        eventually("the visitor is known", || nodes[0].members().len() == i);
+        visitor.shutdown(Duration::from_secs(20));
+    }
+    let all = get(http, "/debug/quic?part").body;
+    assert!(all.contains("number-2<") && !all.contains("number-210"));
+    assert!(all.contains("10 more are not shown"));
+    let found = get(http, "/debug/quic?part&find=visit+number-210").body;
+    assert!(found.contains("number-210") && !found.contains("number-2<"));
+    stop(nodes);
+}
+
+#[test]
 fn what_peers_say_is_shown_as_text() {
     let _turn = together();
     let hostile =
