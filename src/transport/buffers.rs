@@ -56,8 +56,9 @@ pub(super) fn lent(bytes: Bytes) -> Bytes {
     Bytes::from_owner(Lent(bytes))
 }
 
-/// Returns the last piece of a half of a stream. `under_way` has one more reference until QUIC drops the
-/// piece, which is when the peer has acknowledged the whole half.
+/// Wraps the last bytes of one direction of a stream. The result holds a clone of `under_way`. QUIC drops the result
+/// when the peer has acknowledged all bytes of this direction. So the reference count of `under_way` shows whether the
+/// bytes have arrived.
 pub(super) fn end(bytes: &'static [u8], under_way: &Arc<()>) -> Bytes {
     Bytes::from_owner(End {
         bytes,
@@ -87,7 +88,7 @@ impl AsRef<[u8]> for Lent {
 impl Drop for Lent {
     fn drop(&mut self) {
         let bytes = std::mem::take(&mut self.0);
-        // This thread may hold locks, so it leaves the report to the panic hook.
+        // Logs nothing, because this thread may hold locks. The panic hook has already reported the panic.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(bytes)));
     }
 }

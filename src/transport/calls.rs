@@ -40,7 +40,7 @@ const REPLY_PATIENCE: Duration = Duration::from_secs(15);
 
 /// The reason why a connection did not accept a message, a request or a stream.
 pub(crate) enum Untaken<E> {
-    /// The connection has ended, or another one replaces it. The caller must use the next connection.
+    /// The connection has ended, or a newer connection replaces it. The caller must use the next connection.
     Gone,
     /// The operation has failed, and the caller must return this error.
     Failed(E),
@@ -62,7 +62,8 @@ impl<E> From<E> for Untaken<E> {
 pub(crate) struct Terms<'a> {
     pub(crate) app: &'a Inbox,
     pub(crate) started_at: Instant,
-    /// The peer gets the time-out, too. So it does not start to handle a request whose caller has stopped waiting.
+    /// The request carries this time-out to the peer. So the peer does not start to handle a request whose caller has
+    /// stopped waiting.
     pub(crate) timeout: Duration,
     pub(crate) deadline: Instant,
 }
@@ -79,8 +80,8 @@ impl<'a> Terms<'a> {
         }
     }
 
-    /// Returns the error for a request that got no reply before the deadline. A handler does not
-    /// wait at all, so its request was only refused.
+    /// Returns the error for a request that got no reply before the deadline. A thread that must not wait, such as an
+    /// inline handler, gets `Busy`: it has given up at once, without a time-out.
     fn late(&self, peer: NodeId) -> RequestError {
         if must_not_wait() {
             return RequestError::Busy(peer);
@@ -152,8 +153,9 @@ impl Connection {
     /// Waits until applications may use the connection and `take` returns a value. Returns that value and the lock.
     /// If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// If the connection ends first, it has taken nothing, so the caller can use the next one. Only
-    /// a handler cannot: it would have to wait, perhaps for its own thread.
+    /// Returns `Gone` if the connection is drained or ends first. The outbox has then taken nothing, so the caller can
+    /// try the next connection. After the end, a thread that must not wait gets an error instead, because it cannot
+    /// wait for a new connection.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -190,13 +192,13 @@ impl Connection {
     /// and the finished streams. Ignores requests that this node sends after the call. Returns at
     /// `deadline` at the latest.
     ///
-    /// At the time `soon`, the function stops waiting for acknowledgements, because the peer's
-    /// application may never read the messages. What happens then depends on the peer:
+    /// At the time `soon`, the function stops waiting for acknowledgements of messages, because the peer's application
+    /// may never read them. It still waits for the finished streams. What happens then depends on the peer:
     ///
     /// - The peer has reported how many replies it still expects. Such a peer sends no new
     ///   requests, so the function waits for the remaining replies.
-    /// - The peer has reported nothing. It could send new requests until `deadline`, so the
-    ///   function returns.
+    /// - The peer has reported nothing. It could send new requests until `deadline`, so the function waits for no more
+    ///   replies.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
         self.await_session(deadline, |Session { phase, outbox, .. }| {
@@ -225,8 +227,8 @@ impl Connection {
         SendErrorKind::Disconnected { peer, reason }
     }
 
-    /// Returns the error for a thread that still waits for acknowledgements at its deadline. A
-    /// handler cannot wait for them at all.
+    /// Returns the error for a thread that still waits for acknowledgements at its deadline. A thread that must not
+    /// wait, such as an inline handler, gets `WouldDeadlock`.
     fn late(&self) -> SendErrorKind {
         let peer = self.peer_name();
         if must_not_wait() {
@@ -252,8 +254,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Puts a message into the outbox. Later, `slot` receives the outcome: the message has arrived, was
-    /// refused or was lost.
+    /// Puts a message into the outbox. If there is a `slot`, it later receives the outcome: the message has arrived,
+    /// was refused or was lost.
     fn put(
         &self,
         app: &Arc<str>,
@@ -269,8 +271,8 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The answer to this message tells whether the peer has the application now. `flush` reports
-                // the earlier messages.
+                // The peer has refused earlier messages, but may have the application by now. This message gets its own
+                // confirmation, so it can be sent anyway. `flush` reports the refused messages.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -338,7 +340,8 @@ impl Connection {
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
-            // Other threads may send without end. This call does not wait for their later messages.
+            // Waits only for the messages that were sent before the first check, because other threads may never stop
+            // sending.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
                 && loss.messages > told
@@ -465,7 +468,8 @@ impl Connection {
             };
             session.outbox.has_changed = true;
             counters.note_given_up(withdrawal);
-            // Before the deadline, the request counts as abandoned, because `flight` is dropped without an end.
+            // After the deadline, the request counts as timed out. Before it, `flight` is only dropped, which counts
+            // the request as abandoned.
             if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
                 flight.end(RequestEnd::Timeout, now);
             }
@@ -512,7 +516,7 @@ impl Connection {
             return Err(full());
         }
         self.note_use();
-        // The worker may not get a processor before the queue is full.
+        // If many datagrams wait, this thread sends them itself. The queue could be full before the worker runs.
         match state.session.outbox.has_many_datagrams() {
             true => self.send_now(state, clock()),
             false => self.send_queued(state),
@@ -529,8 +533,9 @@ impl Connection {
 
     // ---- replies
 
-    /// Returns the status and the payload that the requester receives. If a reply is too large, the
-    /// requester closes the connection. So this function cuts an error that is too long.
+    /// Returns the status and the payload that the requester receives. If a reply is too large, the requester closes
+    /// the connection. So this function replaces such a reply with an error, and truncates an error message that is too
+    /// long.
     fn reply_of(&self, app: &str, answer: Answer) -> (ReplyStatus, Vec<u8>) {
         let max = self.context.config.max_message_bytes;
         let (status, mut payload) = match answer {
@@ -558,8 +563,7 @@ impl Connection {
     pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) -> Guard<'_> {
         let (status, payload) = self.reply_of(app, answer);
         let head = framing::reply_head(id, status);
-        // Splits a large reply into frames before it locks, so that other threads wait
-        // less.
+        // Builds the unit before taking the lock, so that other threads do not wait while a large reply is copied.
         let unit = Unit::new(&head, &payload);
         let mut state = self.state.lock();
         let Session { phase, outbox, .. } = &mut state.session;
@@ -615,7 +619,7 @@ impl Connection {
 
 /// A request whose reply the application has not read yet.
 pub(crate) struct SentRequest {
-    /// At its end, the connection fills the slot.
+    /// A weak reference is enough, because a connection that ends fills `slot` with an error.
     connection: Weak<Connection>,
     peer: NodeId,
     id: u64,
@@ -639,7 +643,7 @@ impl SentRequest {
         let Some(outcome) = self.slot.take() else {
             return Err(RequestError::Timeout { peer, timeout });
         };
-        // There is nothing left to give up.
+        // The request is complete, so `drop` need not withdraw it from the connection.
         self.connection = Weak::new();
         outcome
     }

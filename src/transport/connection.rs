@@ -1,8 +1,9 @@
 //! One connection: its data, and who may touch which part.
 //!
-//! A [`Connection`] has what never changes, and the queue through which the reactor gives commands. Everything else is
-//! in the [`State`], behind one lock. A thread that holds this lock computes, or reads what has already arrived. It
-//! unlocks before it sends, waits or runs a handler ([`drive`](super::drive)).
+//! A [`Connection`] has the parts that threads use without the connection's lock, such as the socket, the statistics
+//! and the reactor's commands. The lock protects the [`State`]. A thread that holds this lock only computes, or reads
+//! data that has already arrived. The thread unlocks before it sends, waits or runs a handler
+//! ([`drive`](super::drive)).
 
 #![expect(
     clippy::disallowed_methods,
@@ -56,8 +57,8 @@ const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 /// nobody wakes the thread.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// A call waits for the lock of a connection for this time beyond its deadline. Only a logger that blocks while quiche
-/// calls it can hold the lock for so long.
+/// How long after its deadline a call still waits for the lock of a connection. The lock is held that long only if
+/// quiche calls a logger, and the logger blocks.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) fn clock() -> Instant {
@@ -85,8 +86,9 @@ pub(crate) struct Connection {
     pub(crate) side: Side,
     pub(crate) addr: SocketAddr,
     pub(super) context: Arc<Context>,
-    /// Requests reply through this reference. An application can keep a request for longer than its
-    /// node runs, and must not keep the connection, whose socket would occupy the port of the node.
+    /// The replies to the peer's requests find the connection through this reference. It is weak, because an
+    /// application can keep a request after its node has stopped. The connection's socket would then still occupy the
+    /// node's port.
     me: Arc<Weak<Self>>,
     pub(super) path: Path,
     pub(super) waker: Arc<Waker>,
@@ -94,7 +96,8 @@ pub(crate) struct Connection {
     pub(super) worker: Mutex<Option<threads::Handle>>,
     commands: Mutex<Vec<Command>>,
     pub(super) peer: OnceLock<NodeId>,
-    /// The streams share the state, because applications can read what has arrived after the end of the connection.
+    /// Each stream of an application also holds this `Arc`. So the application can still read received bytes after the
+    /// connection is gone.
     pub(super) state: Arc<Mutex<State>>,
     /// Wakes the threads that wait for room or for acknowledgements.
     pub(super) changed: Condvar,
@@ -112,7 +115,8 @@ pub(crate) struct Connection {
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes with the
     /// first released version never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
-    /// Set when applications use the connection. The reactor resets it when it looks for one that they do not use.
+    /// Set whenever an application uses the connection. The reactor clears the flag when it looks for an unused
+    /// connection to close.
     pub(crate) is_used: AtomicBool,
     /// The time at which the timer must check this connection.
     pub(super) due: Due,
@@ -123,9 +127,11 @@ pub(super) struct State {
     pub(super) session: Session,
     pub(super) delivery: Delivery,
     pub(super) reading: Reading,
-    /// `None` while a thread sends with it. So one thread sends at a time, and the packets stay in order.
+    /// `None` while a thread has taken the sender out to send. So only one thread sends at a time, and the packets stay
+    /// in order.
     pub(super) sender: Option<Sender>,
-    /// True if data waits for a thread that is about to send: the one that has the sender, or the worker.
+    /// True if the outbox has data that was left for another thread to send. That is the thread that has taken
+    /// `sender`, or the worker.
     pub(super) has_more: bool,
     /// Wakes the worker when the socket has data.
     pub(super) poller: Poller,
@@ -133,7 +139,8 @@ pub(super) struct State {
     pub(super) is_broken: bool,
     /// The datagram that closes the connection.
     pub(super) farewell: Vec<u8>,
-    /// How often the timer has checked the connection since everybody was told of its end. `None` until then.
+    /// The number of the timer's checks after the end of the connection. `None` until the callers and the reactor have
+    /// been told of the end.
     pub(super) looks_after_end: Option<usize>,
 }
 
@@ -141,7 +148,7 @@ pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
 impl State {
     /// Takes the lock for a call of an application. Returns `None` if the caller is a logger that quiche has called,
-    /// because this thread then holds such a lock already.
+    /// because this thread then already holds the lock of a connection, and could deadlock.
     pub(super) fn enter(state: &Mutex<Self>) -> Option<Guard<'_>> {
         (!holds_lock()).then(|| state.lock())
     }
@@ -237,7 +244,7 @@ impl Connection {
 
     /// Notes that an application uses the connection now.
     pub(super) fn note_use(&self) {
-        // A read is cheaper than a write, because other threads can keep a copy of the value.
+        // Writes only if necessary, because each write removes the flag from the caches of the other CPUs.
         if !self.is_used.load(Relaxed) {
             self.is_used.store(true, Relaxed);
         }
@@ -248,7 +255,7 @@ impl Connection {
         self.worker.lock().is_some()
     }
 
-    /// Makes the worker thread look after the connection, for example because the node has another application.
+    /// Wakes the worker for a turn, for example to tell the peer that this node has a new application.
     pub(crate) fn wake(&self) {
         self.waker.wake();
     }
@@ -311,7 +318,8 @@ impl Connection {
         self.last_info()
     }
 
-    /// Returns the last statistics. Their state is always right, and the figures may be old.
+    /// Returns the statistics that were last published. Their field `state` is always current, but the numbers may be
+    /// old.
     pub(crate) fn last_info(&self) -> Arc<ConnectionInfo> {
         Arc::clone(&self.info.lock())
     }
@@ -333,7 +341,7 @@ impl Connection {
         self.peer.get().unwrap_or(&self.context.node).clone()
     }
 
-    /// Wakes the threads that wait for what has changed in the outbox.
+    /// Wakes the threads that wait for the outbox, if it has changed or has new room.
     pub(super) fn wake_waiters(&self, session: &mut Session) {
         let outbox = &mut session.outbox;
         let has_room = std::mem::take(&mut outbox.has_room);
@@ -345,8 +353,8 @@ impl Connection {
         }
     }
 
-    /// Calls `look` after each change of the outbox, and at least every [`LOOK_AGAIN`]. Returns its first value,
-    /// together with the lock. Returns `None` at `deadline`, or at once if this thread [`must_not_wait`].
+    /// Calls `look` after each change of the outbox, and at least every [`LOOK_AGAIN`]. Returns the first `Some` from
+    /// `look`, together with the lock. Returns `None` at `deadline`, or at once if this thread [`must_not_wait`].
     pub(super) fn await_session<T>(
         &self,
         deadline: Instant,

@@ -39,7 +39,7 @@ use crate::{
     },
 };
 
-/// After this number of effects, the thread sends their results, so that the peer can already use them. A higher number
+/// A thread that runs effects sends their results, such as replies, each time it has run this many. A higher number
 /// would save system calls, but the peer would wait longer.
 const EFFECTS_AT_ONCE: usize = 16;
 
@@ -84,18 +84,19 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// Returns whether there is work that no thread does yet.
+    /// Returns whether effects are waiting and no thread is running them.
     pub(super) fn has_work(&self) -> bool {
         !self.effects.is_empty() && !self.is_running
     }
 
-    /// Returns true if the peer has sent something to an application.
+    /// Returns true if the peer has ever sent a message, a request or a datagram to an application, or if effects are
+    /// waiting.
     pub(super) fn is_used(&self) -> bool {
         self.asked_at.is_some() || !self.effects.is_empty()
     }
 
-    /// Returns whether the peer has sent a message, a request or a datagram to an application so recently
-    /// that a thread may wait for the next one in a receive.
+    /// Returns whether the peer has sent a message, a request or a datagram to an application within the last
+    /// `RECEIVE_PATIENCE`. More will probably follow, so a blocking receive is worthwhile.
     pub(super) fn is_asked(&self, now: Instant) -> bool {
         self.asked_at.is_some_and(|at| now < at + RECEIVE_PATIENCE)
     }
@@ -115,7 +116,8 @@ impl Connection {
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
-            // The data of other threads must not wait for a handler.
+            // Sends before the next effect in two cases. Data that other threads have left in the outbox must not wait
+            // for a handler. And the peer should not wait for the results of a long queue until its end.
             if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
                 self.finish_turn(&mut state, buffer, now);
             }
@@ -130,7 +132,8 @@ impl Connection {
         state.delivery.is_running = false;
         state.delivery.effects.shrink_to(MAX_SPARE_EFFECTS);
         if state.session.is_stalled() {
-            // Requests may have waited until there was room for their replies.
+            // The session may have stopped reading requests because too many were unanswered. The worker can now read
+            // them.
             self.waker.wake();
         }
         state

@@ -1,10 +1,10 @@
 //! How threads send and receive on a connection. One round of this work is a *turn*, and any thread can take one.
 //!
-//! **Sending.** A thread puts its data into the outbox, and makes packets of it. Then it takes the sender out of the
-//! state, and unlocks for the system call. Another thread that finds no sender leaves its data in the outbox. The first
-//! thread sends this data when it comes back. So the data of many threads can share a packet, and no thread waits for
-//! the system call of another one. A thread that sends without a pause leaves its data to an idle worker. So it makes no
-//! system call for each small message.
+//! **Sending.** A thread puts its data into the outbox, and makes packets of the data. Meanwhile it takes the `Sender`
+//! out of the state, so that it can unlock for the system call. A second thread that finds no `Sender` leaves its data
+//! in the outbox, and the first thread sends that data after its system call. So the data of many threads can share a
+//! packet, and no thread waits for another thread's system call. A thread that sends in a burst leaves its data to the
+//! worker, unless the worker is busy or `Config::workers` is set. This saves a system call for each small message.
 //!
 //! **Receiving.** Either the worker reads the socket, or a thread that waits for a reply. The module
 //! [`reader`](super::reader) chooses the thread.
@@ -48,12 +48,13 @@ use crate::{
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 
-/// The maximum number of system calls that send in one turn. Then the worker goes on. Without this limit, the data of
-/// other threads could keep a caller beyond its deadline, or keep the timer from all other connections.
+/// The maximum number of batches of datagrams that a thread sends in one turn. At the limit, the thread wakes the
+/// worker, which sends the rest. Without this limit, a caller could miss its deadline while it sends the data of other
+/// threads, and one connection could occupy the timer.
 const MAX_SENDS: usize = 64;
 
-/// If only a few bytes have arrived, the socket is probably empty. So the thread does not read the
-/// socket again. Only once in `LOOK_FOR_MORE` turns, the thread checks whether there is more data.
+/// If only a few bytes have arrived, the socket is probably empty. So the thread does not read the socket again. But
+/// after this many turns, the thread does read again, to check whether there is more data.
 const LOOK_FOR_MORE: u32 = 16;
 
 /// If the peer has sent no message, request or datagram for this time, it will probably send none
@@ -64,13 +65,13 @@ const QUIET_AFTER: Duration = Duration::from_millis(100);
 /// The maximum time between two checks of a connection by the timer.
 const IDLE_LOOK: Duration = Duration::from_secs(60);
 
-/// If the socket has no room for a datagram, the timer tries to send it again after this time. The
-/// same applies to a report that has no room in the queue of the node's main thread.
+/// If the socket has no room for a datagram, the timer tries to send it again after this time. The same applies to a
+/// notice that has no room in the queue of the reactor.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
 
 impl Connection {
-    /// Runs `act`, which takes or has the lock. If `act` panics, logs the panic and ends the connection, because the
-    /// connection's state may be wrong.
+    /// Runs `act`, which takes the connection's lock or already holds it. If `act` panics, logs the panic and ends the
+    /// connection, because the connection's state may be wrong.
     pub(super) fn contain<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let why = match catch(|| Role::Locked.play(act)) {
             Ok(value) => return Some(value),
@@ -79,7 +80,8 @@ impl Connection {
         self.context.count(|counts| counts.worker_panics += 1);
         let mut state = self.state.lock();
         state.is_broken = true;
-        // The panic may have ended a handler or a send. Other threads must not wait for either.
+        // The panic may have interrupted an effect or a send. Without this reset, other threads would assume forever
+        // that this thread still runs the effects or has the sender.
         state.delivery.is_running = false;
         state.sender.get_or_insert_default();
         drop(state);
@@ -94,7 +96,8 @@ impl Connection {
     /// Sends what the caller has just put into the outbox.
     pub(super) fn send_queued(&self, mut state: Guard<'_>) {
         self.note_use();
-        // The results of this connection's inline handlers leave together, after the handlers.
+        // The caller is an inline handler of this connection. Its thread sends later, together with the results of the
+        // other handlers.
         if Role::current() == Role::Inline(Some(self.address())) {
             return;
         }
@@ -131,8 +134,8 @@ impl Connection {
         })
     }
 
-    /// Does the same as [`with_session`](Self::with_session) for a call that cannot fail. If this thread cannot take
-    /// the lock, the worker does the work.
+    /// Does the same as [`with_session`](Self::with_session) for a change that must not be skipped. If this thread
+    /// already holds the lock of a connection, it passes `act` to the worker.
     pub(super) fn change(&self, act: impl FnOnce(&mut Session, Instant) + Send + 'static) {
         self.note_use();
         if holds_lock() {
@@ -142,7 +145,8 @@ impl Connection {
         }
     }
 
-    /// Calls `act` with the session, which can read streams into `buffer`.
+    /// Calls `act` with the session. Then publishes a change of the phase, and wakes the threads that wait for the
+    /// outbox. The session uses `buffer` to read streams.
     pub(super) fn begin_turn<T>(
         &self,
         state: &mut State,
@@ -168,7 +172,7 @@ impl Connection {
         value
     }
 
-    /// Sends what waits, unless another thread is sending. Then plans the next turn.
+    /// Sends the waiting data, and plans the next turn. If another thread is sending, leaves both to that thread.
     pub(super) fn finish_turn(&self, state: &mut Guard<'_>, buffer: &mut [u8], mut now: Instant) {
         let Some(mut sender) = state.sender.take() else {
             state.has_more = true;
@@ -182,7 +186,8 @@ impl Connection {
             self.wake_waiters(&mut state.session);
             while !state.is_over() && sends_left > 0 && state.session.must_send() {
                 self.send_packets(state, &mut sender, &mut sends_left, buffer, now);
-                // The peer needs the last packets of the handshake to read why it is refused.
+                // If the peer's certificate was refused, the connection closes only now, after the send. The peer needs
+                // the last packets of the handshake to decrypt the reason.
                 state.session.refuse_certificate();
             }
             if sends_left == 0 {
@@ -210,7 +215,8 @@ impl Connection {
         now: Instant,
     ) {
         if state.session.is_closing() && state.farewell.is_empty() {
-            // Older datagrams could fill the socket again, so that QUIC would never make the closing one.
+            // Drops the unsent datagrams. They could fill the socket again, and then the loop below would never ask
+            // QUIC for the closing datagram.
             sender.clear();
         }
         let mut was_refused = sender.is_full() && sender.retry(&self.path);
@@ -225,7 +231,8 @@ impl Connection {
             }
             was_refused |=
                 Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment));
-            // The worker ends a closed connection, so its last datagram must not be left to the worker.
+            // The sends of a closing connection do not count towards the limit. Otherwise, the worker could end the
+            // connection before the closing datagram is sent.
             *sends_left -= usize::from(!state.session.is_closing());
             if batch.is_last {
                 break;
@@ -239,7 +246,8 @@ impl Connection {
     /// Reports to the reactor, makes sure that a thread reads the socket, and sets the timer.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
         let retry = now + RETRY_AFTER;
-        // The worker may be busy, or may not watch the socket. So the timer tries to send the rest, too.
+        // If data is still unsent, the timer tries again soon, because the worker may be busy or may not watch the
+        // socket.
         let full = (state.is_socket_full() || state.has_more).then_some(retry);
         let untold = self.tell_reactor(&mut state.session).then_some(retry);
         let is_awaited = !state.session.outbox.requests.is_empty();
@@ -261,7 +269,7 @@ impl Connection {
         self.context.timer.set(self, due, is_idle);
     }
 
-    /// Sets the socket events that wake the worker.
+    /// Sets the socket events that wake the worker. There are none unless the worker is the socket's reader.
     fn watch(&self, state: &mut State) {
         let interest = match state.reading.by {
             Reader::Worker if state.is_socket_full() => Interest::IN | Interest::OUT,
@@ -273,14 +281,13 @@ impl Connection {
         }
     }
 
-    /// Moves the connection's reports to the queue of the node's main thread. Returns `true` if the
-    /// queue has no room for some of them.
+    /// Moves the connection's notices to the queue of the reactor. Returns `true` if the queue has no room for some of
+    /// them.
     fn tell_reactor(&self, session: &mut Session) -> bool {
         let was_crowded = session.notices.len() > MAX_KEPT_NOTICES;
         let mut is_urgent = false;
         while let Some(notice) = session.notices.pop_front() {
-            // The answer to a health ping is not urgent, so it does not have to wake the main
-            // thread.
+            // The answer to a health ping is not urgent, so it does not have to wake the reactor.
             is_urgent |= !matches!(notice, Notice::Answered { .. });
             let notice = self.context.notices.try_send(Box::new((self.id, notice)));
             if let Err(TrySendError::Full(notice)) = notice {
@@ -292,8 +299,8 @@ impl Connection {
             self.context.reactor.wake();
         }
         if was_crowded && session.notices.len() <= MAX_KEPT_NOTICES {
-            // Some streams cause reports for the main thread. The connection stopped reading these
-            // streams while too many reports were waiting. The worker thread can now read them.
+            // The session stops reading streams that cause notices while too many notices wait. The worker can now read
+            // these streams again.
             self.waker.wake();
         }
         !session.notices.is_empty()
@@ -304,7 +311,8 @@ impl Connection {
     /// Sends the waiting data. Then waits until `slot` is filled or `deadline` is reached. If no
     /// other thread is waiting, this thread reads the socket while it waits.
     ///
-    /// If this thread fills the slot itself, it calls `then` with the session, before it sends anything to the peer.
+    /// If this thread finds the slot filled while it holds the lock, it calls `then` with the session before its next
+    /// send. So that send includes what `then` has changed.
     pub(super) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
@@ -324,10 +332,10 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Serves a peer that sends one request after the other. Normally, the worker thread first
-    /// waits for the socket and for commands, and then receives. Here it waits in the receive. This
-    /// saves a system call for each request. A command then waits until data arrives, or for at most
-    /// [`udp::RECEIVE_PATIENCE`]. Other reasons to wake the worker wait for up to twice this time.
+    /// Serves a peer that sends one request after the other. Normally, the worker thread first waits for the socket and
+    /// for commands, and then receives. Here it blocks in the receive call instead. This saves a system call for each
+    /// request. A command then waits until data arrives, or for at most [`udp::RECEIVE_PATIENCE`]. Any other wake-up of
+    /// the worker is delayed by up to twice this time.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let deadline = clock() + 2 * udp::RECEIVE_PATIENCE;
@@ -355,7 +363,8 @@ impl Connection {
                 is_alone && !is_done(&mut state, now) && self.may_block(&state, now, deadline);
             if reads {
                 state.reading.take(now);
-                // The worker must stop watching the socket first. Otherwise, the peer's answer would wake it, too.
+                // This thread is now the reader, so `watch` turns the worker's socket events off. This must happen
+                // before the send below. Otherwise, the peer's answer would also wake the worker.
                 self.watch(&mut state);
             }
             self.finish_turn(&mut state, buffer, now);
@@ -366,8 +375,8 @@ impl Connection {
         });
     }
 
-    /// Gives QUIC the waiting data before the end of the turn if a thread waits for room. This may be the calling thread,
-    /// which must not wait in a receive for room that it has made itself.
+    /// If a thread waits for room to write on a stream, moves data from the outbox to QUIC now, not only at the end of
+    /// the turn. The waiting thread may be the caller. It would otherwise block in a receive although there is room.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -404,7 +413,8 @@ impl Connection {
             let asked_at = state.delivery.asked_at;
             let is_quiet = asked_at.is_none_or(|at| now > at + QUIET_AFTER);
             let is_alone = self.waiting.load(SeqCst) == 1;
-            // Handling the data may have taken long, so this is not the time at which the data arrived.
+            // Reads the clock again, because the time for handling the data must not count as a pause between two
+            // requests.
             state.reading.leave(clock(), is_quiet && is_alone);
         } else if !has_received || !self.may_block(&state, now, deadline) {
             state.reading.give_back();
@@ -468,7 +478,8 @@ impl Connection {
             }
             received = udp::receive(socket, buffer, false);
         }
-        // If there was more data, the next turn looks again.
+        // If the check for more data has found some, the next turn checks again. If not, the next `LOOK_FOR_MORE` turns
+        // skip the check.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -477,7 +488,8 @@ impl Connection {
         count > 0
     }
 
-    /// Begins a turn in which the session obeys `commands`, and works through what has arrived and what is due.
+    /// Begins a turn: the session carries out `commands`, and then handles the received data and the deadlines that
+    /// have passed.
     fn react(&self, state: &mut State, buffer: &mut [u8], now: Instant, commands: Vec<Command>) {
         if state.is_over() {
             return;
@@ -496,8 +508,8 @@ impl Connection {
     /// Takes a turn for the worker, which has woken up for the reason `woken`. Returns `None` if the connection has
     /// ended. Returns `Some(true)` if the peer seems to send requests in a loop.
     ///
-    /// If `is_guest` is true, this thread must not run application code. Returns `Some(true)` if the
-    /// connection needs another thread, because applications use it.
+    /// `is_guest` is true on an `nd-idle` thread, which must not run application code. There, `Some(true)` means that
+    /// applications use the connection, so it must move to a thread of its own.
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
@@ -536,9 +548,11 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
         self.finish_turn(&mut state, buffer, now);
-        // Even an ended connection moves, because application code must learn that its requests get no reply.
+        // Even a closed connection must move if applications use it. Its end runs the callbacks of unanswered requests,
+        // and an `nd-idle` thread must not run application code.
         let must_move = is_guest && (state.delivery.is_used() || state.session.is_used());
-        // A thread that has the sender first sends the closing datagram, and then wakes the worker.
+        // While another thread has the sender, the connection must not end. That thread sends the closing datagram, and
+        // then wakes the worker again.
         if state.session.is_over() && state.sender.is_some() && !must_move {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
@@ -552,7 +566,8 @@ impl Connection {
     pub(super) fn move_to(&self, set: PollSet, key: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let socket = self.path.own().map(AsFd::as_fd);
-        // The waker may already be in the new set, if the connection moves back.
+        // Leaves the old set before joining the new one. If a move has failed and the connection returns, both can be
+        // the same set.
         state.poller.leave(&self.waker, socket);
         state.poller = Poller::new(set, key, &self.waker, socket)?;
         self.watch(&mut state);
@@ -564,7 +579,8 @@ impl Connection {
     /// Takes a turn for the timer. Returns `false` if the connection has ended and needs the timer no longer.
     #[cold]
     pub(super) fn look(&self, now: Instant) -> bool {
-        // The thread that has the lock or the sender normally sets the timer again.
+        // The timer does not wait for a thread that has the lock or the sender. That thread normally sets the timer at
+        // the end of its turn, so the retry below is only a fallback.
         let state = self.state.try_lock().filter(|state| state.sender.is_some());
         let Some(mut state) = state else {
             self.context.timer.set(self, now + RETRY_AFTER, false);

@@ -1,8 +1,8 @@
 //! The end of a connection, in three steps:
 //!
-//! 1. The worker tells the callers that wait, and then the reactor ([`Notice::Down`]).
+//! 1. The worker reports the end to the waiting callers, and then to the reactor ([`Notice::Down`]).
 //! 2. The timer repeats the closing datagram.
-//! 3. The timer lets go of the connection, and the reactor forgets it ([`Notice::Gone`]).
+//! 3. The timer drops its reference, and the reactor forgets the connection ([`Notice::Gone`]).
 
 use std::{
     os::fd::AsFd,
@@ -46,7 +46,8 @@ impl Connection {
             });
             drop(self.run_effects(state, &mut [], now));
             for notice in notices {
-                // This thread may wait for room, because it holds no lock and the reactor always reads the queue.
+                // This thread may block on a full queue, because it holds no lock and the reactor always reads the
+                // queue.
                 let _ = self.context.notices.send(Box::new((self.id, notice)));
             }
             self.context.reactor.wake();
@@ -101,12 +102,11 @@ impl Connection {
         next.is_some()
     }
 
-    /// Drops the timer's reference to the connection. Then tells the node's main thread that the
-    /// connection is gone.
+    /// Drops the timer's reference to the connection. Then tells the reactor that the connection is gone.
     pub(super) fn leave(self: Arc<Self>) {
         let (context, connection) = (Arc::clone(&self.context), self.id);
         drop(self);
-        // Ignores an error. If the node's main thread has ended, nobody needs this report.
+        // Ignores an error. If the reactor has ended, nobody needs this report.
         let gone = Box::new((connection, Notice::Gone));
         let _ = context.notices.send_timeout(gone, GONE_PATIENCE);
         context.reactor.wake();

@@ -7,8 +7,8 @@
 //!
 //! 1. If the datagram has less than 1,200 bytes, the listener drops it. If the QUIC version is
 //!    unknown, the listener answers with the supported version.
-//! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the
-//!    datagram.
+//! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
+//!    host, the first limit is lower.
 //! 3. A sender can prove its source address with a token. The listener accepts at most 32
 //!    handshakes without a token at the same time, and 16 from one source address. Above these
 //!    limits, the listener answers with a Retry packet, which contains a token. The listener does
@@ -19,8 +19,7 @@
 //! The reset tells the sender that the connection no longer exists. A reset is always smaller than
 //! the datagram that has caused it. The listener limits the number of answers per second.
 //!
-//! All functions in this module run on the *reactor*, which is the node's main thread. So none of
-//! them waits for the network.
+//! All functions in this module run on the reactor. So none of them waits for the network.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -312,9 +311,10 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The peer's address has changed, but this connection still sends to the old address. The reset
-                // makes the peer open a new connection. An attacker may have sent a recorded datagram, and
-                // could end the connection with its token. So the reset contains the token of no connection.
+                // The peer's address has changed, but this connection still sends to the old address. The reset makes
+                // the peer open a new connection. But the datagram could also be an attacker's replay, and the real
+                // reset token would let the attacker end the connection. So this reset has a token that belongs to no
+                // connection.
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);
@@ -328,7 +328,7 @@ impl Endpoint {
                 self.answer_by_version(now, &datagram, &header)
             }
             quiche::Type::Initial => self.admit(now, datagram, &header, allocate),
-            // Two nodes could answer each other again and again (RFC 9000 §6.1).
+            // Gets no answer, because two nodes could otherwise answer each other forever (RFC 9000 §6.1).
             quiche::Type::VersionNegotiation => None,
             // In an unknown QUIC version, the packet type can have another meaning. So the listener
             // answers with the supported version, as for an Initial packet.
@@ -532,7 +532,8 @@ impl Endpoint {
 
     fn answer_by_reset(&mut self, now: Instant, datagram: &Datagram, dcid: &[u8]) -> Option<()> {
         let length = RESET_BYTES.min(datagram.bytes.len().saturating_sub(1));
-        // A node that ends says goodbye on each connection, or is to vanish like a killed process.
+        // A node that is shutting down sends no resets. It either closes each connection explicitly, or must stay
+        // silent like a killed process.
         if datagram.bytes.len() < MIN_RESET_TRIGGER_BYTES || !self.is_accepting {
             return None;
         }
@@ -589,8 +590,8 @@ impl Endpoint {
         }
     }
 
-    /// Ends the shared threads. Returns the names of all connection threads that have not ended. The shutdown report
-    /// contains these names.
+    /// Waits briefly for the shared worker threads to end. Returns the names of all connection threads that have not
+    /// ended. The shutdown report contains these names.
     pub(crate) fn end(&mut self) -> Vec<String> {
         let name = |thread: &threads::Handle| thread.thread().name().map(str::to_owned);
         let alone = self.connections();

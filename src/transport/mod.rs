@@ -10,20 +10,19 @@
 //! module `drive` describes both cases. The worker handles all other data that arrives. The module
 //! `timer` handles the deadlines of QUIC, for example the idle time-out.
 //!
-//! The *reactor* is the main thread of a node. The reactor decides when to open and when to close a
-//! connection. The reactor sends a `Command` to a connection, and a connection sends a `Notice` to
-//! the reactor. Each connection has a `Session`, which contains the state of QUIC. A lock protects
-//! this state. The reactor never waits for this lock, so a busy connection cannot delay the
-//! reactor.
+//! The *reactor* is the thread that decides when to open and when to close a connection. The reactor sends a `Command`
+//! to a connection, and a connection sends a `Notice` to the reactor. Each connection has a `Session`, which contains
+//! the state of QUIC. A lock protects this state. The reactor never waits for this lock, so a busy connection cannot
+//! delay the reactor.
 //!
 //! A connection begins with the TLS handshake. In the handshake, each node checks the certificate
 //! of the other node. Then the dialling node sends the frame HELLO, which contains the names of the
 //! node and its cluster. The accepting node answers with its own HELLO. The dialling node accepts
 //! this answer with the frame READY. Now the connection is *up*.
 //!
-//! Two nodes can dial each other at the same time, and then have two connections. So the node whose
-//! name comes first in alphabetical order always says which connection counts. It sends the frame
-//! USE on this connection, and applications can send data from then on.
+//! Two nodes can dial each other at the same time, and then have two connections. So the node whose name comes first in
+//! alphabetical order decides which connection stays. That node sends the frame USE on this connection, and
+//! applications can send data from then on.
 //!
 //! A connection ends when a node closes it, when the peer is silent for too long, or after an
 //! error. A connection also ends if the peer no longer knows the connection, usually after a
@@ -130,9 +129,9 @@ pub struct Config {
     /// library quiche never makes a datagram larger than 16,383 bytes. Default: 1,452, the largest
     /// size that Ethernet carries over IPv6.
     ///
-    /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000
-    /// §14). Then it finds the largest size that its path carries. If the path later carries less,
-    /// the connection uses smaller datagrams until another one replaces it.
+    /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then it finds
+    /// the largest size that its path carries. If the path later carries less, the connection switches to smaller
+    /// datagrams, and keeps them until a new connection to the peer replaces it.
     pub max_datagram_bytes: usize,
     /// The maximum number of unread bytes from the peer on one stream. At this limit, the peer must
     /// wait until the application reads. Default: 512 KiB.
@@ -159,17 +158,16 @@ pub struct Config {
     /// The time for which a thread polls a socket before the thread sleeps. Default: 0. Maximum: 10
     /// ms.
     ///
-    /// A thread polls before it sleeps to wait for a reply. The thread that receives for a connection also
-    /// polls while the peer sends one request after the other. Polling avoids the delay of waking a thread, which is tens of
-    /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few
-    /// connections, and its peers answer fast. Threads that serve several connections
-    /// ([`workers`](Self::workers)) do not poll.
+    /// A thread polls before it sleeps to wait for a reply. The thread that receives for a connection also polls while
+    /// the peer sends requests in a loop. Polling avoids the delay of waking a thread, which is tens of microseconds.
+    /// But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its peers answer
+    /// fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// The maximum number of packets that a node encrypts with the AES-GCM key of one connection. This is the
-    /// number for packets of 2,048 bytes. Of smaller packets, there can be more.
+    /// The maximum number of packets that a node encrypts with the AES-GCM key of one connection. The number applies to
+    /// packets of 2,048 bytes. If the packets are smaller, the node can encrypt more of them.
     ///
     /// The QUIC library quiche never changes the key, so the node replaces the connection before this limit. Open
-    /// streams stay on the old connection. At the limit, they end with an error.
+    /// streams stay on the old connection. When the old connection reaches the limit, these streams end with an error.
     ///
     /// The default is 2^28, the limit of RFC 9001 appendix B.1.1, minus a reserve of 2^16. So a connection can
     /// carry 549 GB in each direction. The reserve is necessary because the node does not check the limit before
@@ -292,8 +290,7 @@ pub(crate) struct Counters {
     counts: Mutex<TransportCounts>,
     /// Datagrams that the listener dropped without sending an answer.
     pub(crate) refused_datagrams: AtomicU64,
-    /// Connections that this node closed because the peer had started too many syncs. In a sync,
-    /// two nodes exchange their member tables.
+    /// Connections that this node closed because the peer had started too many syncs.
     pub(crate) sync_floods: AtomicU64,
     /// How long the handshake of each successful connection took.
     pub(crate) handshakes: Mutex<Durations>,
@@ -310,7 +307,7 @@ impl Counters {
         }
     }
 
-    /// Changes the counters. Nothing that they count happens often.
+    /// Changes the counters. A lock is cheap enough here, because they count only rare events.
     fn count(&self, change: impl FnOnce(&mut TransportCounts)) {
         change(&mut self.counts.lock());
     }
@@ -336,16 +333,14 @@ pub(crate) struct Context {
     pub(crate) notices: Sender<Box<(ConnectionId, Notice)>>,
     pub(crate) reactor: Arc<Waker>,
     pub(crate) started_at: Instant,
-    /// When the node's main thread (the reactor) last ran, in milliseconds after `started_at`.
+    /// When the reactor last ran, in milliseconds after `started_at`.
     pub(crate) reactor_turned_ms: AtomicU64,
     /// A hash of the keys that encrypt gossip. Each new connection sends the hash to its peer, so
     /// that two nodes notice if their keys differ.
     pub(crate) keyring_digest: Mutex<Vec<u8>>,
-    /// The certificates that this node refuses in handshakes. The node's main thread updates this
-    /// list.
+    /// The certificates that this node refuses in handshakes. The reactor updates this list.
     pub(crate) denied: Mutex<DenyList>,
-    /// The time between two health pings. The node's main thread increases this time if the node
-    /// has many peers.
+    /// The time between two health pings. The reactor increases this time if the node has many peers.
     pub(crate) ping_interval_ms: AtomicU64,
     pub(crate) counters: Arc<Counters>,
     /// The optional features of the operating system that this node uses.
@@ -358,7 +353,7 @@ impl Context {
         self.counters.count(change);
     }
 
-    /// Returns how long ago the node's main thread (the reactor) last ran.
+    /// Returns how long ago the reactor last ran.
     fn reactor_age(&self, now: Instant) -> Duration {
         let turned_after = Duration::from_millis(self.reactor_turned_ms.load(Relaxed));
         let age = now.saturating_duration_since(self.started_at);
@@ -369,7 +364,7 @@ impl Context {
         Duration::from_millis(self.ping_interval_ms.load(Relaxed))
     }
 
-    /// Stores `now` as the time when the node's main thread (the reactor) last ran.
+    /// Stores `now` as the time when the reactor last ran.
     pub(crate) fn reactor_turned(&self, now: Instant) {
         let age = millis(now.saturating_duration_since(self.started_at));
         self.reactor_turned_ms.store(age, Relaxed);
@@ -384,17 +379,16 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Datagram {
     pub(crate) from: SocketAddr,
-    /// The address of this host that the sender has asked, if the listener has several.
+    /// The local address to which the datagram was sent. `None` if the listener has only one address.
     pub(crate) asked: Option<IpAddr>,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A report from a connection to the reactor, which is the node's main thread. The number of the
-/// connection travels beside it.
+/// A report from a connection to the reactor. The reactor's queue pairs each notice with the id of its connection.
 #[derive(Debug)]
 pub(crate) enum Notice {
-    /// The peer's certificate and name are valid. If this node has dialled, the peer does not use the connection
-    /// before [`Command::Accept`].
+    /// The peer's certificate and name are valid. If this node has dialled, the peer does not use the connection until
+    /// the reactor has given [`Command::Accept`].
     Up {
         peer: NodeId,
         boot: BootId,
@@ -409,24 +403,22 @@ pub(crate) enum Notice {
     },
     /// The peer has chosen this connection, so applications can now use it.
     Used,
-    /// The peer has answered a health ping. The answer proves that the peer's main thread was
-    /// running at the time `at` or later.
+    /// The peer has answered a health ping. The answer proves that the peer's reactor was running at the time `at` or
+    /// later.
     Answered { at: Instant },
     /// The peer may be gone. This notice is a hint, not a proof.
     Doubted(Doubt),
-    /// The peer has sent a health ping, and this node's main thread must answer it. The connection
-    /// sends this notice only if the main thread has not run recently. Otherwise, the connection
-    /// itself answers.
+    /// The peer has sent a health ping, and the reactor must answer it. The connection sends this notice only if the
+    /// reactor has not run recently. Otherwise, the connection itself answers.
     Pinged { id: u64 },
-    /// The connection has used up a part of what [`Config::max_packets`] allows. So the node's main
-    /// thread must replace the connection.
+    /// The connection's key has encrypted many packets. Before it reaches [`Config::max_packets`], the reactor must
+    /// replace the connection.
     Worn,
-    /// The peer has sent a control frame that the node's main thread must handle.
+    /// The peer has sent a control frame that the reactor must handle.
     Control(Control),
-    /// The peer has sent a frame of a sync. In a sync, two nodes exchange their member tables.
+    /// The peer has sent a frame of a sync.
     Sync { stream: u64, frame: SyncFrame },
-    /// The peer sends no more frames of this sync, in which two nodes exchange their member tables.
-    /// `is_whole` is false if the sync failed.
+    /// The peer sends no more frames of this sync. `is_whole` is false if the sync failed.
     SyncEnd { stream: u64, is_whole: bool },
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
@@ -436,12 +428,11 @@ pub(crate) enum Notice {
         reason: CloseReason,
         unacknowledged: u64,
     },
-    /// The timer's thread no longer uses the ended connection. So the node's main thread can now
-    /// forget the connection.
+    /// The timer's thread no longer uses the ended connection. So the reactor can now forget the connection.
     Gone,
 }
 
-/// A command from the reactor, which is the node's main thread, to a connection.
+/// A command to a connection. Most commands come from the reactor.
 #[derive(Debug)]
 pub(crate) enum Command {
     /// Handle this datagram, which arrived at the listener's socket.
@@ -452,8 +443,8 @@ pub(crate) enum Command {
     Accept,
     /// Allow applications to send data on this connection, and send the frame USE to the peer.
     Use,
-    /// Another connection replaces this one, or nobody needs it. Finish all open requests, messages and
-    /// streams. Then close the connection with [`CloseCode::Duplicate`].
+    /// This connection is replaced or no longer needed. Finish all open requests, messages and streams. Then close the
+    /// connection with [`CloseCode::Duplicate`].
     Drain,
     /// True if this node considers the peer dead. The connection then closes as soon as the peer
     /// stops answering. False if this node considers the peer alive again.
@@ -462,11 +453,12 @@ pub(crate) enum Command {
     Ping,
     /// Close the connection with this code.
     Close(CloseCode),
-    /// Start a sync, in which two nodes exchange their member tables. Send these frames.
+    /// Start a sync by sending these frames.
     StartSync(Vec<Vec<u8>>),
-    /// The peer has sent its member table on this stream. Answer with these frames.
+    /// The peer has started a sync on this stream. Answer with these frames.
     AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
-    /// Do what a thread could not do itself, because it held the lock of a connection.
+    /// Apply this change to the session. The calling thread could not apply it, because that thread already held the
+    /// lock of a connection.
     Change(Change),
     /// End the connection without informing the peer, like a killed process.
     Abandon,

@@ -41,9 +41,9 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum number of replaced connections that a connection remembers. Two nodes normally have
-/// only one or two, because most of them end within seconds. The others have streams, but rarely
-/// messages for which a new message must wait.
+/// The maximum number of replaced connections that a connection remembers. There are normally only one or two, because
+/// most replaced connections end within seconds. Those that stay longer are kept open by streams, and rarely have
+/// messages for which a new message must wait. So the oldest can be forgotten.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

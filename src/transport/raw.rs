@@ -28,8 +28,8 @@ use crate::{
 
 /// This node's end of a stream on which applications exchange their own bytes.
 ///
-/// An application can keep a stream for longer than its node runs. So a stream does not keep the
-/// connection, whose socket would occupy the port of the node.
+/// An application can keep a stream for longer than its node runs. So the reference to the connection is weak.
+/// Otherwise, the connection's socket would still occupy the node's port.
 pub(crate) struct RawPipe {
     connection: Weak<Connection>,
     state: Arc<Mutex<State>>,
@@ -76,7 +76,7 @@ impl RawPipe {
         if state.session.phase != Phase::Ended {
             return Err(self.ended("it is ending"));
         }
-        // After a panic, QUIC cannot be trusted with these bytes.
+        // After a panic, the state of QUIC may be wrong, so nothing is read from it.
         match (!state.is_broken).then(|| state.session.read_raw(self.id, buffer)) {
             Some(RawRead::Done(read)) => read,
             Some(RawRead::Wait(_)) | None => Err(self.ended(&state.session.reason)),

@@ -13,8 +13,8 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! While the peer sends requests in a loop, the worker itself takes the socket like a caller. It then
-//! waits in the receive, and no longer for other events.
+//! While the peer sends requests in a loop, the worker itself takes the socket like a caller. It then blocks in the
+//! receive call, and notices other events only after this call.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// The number of turns in which a thread need not look whether the socket has more data.
+    /// The number of coming turns in which the reader assumes that the socket is empty after a small receive. This
+    /// saves a system call in each of these turns.
     pub(super) trusted_turns: u32,
 }
 

@@ -7,7 +7,8 @@ use std::cell::Cell;
 pub(super) enum Role {
     /// The thread belongs to the application, or runs a handler that may wait.
     Free,
-    /// The thread runs an inline handler for the connection with this memory address, or for none.
+    /// The thread runs an inline handler, or other code that must not wait. The value is the memory address of the
+    /// connection that has called the handler, if there is such a connection.
     Inline(Option<usize>),
     /// The thread holds the lock of a connection. The only application code that can run now is a logger, which quiche
     /// calls.
@@ -48,7 +49,7 @@ pub(crate) fn holds_lock() -> bool {
     Role::current() == Role::Locked
 }
 
-/// Runs application code that must not wait for a peer.
+/// Runs `act`, and makes `must_not_wait` return true meanwhile. So no call inside `act` waits for a peer.
 pub(crate) fn run_inline(act: impl FnOnce()) {
     match Role::current() {
         Role::Free => Role::Inline(None).play(act),

@@ -14,8 +14,8 @@ use crate::sys::udp::{self, BoundSocket};
 pub(super) enum Path {
     /// The connection's own socket. This socket is connected to the peer.
     Own(UdpSocket),
-    /// The listener's socket, the peer's address, and the address of this host that the peer has asked. The
-    /// reactor reads this socket and passes the datagrams to the connection with `Command::Inject`.
+    /// The listener's socket, the peer's address, and the local address to which the peer sends. The reactor reads this
+    /// socket and passes the datagrams to the connection with `Command::Inject`.
     Shared(Arc<BoundSocket>, SocketAddr, Option<IpAddr>),
 }
 
@@ -78,7 +78,7 @@ impl Sender {
         self.unsent = Vec::new();
     }
 
-    /// Tries again to send the datagrams that wait for room. The result is that of [`send`](Self::send).
+    /// Tries again to send the datagrams that wait for room. Returns the same as [`send`](Self::send).
     #[cold]
     pub(super) fn retry(&mut self, path: &Path) -> bool {
         let unsent = std::mem::take(&mut self.unsent);
@@ -88,9 +88,9 @@ impl Sender {
     /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be shorter. If the
     /// socket is full, keeps the remaining datagrams. Returns true if the peer's host has reported a closed port.
     pub(super) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
-        // The kernel now splits each send into pieces of `self.segment` bytes. If the batch
-        // contains several datagrams, each piece must have exactly the size of a datagram. A single
-        // datagram only has to fit into one piece.
+        // The socket is currently set to split each send into pieces of `self.segment` bytes. If the batch contains
+        // several datagrams, each piece must have exactly the size of a datagram. A single datagram only has to fit
+        // into one piece.
         let fits = if batch.len() > segment {
             self.segment == segment
         } else {
@@ -127,8 +127,8 @@ impl Sender {
                 {
                     continue;
                 }
-                // After any other error, the datagram counts as lost, and QUIC sends the data again. If the
-                // datagram was too large for the network device, QUIC then uses smaller ones.
+                // After any other error, the datagram counts as lost, and QUIC sends the data again. If the datagram
+                // was too large for the network device, QUIC then uses smaller datagrams.
                 _ => {}
             }
             rest = &rest[length..];
@@ -136,13 +136,13 @@ impl Sender {
         was_refused
     }
 
-    /// Makes the kernel stop splitting sends, because it has refused one. Returns `true` if the sender must try
+    /// Makes the kernel stop splitting sends, because it has refused a send. Returns `true` if the sender must try
     /// again.
     ///
-    /// While the kernel is set to split sends, some systems refuse even a single datagram. Then the sender
-    /// switches the splitting off until it sends several datagrams again. If the kernel refuses several
-    /// datagrams, the sender sends each datagram separately from now on. Either the network device cannot
-    /// compute their checksums, or the network path does not carry datagrams of this size.
+    /// While the kernel is set to split sends, some systems refuse even a single datagram. Then the sender switches the
+    /// splitting off until it sends several datagrams again. If the kernel refuses several datagrams, the sender sends
+    /// each datagram separately from now on. Such a refusal means that the network device cannot compute the checksums,
+    /// or that the network path does not carry datagrams of this size.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

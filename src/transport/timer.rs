@@ -68,9 +68,9 @@ impl Drop for Running {
 }
 
 pub(crate) struct Timer {
-    /// All connections of the process share this lock. A lock of `parking_lot` goes to the threads in their order from
-    /// time to time. On a busy host, each of them then waits for the processor while it holds the lock, so that hundreds
-    /// of threads stand still. A lock of `std` goes to a thread that is running.
+    /// All connections of the process share this lock. It comes from `std`, whose lock goes to a thread that is already
+    /// running. `parking_lot` sometimes hands its lock to the longest waiter, which is asleep. On a busy host, that
+    /// thread holds the lock while it waits for a CPU, and blocks hundreds of other threads.
     state: Mutex<State>,
     wake: Condvar,
     began: Instant,

@@ -43,9 +43,9 @@ impl quiche::BufFactory for Pieces {
 /// exists for AES-GCM. A ChaCha20 key can encrypt more packets than a connection can send (RFC 9001
 /// §6.6).
 ///
-/// Forged packets also wear out a key, but quiche does not count them. So this node ignores them.
-/// An attacker would have to send very many: at a million forged packets per second, an AES-GCM key
-/// is safe for 142 years, and a ChaCha20 key for 19 hours.
+/// Forged packets also wear out a key, but quiche does not count them. So this node sets no limit for them. An attacker
+/// would have to send very many: at a million forged packets per second, an AES-GCM key is safe for 142 years, and a
+/// ChaCha20 key for 19 hours.
 pub(super) fn wears_out(quic: &mut Quic) -> bool {
     let tls: &mut SslRef = quic.as_mut();
     let cipher = tls.current_cipher();
@@ -96,8 +96,9 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     Ok(quic)
 }
 
-/// Creates settings for accepted connections that this node closes at once. TLS never looks at the client's first message,
-/// so such a connection costs little.
+/// Creates settings for a connection that this node accepts only to close it at once. The callback below pauses TLS at
+/// the client's first message, so the connection costs no key exchange or signature. `RETRY` is BoringSSL's name for
+/// this pause, and has nothing to do with a QUIC Retry.
 pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     let tls = SslContextBuilder::new(SslMethod::tls());
     let mut tls = tls.map_err(|_| quiche::Error::TlsFail)?;

@@ -6,10 +6,10 @@
 //! contains a connection id and an expiry time. The token is signed with a key, and valid only for
 //! this address.
 //!
-//! A reset token (RFC 9000 §10.3) proves that a node no longer knows a connection, usually after a
-//! restart. A node calculates the token from the connection id and a key. The key depends only on
-//! the node's private key, so it is the same after a restart. After a renewal of the private key, the
-//! token of an earlier connection is wrong. The peer then checks whether the node still answers.
+//! A reset token (RFC 9000 §10.3) proves that a node no longer knows a connection, usually after a restart. A node
+//! calculates the token from the connection id and a key. The key depends only on the node's private key, so it is the
+//! same after a restart. After a renewal of the private key, the token of an earlier connection is wrong. The peer then
+//! cannot verify the reset, and checks instead whether the node still answers.
 
 use std::{net::SocketAddr, time::Duration};
 

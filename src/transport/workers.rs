@@ -4,10 +4,9 @@
 //! worker. The worker then receives and sends for this connection. One round of this work is called
 //! a *turn* ([`drive`](super::drive)).
 //!
-//! Each connection begins on a thread that serves many connections. When an application of either node
-//! first uses the connection, the connection moves to a thread of its own. So a connection that only exists
-//! costs no thread, and application code delays no other connection. Most connections of a large cluster
-//! only exist.
+//! Each connection begins on a thread that serves many connections. When an application of either node first uses the
+//! connection, the connection moves to a thread of its own. So an unused connection costs no thread, and application
+//! code delays no other connection. In a large cluster, most connections are unused.
 //!
 //! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of threads.
 //! With dozens of busy peers, the system then switches between threads less often. But
@@ -84,7 +83,8 @@ impl Workers {
         (0..self.members.len()).min_by_key(load).unwrap_or_default()
     }
 
-    /// Returns the set in which the worker thread with the number `place` sleeps. The keys are the ids of connections.
+    /// Returns the poll set on which the worker thread with the number `place` waits. The keys in the set are the ids
+    /// of connections.
     pub(super) fn set(&self, place: usize) -> PollSet {
         self.members[place].shared.set.clone()
     }
@@ -106,8 +106,8 @@ impl Workers {
         Ok(())
     }
 
-    /// Waits until the threads have ended, but at most [`END_PATIENCE`]. Returns the names of the others. A thread
-    /// ends a moment after its last connection.
+    /// Waits until the threads have ended, but at most [`END_PATIENCE`]. Returns the names of the threads that still
+    /// run. A thread ends a moment after its last connection.
     pub(super) fn end(&mut self) -> Vec<String> {
         let deadline = Instant::now() + END_PATIENCE;
         let threads = self.members.iter_mut().filter_map(|it| it.thread.take());
@@ -153,7 +153,8 @@ impl Shared {
             None => false,
             Some(true) if self.is_for_idle => match start_alone(connection) {
                 Ok(()) => false,
-                // The system has refused another thread, so this one must also run application code.
+                // The system has refused another thread, so this shared thread keeps the connection and runs its
+                // application code.
                 Err(_) => {
                     let back = connection.move_to(self.set.clone(), connection.id.0);
                     let _ = back.inspect_err(|error| fail(connection, error));
@@ -178,7 +179,8 @@ fn start_alone(connection: &Arc<Connection>) -> io::Result<()> {
     // digits of a longer number fit.
     let name = format!("nd-peer-{}", connection.id.0 % 10_000_000);
     let body = Arc::clone(connection);
-    // The new thread may end at once. The main thread then waits for this lock, and finds the handle.
+    // Locks before the spawn, because the new thread may end the connection at once. The reactor then waits for this
+    // lock, and so always finds the handle to join.
     let mut worker = connection.worker.lock();
     *worker = Some(threads::spawn(&name, move || run_alone(&body, &set))?);
     Ok(())
