@@ -3,8 +3,8 @@
 //! 1. Each node checks the cluster and the node name in the other node's certificate.
 //! 2. The *dialler*, the node that opened the connection, sends the frame HELLO, which contains its name.
 //! 3. The *acceptor*, the other node, answers with its own HELLO.
-//! 4. The dialler reports the peer to its main thread (the *reactor*), which may close the connection. Otherwise, the
-//!    reactor accepts the answer with the frame READY. Now the connection is *up*.
+//! 4. The dialler reports the peer to the reactor, which accepts the peer or closes the connection.
+//! 5. If the reactor accepts the peer, the dialler sends the frame READY. Now the connection is *up*.
 
 use std::time::Instant;
 
@@ -83,8 +83,8 @@ impl Session {
         }
     }
 
-    /// Checks HELLO, the frame in which the peer sends its name. If this node opened the connection, reports the
-    /// peer. Otherwise, answers with this node's own HELLO.
+    /// Handles HELLO, the frame in which the peer sends its name. After the check of the frame, the dialler reports the
+    /// peer to the reactor, and the acceptor answers with its own HELLO.
     #[cold]
     pub(super) fn take_hello(&mut self, turn: &Turn<'_>, hello: Hello) -> Result<(), Refusal> {
         self.check_hello(&turn.host.hello(), &hello)?;
@@ -132,7 +132,7 @@ impl Session {
         }
     }
 
-    /// Accepts the peer that this node has dialled, with the frame READY. A second call does nothing.
+    /// Sends READY, which accepts the peer that this node has dialled. A second call does nothing.
     #[cold]
     pub(super) fn accept(&mut self, now: Instant) {
         if self.phase == Phase::Ready && self.side == Side::Dialed {

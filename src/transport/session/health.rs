@@ -2,12 +2,12 @@
 //!
 //! - The peer does not answer health pings.
 //! - Nothing arrives from the peer.
-//! - The peer's host reports that the peer's port is closed.
+//! - A report arrives that the peer's port is closed, or that the peer does not know the connection.
 //!
-//! Each ping wakes threads on both nodes, so the nodes send few pings. A ping and its answer show each node
-//! that the other node is alive. So the two nodes normally take turns, and each node sends a ping after about
-//! two intervals ([`Config::ping_interval`](crate::transport::Config::ping_interval)). If nothing has arrived
-//! for about one interval, a node sends its ping earlier.
+//! Each ping wakes threads on both nodes, so the nodes send few pings. A ping and its answer show each node that the
+//! other node is alive. So the two nodes alternate, and each node sends a ping after about two intervals
+//! ([`Config::ping_interval`](crate::transport::Config::ping_interval)). If nothing has arrived for about one interval,
+//! a node sends its ping earlier.
 
 use std::{
     collections::BTreeMap,
@@ -41,9 +41,8 @@ const MAX_PINGS: usize = 64;
 /// after a single lost packet.
 const PROBE_TIMEOUTS: usize = 3;
 
-/// A health ping asks whether the main thread of a node still runs. If the main thread has run within this
-/// time, or within a tenth of the ping interval, another thread answers the ping. Otherwise, the main thread must answer
-/// the ping itself.
+/// A health ping asks whether a node's reactor still runs. If the reactor has run within this time, or within a tenth
+/// of the ping interval, the session answers the ping. Otherwise, the reactor must answer the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
 pub(super) struct Health {
@@ -62,9 +61,8 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// Two counters of QUIC, as they were when `note_silence` last found a new packet from the peer. The
-    /// first counts the received packets. The second counts how often an acknowledgement from the peer was
-    /// late.
+    /// Two counters of QUIC, as they were when `note_silence` last found a new packet from the peer: the received
+    /// packets and the probe timeouts. The second value is `usize::MAX` after the silence has been reported.
     silence: (usize, usize),
 }
 
@@ -98,8 +96,8 @@ impl Health {
         self.asked_at = now;
     }
 
-    /// Returns true if the cluster considers the peer dead, or if the peer's host has reported a closed port and
-    /// nothing has arrived since then.
+    /// Returns true if the cluster considers the peer dead, or if nothing has arrived from the peer since a report of a
+    /// closed port or an unknown connection.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_doubtful || self.refused.is_some()
     }
@@ -122,14 +120,13 @@ impl Session {
     /// Returns true if this node must find out quickly whether the peer is gone. There are two cases:
     ///
     /// - The cluster considers the peer dead.
-    /// - A new connection replaces this one, and callers wait until this one has closed.
+    /// - A new connection replaces this connection, and callers may wait until its remaining data has arrived.
     fn is_watched(&self) -> bool {
         self.phase == Phase::Draining || self.health.is_doubtful
     }
 
-    /// Returns the time between two health pings. Normally, this is `stretched`, which grows with the number
-    /// of peers. If this node must find out quickly whether the peer is gone, this is the shorter configured
-    /// interval.
+    /// Returns the time between two health pings. This is `stretched`, the interval that grows with the number of
+    /// peers. But if this node must find out quickly whether the peer is gone, the configured interval applies.
     fn ping_interval(&self, stretched: Duration) -> Duration {
         if self.is_watched() {
             self.config.ping_interval
@@ -138,7 +135,8 @@ impl Session {
         }
     }
 
-    /// Returns the time at which the connection closes if nothing arrives from the peer.
+    /// Returns when the connection closes if the peer stays silent after a report of a closed port or an unknown
+    /// connection. Returns `None` if there is no such report.
     pub(super) fn refused_until(&self) -> Option<Instant> {
         let refused = self.health.refused.as_ref();
         refused.map(|(at, _)| *at + REFUSED_PATIENCE)
@@ -151,9 +149,9 @@ impl Session {
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // The two nodes wait for different times. Otherwise, both nodes would always send their pings at the
-        // same moment. One ping is enough, because the ping and its answer show each node that the other one
-        // is alive.
+        // A node waits for `own` after its last ping, or less if the peer has been silent for `quiet`. These times
+        // differ between the two nodes, so that they do not ping at the same moment. One ping is enough, because the
+        // ping and its answer show each node that the other node is alive.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval * 5 / 4),
@@ -185,7 +183,7 @@ impl Session {
         }
     }
 
-    /// Sends a regular health ping. If the previous one has no answer yet, counts it as missed.
+    /// Sends a regular health ping. Counts a miss if an earlier ping, for which no caller waits, has no answer yet.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
         let mut pings = self.health.pings.values();
@@ -200,7 +198,7 @@ impl Session {
         self.ping_now(now);
     }
 
-    /// Sends a health ping, and waits a full interval before the next one.
+    /// Sends a health ping, and restarts the interval until the next regular ping.
     pub(super) fn ping_now(&mut self, now: Instant) {
         self.health.asked_at = now;
         self.ping(now, None);
@@ -209,7 +207,8 @@ impl Session {
     /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
     pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
-        // An application can see the connection before the command `Accept` arrives here. READY must come first.
+        // An application can ping before the command `Accept` has arrived here. The peer would close the connection if
+        // the ping came before READY, so this call sends READY first.
         self.accept(now);
         let id = self.health.next_ping;
         self.health.next_ping += 1;
@@ -241,8 +240,8 @@ impl Session {
         self.health.last_ping = Some(took);
         self.health.missed = 0;
         self.counters.pings.lock().add(took);
-        // The peer's main thread last ran `reactor_age_ms` before the peer answered. The peer answered after
-        // `sent_at`. So the main thread last ran at the time `at` or later.
+        // The peer's reactor last ran `reactor_age_ms` before the peer answered. The peer answered after `sent_at`. So
+        // the reactor last ran at the time `at` or later.
         if let Some(at) = sent_at.checked_sub(Duration::from_millis(pong.reactor_age_ms)) {
             self.notices.push_back(Notice::Answered { at });
         }
@@ -251,10 +250,12 @@ impl Session {
         }
     }
 
-    /// Handles a report that nobody serves this connection at the peer's address: an ICMP message, or a reset
-    /// with a wrong token. Anybody can forge both. So this node normally sends a packet that a living peer
-    /// acknowledges. If nothing arrives from the peer within [`REFUSED_PATIENCE`], this node closes the
-    /// connection for `reason`.
+    /// Handles a sign that the peer no longer has this connection. The sign is an ICMP message about a closed port, or
+    /// a stateless reset with a wrong token. A peer sends such a reset after a restart with a renewed key.
+    ///
+    /// Anybody can forge both signs. So this node sends a packet that a living peer acknowledges, and closes the
+    /// connection for `reason` if nothing arrives within [`REFUSED_PATIENCE`]. This node closes the connection at once
+    /// if it has dialled and the handshake is unfinished, or if the cluster considers the peer dead.
     #[cold]
     pub(crate) fn note_refused(&mut self, now: Instant, reason: CloseReason) {
         if self.health.refused.is_some() {
@@ -286,13 +287,13 @@ impl Session {
         }
         let timeouts = path.total_pto_count.saturating_sub(self.health.silence.1);
         if timeouts >= PROBE_TIMEOUTS {
-            // Reports this only once, until the next packet from the peer.
+            // Prevents a second report until the next packet from the peer arrives.
             self.health.silence.1 = usize::MAX;
             self.doubt(Doubt::Stalled);
         }
     }
 
-    /// Reports to the node's main thread that the peer may be gone. Does nothing during the handshake.
+    /// Reports to the reactor that the peer may be gone. Does nothing during the handshake.
     #[cold]
     fn doubt(&mut self, doubt: Doubt) {
         if self.up_at.is_some() {

@@ -30,8 +30,8 @@ use crate::{
     },
 };
 
-/// The maximum number of frames in which the peer may send its list of members. The list has one frame for
-/// each member, and one for the encryption keys.
+/// The maximum number of frames in the peer's half of a sync. A half has at most one frame for each member. Other
+/// frames carry the gossip keys, and say what the peer knows already.
 const MAX_SYNC_FRAMES: usize = 20_000;
 
 /// The maximum memory for unfinished messages on one connection, as a multiple of the maximum message size. A
@@ -63,8 +63,7 @@ pub(super) struct Incoming {
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
     fin: bool,
-    /// True if this node knows the purpose of the stream, but does not read the stream yet; see
-    /// [`Session::open`].
+    /// True while the preamble has arrived only partly, or while [`Session::open`] makes the stream wait.
     is_waiting: bool,
     /// The threads that wait for new bytes of this stream.
     readers: Vec<Arc<Slot<()>>>,
@@ -189,7 +188,7 @@ impl Session {
         // the peer about this room, even if nothing new has arrived.
         self.pace.must_send |= !stalled.is_empty();
         let news = readable.filter(|id| !stalled.contains(id));
-        // The decoded messages borrow from the buffer `piece`, while other functions change `turn`.
+        // Takes the buffer out of `turn`, because decoded units borrow the buffer while other functions change `turn`.
         let piece = std::mem::take(&mut turn.piece);
         for id in news.chain(stalled.iter().copied()) {
             if let Err((code, reason)) = self.visit(turn, piece, id) {
@@ -199,8 +198,8 @@ impl Session {
         }
     }
 
-    /// Returns true if the stream must wait because the queue of the node's main thread is full. Only
-    /// bidirectional streams carry data for the main thread, so only they must wait for this queue.
+    /// Returns true if the stream must wait because too many notices wait for the reactor. Only bidirectional streams
+    /// carry data for the reactor, so only they must wait.
     fn is_crowded(&self, id: u64) -> bool {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
@@ -236,7 +235,7 @@ impl Session {
         }
         let incoming = place.take();
         if incoming.is_none() && !self.quic.stream_readable(id) {
-            // The application has read the end of the stream after this node had planned the visit.
+            // The stream was noted for reading, but the application has read it to its end since then.
             self.streams.remove(&id);
             return Ok(());
         }
@@ -269,8 +268,7 @@ impl Session {
             self.count(|counts| counts.requests_withdrawn += 1);
         }
         if incoming.is(StreamKind::Sync) {
-            // In a *sync*, two nodes exchange their lists of members. The node's main thread must know that
-            // the sync has ended, even if the sync has failed.
+            // The reactor must know that the sync has ended, even if the sync has failed.
             self.notices.push_back(Notice::SyncEnd {
                 stream: id,
                 is_whole: end == Reading::Finished,
@@ -414,11 +412,12 @@ impl Session {
         }
     }
 
-    /// Makes the next turn read the streams whose end quiche has not reported; see
-    /// [`read_quic`].
+    /// Finds the streams that have ended, because quiche does not report every end; see [`read_quic`]. Marks these
+    /// streams as stalled, so that the next call of `read_streams` visits them.
     pub(super) fn find_missed_ends(&mut self) {
         for id in self.streams.keys().copied() {
-            // quiche also calls a stream finished that it does not know yet. But then the capacity is an error.
+            // `stream_finished` is also true for a stream that quiche does not know yet. For such a stream,
+            // `stream_capacity` returns an error.
             let capacity = self.quic.stream_capacity(id);
             let is_known = !matches!(capacity, Err(quiche::Error::InvalidStreamState(_)));
             if is_known && self.quic.stream_finished(id) {
@@ -466,8 +465,8 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // The peer keeps the same limit. But a new stream may arrive before the end of an earlier one, and must
-            // then wait.
+            // The peer obeys the same limit for streams of large units. But a new stream may arrive before the end of
+            // an earlier stream. So a stream above the limit waits, and is not an error.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -655,9 +654,10 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
-            // An earlier `Drained` proves nothing, because the peer may not have known this node's last streams.
+            // Ignores a `Drained` that arrives before this node has finished its own work. When the peer sent that
+            // frame, it may not have known this node's last streams.
             (_, Some(Control::Drained(_))) => self.peer_drained = self.drained,
-            // The node's main thread handles all other frames.
+            // The reactor handles all other frames.
             (_, Some(frame)) => self.notices.push_back(Notice::Control(frame)),
             (_, None) => {}
         }
@@ -739,7 +739,7 @@ impl Session {
                 self.read_bytes += count as u64;
                 self.pace.must_send |= self.read_bytes >= self.config.stream_window / 4 || fin;
                 incoming.fin = fin;
-                // The last byte only marks the end.
+                // With `marks_ends`, the last byte of the stream only marks the end, and is not application data.
                 let count = count.saturating_sub(usize::from(fin && self.outbox.marks_ends));
                 if !fin || count > 0 {
                     return RawRead::Done(Ok(count));
@@ -778,7 +778,7 @@ impl Session {
         }
     }
 
-    /// Drops what an ended connection has kept for an application.
+    /// Drops the state of a raw stream, which the session has kept for the application after the connection ended.
     pub(crate) fn forget_raw(&mut self, id: u64) {
         self.streams.remove(&id);
     }
@@ -786,9 +786,9 @@ impl Session {
 
 /// Reads a stream. Returns the number of bytes, and whether the stream has ended.
 ///
-/// quiche 0.30 does not always report the end of a stream. A peer of the first version can repeat bytes that
-/// have already arrived, and send the end of the stream with them. quiche does not report such an end. So this
-/// function asks for it.
+/// quiche 0.30 does not always report the end of a stream. A peer with protocol version 1 can repeat bytes that have
+/// already arrived, and send the end of the stream with them. quiche does not report such an end. So this function also
+/// asks `stream_finished`.
 fn read_quic(quic: &mut Quic, id: u64, buffer: &mut [u8]) -> quiche::Result<(usize, bool)> {
     match quic.stream_recv(id, buffer) {
         Ok((0, false)) | Err(quiche::Error::Done) if quic.stream_finished(id) => Ok((0, true)),

@@ -1,8 +1,8 @@
 //! The state of one connection, as a state machine without a socket, a lock or a thread.
 //!
-//! The caller passes in received datagrams, commands and the current time. The session returns datagrams to
-//! send, and *notices*, which are reports for the node's main thread (the *reactor*). The session passes
-//! received data to applications through the [`Host`]. Only the QUIC library (quiche) reads the clock itself.
+//! The caller passes in received datagrams, commands and the current time. The session returns datagrams to send, and
+//! *notices*, which are reports for the reactor. The session passes received data to applications through the [`Host`].
+//! Only the QUIC library (quiche) reads the clock itself.
 //!
 //! The *peer* is the other node of the connection. The *dialler* is the node that has opened the connection,
 //! and the *acceptor* is the other one.
@@ -50,16 +50,14 @@ use crate::{
     },
 };
 
-/// Each connection reports events to the node's main thread through a queue. While this queue is full, the
-/// connection keeps the reports itself. If it keeps more than `MAX_KEPT_NOTICES` reports, it stops reading
-/// the streams that cause new reports.
+/// While the reactor's queue is full, a connection keeps its notices itself. If the connection keeps more notices than
+/// this, it stops reading the streams that cause new notices.
 pub(super) const MAX_KEPT_NOTICES: usize = 64;
 
-/// The maximum number of unfinished syncs on one connection, whichever node has started them. In a *sync*,
-/// two nodes send each other their lists of members.
+/// The maximum number of unfinished syncs on one connection, whichever node has started them.
 ///
-/// This node keeps a copy of its list in memory until the peer has received the list. So at this limit, this
-/// node starts no further sync. If the peer starts too many syncs, this node closes the connection.
+/// This node keeps its half of a sync in memory until the peer has received that half. So at this limit, this node
+/// starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
 /// If the peer does not answer the handshake in time, QUIC sends at most this many datagrams again.
@@ -94,12 +92,12 @@ pub(super) enum Phase {
 pub(super) trait Host {
     fn hello(&self) -> Hello;
     fn is_denied(&self, leaf: &[u8]) -> bool;
-    /// Returns how long ago the node's main thread last ran.
+    /// Returns how long ago the reactor last ran.
     fn reactor_age(&self) -> Duration;
     /// Returns the time between two health pings. This time is longer if the node has many peers.
     fn ping_interval(&self) -> Duration;
-    /// Returns the names of this node's applications and the number of this list. Returns `None` if the number is
-    /// still `known`.
+    /// Returns the version of this node's list of applications, and their names. Returns `None` if the version is still
+    /// `known`.
     fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)>;
     /// Stores the names of the peer's applications.
     fn take_apps(&mut self, names: Vec<String>);
@@ -132,7 +130,7 @@ pub(super) enum Taken {
 /// own reports.
 pub(super) type Refusal = (CloseCode, CloseReason);
 
-/// The parameters that most functions of [`Session`] need.
+/// What most functions of [`Session`] need during a turn.
 pub(super) struct Turn<'a> {
     pub(super) host: &'a mut dyn Host,
     /// A buffer for the bytes that the session reads from a stream.
@@ -164,14 +162,14 @@ pub(super) struct Session {
     pub(super) outbox: Outbox,
     /// The name of the peer. `None` until this node has checked the peer's certificate.
     pub(super) peer: Option<NodeId>,
-    /// Reports for the node's main thread. They wait here while the main thread's queue is full.
+    /// Reports for the reactor. They wait here while the reactor's queue is full.
     pub(super) notices: VecDeque<Notice>,
     expected: Option<NodeId>,
     /// The first frame of the peer (HELLO), if the peer has opened the connection. Kept until the handshake
     /// is complete.
     greeted: Option<Hello>,
-    /// The time limit for the whole handshake. After another connection has replaced this one, the time limit for the
-    /// rest of the work. `None` while only streams with plain bytes are left, which have no time limit.
+    /// The time limit for the whole handshake, or in the phase `Draining` for the remaining work. `None` between these
+    /// phases, and while raw streams keep a draining connection open, because they have no time limit.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
@@ -186,24 +184,23 @@ pub(super) struct Session {
     /// peer opened these streams, but wants no data from this node on them.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
-    /// The number of the list of applications that this node has last sent to the peer. 0 before the first list.
+    /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
     told_apps: u64,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
-    /// The number of bytes that applications have read from streams since the last call of `write`. The next
-    /// call tells the peer that there is room for more bytes.
+    /// The number of bytes that applications have read from raw streams since `write` last asked QUIC for packets. The
+    /// peer may not know yet that there is room for these bytes again.
     read_bytes: u64,
     /// Why this node refuses the peer's certificate. The connection closes a little later, because the peer
     /// first needs the last packets of the handshake.
     refusal: Option<Refusal>,
     /// Why this node closes the connection. The QUIC library cannot store the reason, only the error code.
     closing: Option<Refusal>,
-    /// True if this node has told the peer that it has finished its work here.
+    /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
     drained: bool,
-    /// True if the peer has said the same after this node had said it.
+    /// True if the peer's frame `Drained` has arrived while `drained` was already true.
     peer_drained: bool,
-    /// When [`wear_of`] reaches this value, this node looks whether it needs a new connection, which has
-    /// new keys.
+    /// When [`wear_of`] reaches this value, this node checks whether it needs a new connection with new keys.
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -282,9 +279,9 @@ impl Session {
                 }
                 continue;
             }
-            // The datagram belongs to another connection. Either the datagram arrived before this socket was
-            // connected to the peer, or the peer opens a new connection from the same address. The node's
-            // main thread finds the right connection.
+            // The datagram belongs to another connection. Either the datagram arrived before this socket was connected
+            // to the peer, or the peer opens a new connection from the same address. The reactor finds the right
+            // connection.
             self.count(|counts| counts.strays += 1);
             if self.notices.len() <= MAX_KEPT_NOTICES {
                 let bytes = datagram.to_vec();
@@ -304,8 +301,9 @@ impl Session {
         if !is_reset {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
-            // This stateless reset has a wrong token, so anybody may have sent it. A peer sends such a reset after
-            // a restart with a renewed key, or if a router between the nodes has changed this node's address.
+            // The datagram looks like a stateless reset, but QUIC has not accepted its token. It may be forged. But a
+            // real peer also sends a wrong token after a restart with a renewed key, or if a router between the nodes
+            // has changed this node's address.
             self.note_refused(now, CloseReason::Reset);
         }
     }
@@ -327,7 +325,7 @@ impl Session {
         id.is_none_or(|id| self.quic.source_ids().any(|own| own.as_ref() == id))
     }
 
-    /// Carries out a command from the node's main thread.
+    /// Carries out a command from the reactor.
     #[cold]
     pub(super) fn obey(&mut self, turn: &Turn<'_>, command: Command) {
         match command {
@@ -368,14 +366,13 @@ impl Session {
             Command::StartSync(frames) => {
                 if self.syncs() < MAX_SYNCS {
                     let stream = self.outbox.start_sync(&frames);
-                    // The peer's answer on this stream does not say what it contains. So this call stores the
-                    // kind of the stream.
+                    // The peer's answer has no preamble that names the kind of the stream. So this call stores the
+                    // kind.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Too many syncs are unfinished, so this one fails immediately. The node's main thread
-                    // must know this. Otherwise, it would wait for the end of this sync. A sync that never
-                    // started has no stream, so the notice contains an invented id. The lowest bit of this id
-                    // shows that this node wanted to start the sync.
+                    // Too many syncs are unfinished, so this sync fails immediately. Without a notice, the reactor
+                    // would wait for its end. The sync has no stream, so the notice contains an invented id. The lowest
+                    // bit of the id marks this node as the opener, as in a real stream id.
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
                         is_whole: false,
@@ -403,14 +400,13 @@ impl Session {
         }
     }
 
-    /// Changes to a phase for which callers may wait.
+    /// Changes the phase, and notes that waiting callers must check the session again.
     fn enter(&mut self, phase: Phase) {
         self.phase = phase;
         self.outbox.has_changed = true;
     }
 
-    /// Returns the number of unfinished syncs on this connection, whichever node has started them. In a
-    /// *sync*, two nodes exchange their lists of members.
+    /// Returns the number of unfinished syncs on this connection, whichever node has started them.
     fn syncs(&self) -> usize {
         let streams = self.incoming();
         let incoming = streams.filter(|(_, stream)| stream.is(StreamKind::Sync));
@@ -438,7 +434,8 @@ impl Session {
         self.read_streams(turn);
         self.read_datagrams(turn.host);
         self.acknowledge();
-        // Tells the peer which applications this node has, as soon as the peer accepts this frame.
+        // Sends the list of this node's applications if it is new to the peer. During the handshake, the peer would
+        // close the connection because of this frame.
         if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
             && let Some((version, names)) = turn.host.new_apps(self.told_apps)
         {
@@ -484,9 +481,9 @@ impl Session {
         self.pace.expect_more(now);
         self.pace.must_send = true;
         self.note_silence();
-        // Perhaps the path no longer carries datagrams of the size that QUIC has found. QUIC checks this only on
-        // demand, and sends small datagrams until it knows. Otherwise, it would repeat lost data in datagrams that
-        // are too large, for ever.
+        // The timeout may mean that the path no longer carries datagrams of the size that QUIC has found. This call
+        // makes QUIC check the size again, and send small datagrams meanwhile. Otherwise, QUIC would repeat the lost
+        // data forever in datagrams that are too large.
         self.quic.revalidate_pmtu();
     }
 
@@ -519,7 +516,8 @@ impl Session {
             self.outbox.push_control(Control::Drained(true));
             self.outbox.has_changed = true;
         }
-        // The peer may still read a stream that has ended here. So this node waits until the peer has finished, too.
+        // The peer's application may still read a raw stream that this node has finished. So if the connection has had
+        // raw streams, this node waits for the peer's `Drained` without a time limit.
         let may_stay = is_settled && self.outbox.had_raws;
         if has_raws || may_stay {
             self.deadline = None;
@@ -536,19 +534,19 @@ impl Session {
         }
     }
 
-    /// Returns whether an application uses a stream of this connection to send or receive plain bytes. A stream
-    /// counts until both nodes have ended their directions.
+    /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts
+    /// until both nodes have ended their directions.
     fn has_raws(&self) -> bool {
         let mut streams = self.incoming();
         streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
     }
 
-    /// Asks the node's main thread for a new connection, because a key has encrypted much. At the limit, closes
-    /// this connection.
+    /// Asks the reactor for a new connection, because a key has used up a part of its limit, `max_packets`. At the
+    /// limit, closes this connection.
     ///
-    /// Open streams stay on this connection. So a connection without streams is replaced early, and the next stream
-    /// finds fresh keys. A connection with streams is replaced at half of the limit. Otherwise, a peer could soon
-    /// have many old connections.
+    /// A connection without raw streams is replaced early, so that the next stream starts with fresh keys. A connection
+    /// with raw streams is replaced only at half of the limit. Its streams keep it open, so early replacements would
+    /// leave many old connections to one peer.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -574,7 +572,7 @@ impl Session {
         self.close_for(code, reason);
     }
 
-    /// Notes that this node closes the connection. The next call of [`fill`](Self::fill) closes it.
+    /// Notes that this node closes the connection. The next call of [`fill`](Self::fill) tells QUIC to close.
     #[cold]
     fn close_for(&mut self, code: CloseCode, reason: CloseReason) {
         self.closing.get_or_insert((code, reason));
@@ -597,7 +595,7 @@ impl Session {
         let _ = self.quic.close(true, code.to_wire(), b"");
     }
 
-    /// Returns whether this node has closed the connection.
+    /// Returns whether this node has closed the connection, or has decided to close it.
     pub(super) fn is_closing(&self) -> bool {
         self.closing.is_some() || self.quic.local_error().is_some()
     }
@@ -704,11 +702,11 @@ impl Session {
     }
 }
 
-/// Returns how much a connection has used up its keys, in the unit of [`Config::max_packets`]. Each node has its own
-/// key, and the more worn one counts. The peer may be unable to open a new connection, so its key matters, too. QUIC
-/// does not count forged packets.
+/// Returns how much a connection has used up its keys, counted like [`Config::max_packets`]. Each direction has its own
+/// key, and the result is for the key that has encrypted more. The peer's key matters here, because the peer may be
+/// unable to open a new connection itself. Forged packets are left out, because QUIC does not count them.
 fn wear_of(stats: &quiche::Stats) -> u64 {
-    // AES encrypts blocks of 16 bytes, and the last block of a packet may have fewer bytes.
+    // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so each packet counts 16 bytes more.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;
     sealed(stats.sent, stats.sent_bytes).max(sealed(stats.recv, stats.recv_bytes))
 }

@@ -8,7 +8,7 @@
 //!
 //! - one control stream for the nodes' own work, for example for health pings
 //! - up to three streams for each application: one for messages, one for requests and one for replies
-//! - one stream for each *sync*, in which two nodes exchange their lists of members
+//! - one stream for each sync
 //! - the *raw* streams, on which applications send plain bytes
 //! - separate streams for some large requests and replies, so that small ones do not wait for them
 //!
@@ -67,12 +67,12 @@ pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 /// The maximum number of *refusals* that this node remembers for a connection. The peer refuses the messages
 /// of an application if the peer does not have this application.
 ///
-/// Above the maximum, this node forgets the oldest refusal. A node has at most [`MAX_APPS`] applications at a
-/// time. So the application that sent the refused messages has probably ended by then.
+/// Above the maximum, this node forgets the oldest refusal. A node has at most [`MAX_APPS`] applications at a time. So
+/// the application of the oldest refusal has probably ended by then.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
-/// A request or reply with more bytes than this is *large*, and can get its own stream. It does not fit into
-/// one frame.
+/// A request or reply with more bytes than this does not fit into one frame. Such a unit is *large*, and can get its
+/// own stream.
 const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 
 /// The maximum number of large requests that have their own streams. All further requests use the common
@@ -91,24 +91,24 @@ const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 /// first stream of the node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
-/// QUIC treats all streams alike. In quiche 0.30, a stream whose lost data was acknowledged late keeps its
-/// place in the queue, although it has nothing to send. It would hold up all streams with a lower priority
-/// until it has new data. Streams with the same priority take turns.
+/// All streams have this one priority in QUIC, so QUIC serves them round robin. Different priorities are unsafe in
+/// quiche 0.30: if data counts as lost but is acknowledged late, its stream stays in quiche's send queue with nothing
+/// to send. Until that stream has new data, it would hold up all streams with a lower priority.
 const PRIORITY: u8 = 127;
 
-/// Returns the urgency of a stream. QUIC first gets the data of streams with a lower number.
+/// Returns the urgency of a stream. The outbox first gives QUIC the data of the streams with the lowest number.
 fn urgency(kind: StreamKind) -> u8 {
     match kind {
         StreamKind::Control => 0,
         StreamKind::Requests | StreamKind::Replies => 64,
         StreamKind::Sync => 96,
-        // These streams take turns. So a large message or request does not delay the data on other streams.
+        // These streams are served round robin. So a large unit on one of them does not hold up the others.
         StreamKind::Messages | StreamKind::LargeRequest | StreamKind::LargeReply => 127,
         StreamKind::Raw => 192,
     }
 }
 
-/// The memory for waiting requests that an empty list keeps, in requests.
+/// When `Outbox::requests` becomes empty, it keeps memory for at most this many requests.
 const MAX_SPARE_REQUESTS: usize = 64;
 
 /// The data that waits to be sent on a connection, and this node's requests that wait for a reply.
@@ -135,11 +135,12 @@ pub(crate) struct Outbox {
     /// True if each half of a raw stream ends with a byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
-    /// Has one more reference for each finished half of a raw stream that has not arrived completely.
+    /// The reference count shows whether finished halves of raw streams are still under way. The last piece of each
+    /// half holds a clone until QUIC drops the piece.
     ending: Arc<()>,
-    /// The stream that last had a turn to send. The next turn begins with the stream after it.
+    /// The stream that last gave data to QUIC. The next round robin begins with the stream after this id.
     last_served: u64,
-    /// Empty. Its memory serves each call of [`write`](Self::write) for the order of the streams.
+    /// The list in which [`write`](Self::write) sorts the streams. Stays here, empty, to save an allocation per call.
     order: Vec<(u8, bool, u64)>,
     /// The number of streams for plain bytes that applications of this node have opened and still use.
     open_raws: usize,
@@ -228,8 +229,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // If there is no place, this function still creates the stream and exceeds the limit. This
-            // can only happen while streams of removed applications are busy.
+            // If all streams are busy, this function still creates the stream and exceeds `MAX_APP_STREAMS`. This can
+            // only happen while streams of removed applications are busy.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -256,8 +257,8 @@ impl Outbox {
         idle.map(|stream| stream.fin = true).is_some()
     }
 
-    /// Returns the stream of the application's messages if the peer has refused them, because it has no such
-    /// application.
+    /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
+    /// if it has no such application.
     fn refused(&mut self, app: &Arc<str>) -> Option<(u64, &mut SendStream)> {
         let stream = self.existing(StreamKind::Messages, app);
         stream.filter(|(_, stream)| stream.stopped.is_some())
@@ -273,8 +274,8 @@ impl Outbox {
         Some(untold)
     }
 
-    /// Returns how many of the application's messages the peer has refused since the last report, or `None` if
-    /// the peer has not refused its messages. The caller must report them to the sender now.
+    /// Returns how many of the application's messages the peer has refused since the last report, or `None` if there is
+    /// no refusal. These messages now count as reported, so the caller must tell their sender.
     #[cold]
     pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let (_, stream) = self.refused(app)?;
@@ -284,8 +285,8 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Notes that the sender of one refused message knows about the refusal. When all senders know about it, the next
-    /// message can open a new stream.
+    /// Counts one refused message as reported to its sender. When all refused messages are reported, forgets the
+    /// refusal, so that the next message opens a new stream.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
         let Some((_, stream)) = self.refused(app) else {
@@ -307,7 +308,7 @@ impl Outbox {
         stream.map_or((0, 0), |(_, stream)| (stream.acknowledged, stream.sent))
     }
 
-    /// Fills `slot` when it is known what has become of the application's last message.
+    /// Arranges that `slot` is filled as soon as the outcome of the application's last queued message is known.
     #[cold]
     pub(crate) fn confirm(&mut self, app: &Arc<str>, slot: &Arc<Slot<Confirmation>>) {
         if let Some((_, stream)) = self.existing(StreamKind::Messages, app) {
@@ -432,7 +433,7 @@ impl Outbox {
             || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
     }
 
-    /// Returns whether there is room for a reply which says that an application does not exist.
+    /// Returns whether there is room for a reply which says that this node has no handler for the application.
     ///
     /// Other peers may have used up the memory limit of the process. Even then, this peer can get a few such
     /// replies.
@@ -524,8 +525,7 @@ impl Outbox {
         Some((awaited, Withdrawal::UnderWay))
     }
 
-    /// Starts a *sync*, in which two nodes exchange their lists of members. Queues this node's list on a new
-    /// stream, and returns the id of the stream.
+    /// Starts a sync. Queues this node's half (`frames`) on a new stream, and returns the id of the stream.
     #[cold]
     pub(crate) fn start_sync(&mut self, frames: &[Vec<u8>]) -> u64 {
         let id = take_id(&mut self.next_bidi);
@@ -535,7 +535,7 @@ impl Outbox {
         id
     }
 
-    /// Queues this node's list of members (`frames`) on a stream. The stream ends after the list.
+    /// Queues this node's half of a sync (`frames`) on a stream. The stream ends after these frames.
     #[cold]
     pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
         let stream = self.streams.entry(id);
@@ -547,7 +547,7 @@ impl Outbox {
         stream.fin = true;
     }
 
-    /// Returns the ids of the streams on which this node sends its list of members.
+    /// Returns the ids of the streams on which this node sends its half of a sync.
     pub(crate) fn syncs(&self) -> impl Iterator<Item = u64> + '_ {
         let streams = self.streams.iter();
         streams.filter_map(|(id, stream)| (stream.kind == StreamKind::Sync).then_some(*id))
@@ -638,8 +638,8 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns whether a finished half of a raw stream has not arrived completely. A peer of the first version
-    /// does not expect a last byte. For such a peer, the half counts as arrived when QUIC has taken it.
+    /// Returns whether this node has finished a half of a raw stream that the peer has not acknowledged completely.
+    /// With a peer of protocol version 1, no byte marks the end. Such a half counts only until QUIC has taken it.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -677,8 +677,8 @@ impl Outbox {
         has_room
     }
 
-    /// Gives QUIC as many bytes as QUIC accepts. Urgent streams come first. Streams with the same urgency
-    /// take turns. Otherwise, one stream could use up the limit for unread bytes, which all streams share.
+    /// Gives QUIC as many bytes as QUIC accepts. Urgent streams come first. Streams with the same urgency are served
+    /// round robin. Otherwise, one stream could use up the limit for unread bytes, which all streams share.
     ///
     /// Drops datagrams that do not fit into a packet on this network path.
     pub(crate) fn write(&mut self, quic: &mut Quic) -> Written {
@@ -709,8 +709,8 @@ impl Outbox {
                 written.lost_datagrams += 1;
             }
         }
-        // Starts with the stream after the last one that had a turn. So each stream gets a turn, even if QUIC
-        // accepts only a little data in each call.
+        // Starts with the stream after `last_served`. So every stream of an urgency is served, even if QUIC accepts
+        // only a little data in each call.
         let ready = self.streams.iter().filter(|(_, it)| it.has_work());
         let ready = ready.map(|(id, it)| (urgency(it.kind), *id <= self.last_served, *id));
         let mut order = std::mem::take(&mut self.order);
@@ -802,8 +802,8 @@ impl Outbox {
         has_more
     }
 
-    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores streams on
-    /// which applications send plain bytes, and the control stream, on which health pings never end.
+    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores raw streams. Also ignores
+    /// the control stream, because it keeps getting new health pings.
     pub(crate) fn is_written_out(&self) -> bool {
         let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
         self.streams
@@ -819,8 +819,8 @@ impl Outbox {
         stream.is_none_or(|(_, stream)| stream.is_settled())
     }
 
-    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores streams on which
-    /// applications send plain bytes.
+    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores raw streams and the control
+    /// stream.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_written_out() && self.has_answered(u64::MAX)
     }

@@ -31,19 +31,21 @@ pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
-/// A packet with more free bytes than this had room for any frame of QUIC itself.
+/// If a packet has more free bytes than this, none of QUIC's own frames was left out for lack of room.
 const ROOM_FOR_A_FRAME: usize = 64;
 
 /// An acknowledgement takes fewer bytes of a packet than this, unless many packets were lost.
 const ACK_BYTES: usize = 40;
 
-/// The fewest bytes of a packet around the data of a stream.
+/// The minimum number of bytes that a packet adds to the data of a stream: the first byte, the connection id, the
+/// packet number, the AEAD tag and the header of the frame.
 const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 
 /// A connection can count as idle only after this node has sent no application data on it for this time.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
-/// If applications send again within this time, more will probably follow. Waking a thread takes about as long.
+/// If applications send again within this time, more data will probably follow. So the worker may send that data.
+/// Waking the worker takes about this long.
 const BURST: Duration = Duration::from_micros(30);
 
 /// The bytes of a packet around an application datagram: the first byte, the peer's connection id, the longest packet
@@ -53,7 +55,7 @@ const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
 /// The size of the largest application datagram that fits into one packet on every network path.
 pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 
-/// What a connection remembers of its last packets, to know whether QUIC has more.
+/// What a connection remembers about its recent packets. This decides when it must ask QUIC for more packets.
 #[derive(Default)]
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
@@ -65,24 +67,26 @@ pub(crate) struct Pace {
     /// When this node last sent an acknowledgement without data.
     lone_ack_at: Option<Instant>,
     /// True if the previous acknowledgement could not share a packet with data, because this node had no data to send
-    /// within [`ACK_AFTER`]. The next one probably cannot either, so it is useless to delay it.
+    /// within [`ACK_AFTER`]. The next acknowledgement will probably leave alone too, so a delay is useless.
     is_lonely: bool,
     wrote_much_at: Option<Instant>,
     /// When this node last sent application data.
     talked_at: Option<Instant>,
-    /// How many packets QUIC has lost or repeated.
+    /// The number of packets that QUIC has lost, plus the number that it has sent again.
     repairs: usize,
-    /// The number of streams that QUIC may have in its queue although they have nothing to send. After a repair, this can
-    /// be any stream; see [`outbox`](super::outbox). Each of them makes QUIC say once that it has no packet.
+    /// The maximum number of streams that may be in QUIC's send queue with nothing to send; see
+    /// [`outbox`](super::outbox). After a packet was lost or sent again, any stream can be in this state. Each such
+    /// stream can make one call of `send` return no packet, although other streams have data.
     idle_streams: usize,
-    /// The number of bytes that QUIC got last, if they are all that it has to send.
+    /// The size of the piece of data that `write` has just given to QUIC, if QUIC has nothing else to send.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever lost a packet. Then a packet with many bytes can be an acknowledgement alone.
+    /// True if QUIC has ever lost a packet. Acknowledgements can then be long, so the size of a packet does not prove
+    /// that the packet contains data.
     has_lost: bool,
 }
 
 impl Pace {
-    /// Sends what waited too long for company.
+    /// Makes a delayed acknowledgement leave without data, after it has waited for `ACK_AFTER`.
     pub(crate) fn on_time(&mut self, now: Instant) {
         if self.ack_owed_at.is_some_and(|at| now >= at + ACK_AFTER) {
             self.is_lonely = true;
@@ -90,13 +94,13 @@ impl Pace {
         }
     }
 
-    /// Notes that QUIC needs several packets for what it has to send. For a short time ([`AFTER_MUCH`]), this node keeps
-    /// asking QUIC for packets.
+    /// Notes that QUIC may need several packets for its waiting data. For a short time ([`AFTER_MUCH`]), this node
+    /// keeps asking QUIC for packets.
     pub(crate) fn expect_more(&mut self, now: Instant) {
         self.wrote_much_at = Some(now);
     }
 
-    /// Looks whether QUIC has repeated data. `streams` is the number of all streams.
+    /// Notes whether QUIC has lost packets or has sent packets again. `streams` counts the streams of both directions.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
         if repairs != std::mem::replace(&mut self.repairs, repairs) {
@@ -126,7 +130,7 @@ impl Session {
         self.phase == Phase::InUse && is_slow && is_silent && is_calm && self.closing.is_none()
     }
 
-    /// Returns true if this node has just sent application data, and the peer has not answered yet.
+    /// Returns true if this node has just sent application data, and nothing has arrived from the peer since then.
     pub(crate) fn is_in_burst(&self, now: Instant) -> bool {
         let is_recent = |at| at > self.health.heard_at && now < at + BURST;
         self.pace.talked_at.is_some_and(is_recent)
@@ -179,8 +183,8 @@ impl Session {
         }
     }
 
-    /// Returns `true` if the caller must now send the packets that QUIC makes. They also acknowledge what has
-    /// arrived.
+    /// Returns `true` if the caller must now send the packets that QUIC makes, and clears this flag. These packets also
+    /// carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
         let must_send = std::mem::take(&mut self.pace.must_send);
         if must_send {
@@ -197,9 +201,9 @@ impl Session {
         {
             self.close_quic(code);
         }
-        // QUIC searches for the size that the path carries after an application has used the connection. So a
-        // connection that only exists costs no search. During the search, datagrams have different sizes, and each of
-        // them is sent alone.
+        // Until this node sends application data, QUIC gets room only for datagrams of the minimum size. This keeps
+        // QUIC from searching for the largest size that the path carries, which an unused connection does not need.
+        // During the search, datagrams have different sizes, so each datagram needs its own system call.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -207,15 +211,16 @@ impl Session {
         let max = size.unwrap_or_else(|| self.config.max_packet_bytes());
         let together = together && size.is_some();
         let quic = &mut self.quic;
-        // Ignores errors. Either QUIC has nothing to send, or the connection has failed, and QUIC remembers
-        // the reason.
         let idle_streams = self.pace.idle_streams;
+        // Asks again for each stream that may be idle. Ignores errors: either QUIC has nothing to send, or the
+        // connection has failed, and QUIC remembers the reason.
         let make = |room: &mut [u8]| {
             let mut packets = (0..=idle_streams).map(|_| quic.send(room));
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // Asking QUIC in vain for another packet takes a twentieth of the time that a request takes.
+        // If the packet holds the only piece of data and still has room, QUIC has nothing more to send. Knowing this
+        // saves a call of `send`, which costs about a twentieth of the time of a request.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
@@ -226,7 +231,7 @@ impl Session {
         batch
     }
 
-    /// Notes how large datagrams the network path carries, as soon as QUIC has found out.
+    /// Updates the maximum size of application datagrams when QUIC has found out which size the network path carries.
     pub(crate) fn note_path_size(&mut self) {
         let Some(size) = self.quic.pmtu() else {
             return;

@@ -34,22 +34,23 @@ const MAX_AT_ONCE_BYTES: usize = 16 << 20;
 pub(super) const MAX_SMALL_BYTES: usize = 4 * 1_024;
 const MAX_TAIL_BYTES: usize = 16 * 1_024;
 
-/// The maximum number of bytes that may wait to be sent on all connections of the process together. In a small
-/// container, a quarter of its memory.
+/// The maximum number of bytes that may wait to be sent on all connections of the process together. This is 256 MiB, or
+/// a quarter of the container's memory limit if that is less.
 static MAX_PROCESS_QUEUED_BYTES: LazyLock<usize> =
     LazyLock::new(|| group::memory().map_or(256 << 20, |all| (all / 4).min(256 << 20)));
 
 /// The number of bytes that wait to be sent on all connections of the process.
 static PROCESS_QUEUED: AtomicUsize = AtomicUsize::new(0);
 
-/// What has become of a message whose sender waits for its arrival.
+/// The outcome of a message whose sender waits until the message has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Confirmation {
     /// The message is in the inbox of its application.
     Received,
     /// The peer has no such application.
     Refused,
-    /// The peer has refused earlier messages on the same stream, and has dropped this one unseen.
+    /// The peer has refused the stream, and this message was not the first on it. The peer may have dropped the message
+    /// without checking for the application again.
     Dropped,
     /// The connection ended before the peer acknowledged the message.
     Lost,
@@ -58,7 +59,8 @@ pub(crate) enum Confirmation {
 /// One stream on which this node sends, with the bytes that QUIC has not taken yet.
 pub(super) struct SendStream {
     pub(super) kind: StreamKind,
-    /// The application that sends on the stream. Empty if the node itself sends on it.
+    /// The application that sends on the stream. Empty for the node's own streams, and if the peer has opened the
+    /// stream.
     pub(super) app: Arc<str>,
     pub(super) queue: VecDeque<Bytes>,
     /// Small pieces of data that follow the bytes in `queue`. They share one buffer, because QUIC needs time
@@ -80,7 +82,7 @@ pub(super) struct SendStream {
     /// messages that the peer has acknowledged.
     pub(super) sent: u64,
     pub(super) acknowledged: u64,
-    /// Threads that wait until the peer has acknowledged this number of messages.
+    /// The slots of waiting threads. Each thread waits until the peer has acknowledged the given number of messages.
     pub(super) confirmations: Vec<(u64, Arc<Slot<Confirmation>>)>,
     /// Set if the peer wants no more data on this stream. The value is the peer's error code.
     pub(super) stopped: Option<u64>,
@@ -108,13 +110,13 @@ impl SendStream {
         }
     }
 
-    /// Opens a stream. It begins with its kind and the name of its application.
+    /// Opens a stream and queues its preamble, which names the kind of the stream and the application.
     pub(super) fn open(kind: StreamKind, app: &Arc<str>) -> Self {
         let mut stream = Self::answer(kind, app);
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
         if let Some(line) = &mut stream.line {
-            // The beginning is not a request, so `line` stores it with the id 0. No request has this id.
+            // The preamble is not a request, so `line` stores it with the id 0. No request has this id.
             line.push(0, stream.queued_bytes);
         }
         stream
@@ -179,8 +181,8 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // A stream also counts as empty if it contains only the name of its application. A stream for replies
-        // counts as empty up to `MAX_QUEUED_BYTES`.
+        // A stream also counts as empty if no more bytes wait than a preamble can have. A stream for replies counts as
+        // empty up to `MAX_QUEUED_BYTES`.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),
@@ -248,7 +250,7 @@ impl SendStream {
         self.sent.saturating_sub(self.acknowledged)
     }
 
-    /// Tells the threads that wait for the first `count` messages what has become of these messages.
+    /// Gives `outcome` to each thread that waits for one of the first `count` messages.
     pub(super) fn confirm(&mut self, count: u64, outcome: Confirmation) {
         self.confirmations.retain(|(number, slot)| {
             let is_known = *number <= count;
@@ -288,7 +290,7 @@ impl<'a> Unit<'a> {
         Self::Frames(frames)
     }
 
-    /// Returns the size of the unit on the stream. A few bytes of a small unit do not count.
+    /// Returns the size of the unit on the stream. For a small unit, the size leaves out the header of the frame.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Small { head, payload } => head.len() + payload.len(),

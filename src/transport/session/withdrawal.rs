@@ -5,8 +5,8 @@
 //! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not started to
 //!   handle the request, the peer drops the request. Otherwise, the peer drops the reply.
 //!
-//! There is one exception: requests for an *inline* handler. Such a handler runs on the thread that has read
-//! the request. If the peer has read a request for an inline handler, the peer always sends the reply.
+//! There is one exception: if the peer has already accepted the request for an inline handler, the peer ignores
+//! `Withdrawn` and sends the reply.
 //!
 //! The frame `Withdrawn` only saves the peer some work. So this node does not send the frame while many other
 //! control frames wait. If a reply to a withdrawn request arrives, this node drops and counts the reply.
