@@ -22,18 +22,18 @@ use std::{
 };
 
 use cluster::{Lab, PATIENCE, eventually, id};
-use nodosum::{App, Builder, MemberStatus, Node, NodeId, Ready, RequestError};
+use nodosum::{App, Builder, MemberStatus, Node, NodeId, Profile, Ready, RequestError};
 
 const MEMBERS: usize = 10;
 
 /// Starts a cluster in which each node can have `max` connections, and waits until all members see each other.
 fn start(lab: &Lab, max: usize) -> Vec<(Node, App)> {
-    start_with(lab, |builder| builder.max_connections(max))
+    start_with(lab, MEMBERS, |builder| builder.max_connections(max))
 }
 
-fn start_with(lab: &Lab, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)> {
+fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)> {
     let mut nodes: Vec<(Node, App)> = Vec::new();
-    for i in 1..=MEMBERS {
+    for i in 1..=members {
         let seed = nodes
             .first()
             .map(|(first, _)| first.quic_addr().to_string());
@@ -43,7 +43,7 @@ fn start_with(lab: &Lab, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)
         nodes.push((builder.seeds(seed).start().unwrap(), app));
     }
     for (node, _) in &nodes {
-        node.wait_ready(Ready::Members(MEMBERS), PATIENCE).unwrap();
+        node.wait_ready(Ready::Members(members), PATIENCE).unwrap();
         node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
     }
     nodes
@@ -198,7 +198,9 @@ fn a_member_that_is_gone_fails_at_its_time_out_and_not_later() {
 fn choices_and_leases_count_members_without_a_connection() {
     let lab = Lab::new("choices");
     let voters = ["n1", "n2", "n3", "n4", "n5"];
-    let nodes = start_with(&lab, |builder| builder.max_connections(4).voters(voters));
+    let nodes = start_with(&lab, MEMBERS, |builder| {
+        builder.max_connections(4).voters(voters)
+    });
     let owners = |node: &Node| node.owners("key", MEMBERS, |_| true);
     for (node, _) in &nodes {
         let all = node.wait_for(MEMBERS, |_| true, PATIENCE).unwrap();
@@ -218,10 +220,13 @@ fn choices_and_leases_count_members_without_a_connection() {
 #[test]
 fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
     let lab = Lab::new("thousands");
-    let nodes = start(&lab, 3);
+    // There are many more members than connections, so each connection soon gives way to the next ones.
+    let lan = |builder: Builder| builder.profile(Profile::Lan).workers(1);
+    let nodes = start_with(&lab, 80, |builder| lan(builder).max_connections(12));
     let (node, app) = &nodes[9];
+    let all: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id().clone()).collect();
     let (sender, replies) = crossbeam_channel::unbounded();
-    for (number, to) in others(node).iter().cycle().take(3_000).enumerate() {
+    for (number, to) in all.iter().cycle().take(2_000).enumerate() {
         let sender = sender.clone();
         let then = move |reply| sender.send((number, reply)).unwrap();
         app.request_then(to, number.to_string(), PATIENCE, then)
@@ -233,7 +238,11 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
         assert_eq!(reply.unwrap(), number.to_string().as_bytes());
         assert!(answered.insert(number));
     }
-    assert_eq!(answered.len(), 3_000);
+    assert_eq!(answered.len(), 2_000);
+    let delivery = app.broadcast(b"news", PATIENCE);
+    assert_eq!((delivery.ok.len(), delivery.failed), (79, Vec::new()));
+    assert_eq!(node.status().members.alive, 80);
+    nodes.into_iter().for_each(|(node, _)| node.abort());
 }
 
 #[test]

@@ -252,11 +252,13 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
+        // With more dials than room, each new connection would give way to the next ones before it is used.
+        let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,
             is_half_free,
             is_half_free && gone < max.div_ceil(4),
-            asked < self.strain.fewer(MAX_ASKED) && !is_full,
+            asked < self.strain.fewer(max_asked).max(2) && !is_full,
         ];
         let open = self.due.iter().zip(free).filter(|(_, is_free)| *is_free);
         open.filter_map(|(index, _)| index.first())

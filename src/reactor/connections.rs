@@ -268,13 +268,13 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
-    /// Ends the oldest connection that applications have not used since the last call, or the oldest of all.
+    /// Ends the connection that applications have not used for the longest time. A new connection counts as used.
     fn make_room(&mut self, now: Instant) {
-        let was_used = |id: &ConnectionId| {
+        let unused_for = |id: &ConnectionId| {
             let link = self.endpoint.connection(*id);
-            link.is_some_and(|link| link.is_used.swap(false, Relaxed))
+            std::cmp::Reverse(link.map_or(u64::MAX, |link| link.unused_for.fetch_add(1, Relaxed)))
         };
-        if let Some(oldest) = self.cluster.mesh.spare().min_by_key(was_used) {
+        if let Some(oldest) = self.cluster.mesh.spare().min_by_key(unused_for) {
             self.cluster.give_way(now, oldest);
         }
     }

@@ -115,9 +115,8 @@ pub(crate) struct Connection {
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes with the
     /// first released version never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
-    /// Set whenever an application uses the connection. The reactor clears the flag when it looks for an unused
-    /// connection to close.
-    pub(crate) is_used: AtomicBool,
+    /// How often the reactor has looked for a connection to close since an application last used this one.
+    pub(crate) unused_for: AtomicU64,
     /// The time at which the timer must check this connection.
     pub(super) due: Due,
 }
@@ -224,7 +223,7 @@ pub(super) fn new(
         counted: Mutex::default(),
         past: Mutex::default(),
         apps: Mutex::default(),
-        is_used: AtomicBool::new(true),
+        unused_for: AtomicU64::new(0),
         due: Due::default(),
         context,
     }))
@@ -244,9 +243,9 @@ impl Connection {
 
     /// Notes that an application uses the connection now.
     pub(super) fn note_use(&self) {
-        // Writes only if necessary, because each write removes the flag from the caches of the other CPUs.
-        if !self.is_used.load(Relaxed) {
-            self.is_used.store(true, Relaxed);
+        // Writes only if necessary, because each write removes the value from the caches of the other CPUs.
+        if self.unused_for.load(Relaxed) > 0 {
+            self.unused_for.store(0, Relaxed);
         }
     }
 
