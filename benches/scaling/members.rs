@@ -28,7 +28,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use nodosum::{App, EventKind, Events, Node, NodeId, ca::Authority, unversioned::Rng};
+use nodosum::{App, EventKind, Events, Node, NodeId, Ready, ca::Authority, unversioned::Rng};
 use serde_json::{Value, json};
 
 use super::load::raise_descriptor_limit;
@@ -53,7 +53,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// How often people hear how far the nodes are.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS: Duration = Duration::from_secs(20);
 
 /// How long the cluster is idle before and during the measurement.
 const IDLE: Duration = Duration::from_secs(20);
@@ -414,7 +414,9 @@ fn answer(members: &mut [Member], all: usize, question: &Value) -> Result<Value,
     members.iter_mut().try_for_each(Member::catch_up)?;
     Ok(match question {
         Value::String(what) if what == "whole" => {
-            let is_whole = |member: &&Member| member.node.status().members.alive == all;
+            // `status` goes through all members, which would take the processors from the nodes.
+            let whole = Ready::Members(all);
+            let is_whole = |it: &&Member| it.node.wait_ready(whole, Duration::ZERO).is_ok();
             json!(members.iter().filter(is_whole).count())
         }
         Value::String(what) if what == "watch" => {
