@@ -12,6 +12,8 @@ mod registry;
 mod arena;
 #[path = "../benches/membership/experiments.rs"]
 mod experiments;
+#[path = "../benches/membership/many.rs"]
+mod many;
 #[path = "../benches/membership/plot.rs"]
 mod plot;
 #[path = "../benches/membership/promises.rs"]
@@ -35,6 +37,7 @@ fn play_with(name: &str, nodes: Option<usize>) -> Findings {
     };
     let (.., run) = EXPERIMENTS
         .iter()
+        .chain([&many::E16])
         .find(|(known, ..)| *known == name)
         .expect("an experiment");
     run(&context)

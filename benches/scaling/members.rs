@@ -43,8 +43,8 @@ const NODES_A_PROCESS: usize = 50;
 const REQUESTS: usize = 200;
 
 /// The number of requests in the steady load, and the pause between two of them. Most need a handshake.
-const STEADY_REQUESTS: usize = 4_000;
-const STEADY_PAUSE: Duration = Duration::from_millis(8);
+const STEADY_REQUESTS: usize = 2_000;
+const STEADY_PAUSE: Duration = Duration::from_millis(16);
 
 /// How long a request of many may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -443,8 +443,11 @@ fn answer(members: &mut [Member], all: usize, question: &Value) -> Result<Value,
             json!(members.iter().filter(is_within).count())
         }
         question if question["everybody"].is_u64() => {
-            let from = members.first().ok_or("no nodes")?;
-            json!(load((0..all).map(|to| (from, to)), Duration::ZERO)?)
+            let from = members.first_mut().ok_or("no nodes")?;
+            let counts = load((0..all).map(|to| (&*from, to)), Duration::ZERO)?;
+            // The events of so many connections do not fit into a subscription.
+            from.events = Some(from.node.events());
+            json!(counts)
         }
         question if question["steady"].is_u64() => {
             let each = question["steady"].as_u64().unwrap_or(0) as usize;
