@@ -198,7 +198,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, count: Option<Arc<AtomicUsize>>)
         while let Ok(length) = from.read(&mut buffer) {
             let bytes = &buffer[..length];
             if let Some(count) = &count {
-                let asked = bytes.windows(21).filter(|w| w == b"GET /debug/quic?part ");
+                let asked = bytes.windows(21).filter(|w| w == b"GET /debug/quic?part&");
                 count.fetch_add(asked.count(), SeqCst);
             }
             if length == 0 || to.write_all(bytes).is_err() {

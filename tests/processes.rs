@@ -691,6 +691,7 @@ fn explains_a_death(node: &Node<'_>, dead: &str) {
         "case",
         "last_death",
         "connection",
+        "on_demand",
         "when_suspected",
         "when_dead",
     ];
