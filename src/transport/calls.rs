@@ -153,9 +153,9 @@ impl Connection {
     /// Waits until applications may use the connection and `take` returns a value. Returns that value and the lock.
     /// If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// Returns `Gone` if the connection is drained or ends first. The outbox has then taken nothing, so the caller can
-    /// try the next connection. After the end, a thread that must not wait gets an error instead, because it cannot
-    /// wait for a new connection.
+    /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try the
+    /// next connection. But a thread that must not wait cannot wait for a new connection. If the connection has ended,
+    /// such a thread gets `Untaken::Failed`.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,

@@ -39,8 +39,8 @@ use crate::{
     },
 };
 
-/// A thread that runs effects sends their results, such as replies, each time it has run this many. A higher number
-/// would save system calls, but the peer would wait longer.
+/// While a thread works through queued effects, such as calls of inline handlers, it sends the collected replies after
+/// this number of effects. A higher number would save system calls, but the peer would wait longer.
 const EFFECTS_AT_ONCE: usize = 16;
 
 /// The connection keeps an empty queue of [`Effect`]s for later, if the capacity of the queue is at

@@ -1,10 +1,13 @@
 //! How threads send and receive on a connection. One round of this work is a *turn*, and any thread can take one.
 //!
-//! **Sending.** A thread puts its data into the outbox, and makes packets of the data. Meanwhile it takes the `Sender`
-//! out of the state, so that it can unlock for the system call. A second thread that finds no `Sender` leaves its data
-//! in the outbox, and the first thread sends that data after its system call. So the data of many threads can share a
-//! packet, and no thread waits for another thread's system call. A thread that sends in a burst leaves its data to the
-//! worker, unless the worker is busy or `Config::workers` is set. This saves a system call for each small message.
+//! **Sending.** A thread puts its data into the outbox, and makes packets of the data. It takes the `Sender` out of the
+//! state, so that it can release the connection's lock during the system call. A second thread that finds no `Sender`
+//! leaves its data in the outbox, and the first thread sends that data after its system call. So the data of many
+//! threads can share a packet, and no thread waits for another thread's system call.
+//!
+//! If sends follow each other within microseconds (a *burst*), the thread only queues its data and wakes the worker.
+//! This saves a system call for each small message. The thread still sends by itself if handlers are running, a caller
+//! is reading the socket, or `Config::workers` is set.
 //!
 //! **Receiving.** Either the worker reads the socket, or a thread that waits for a reply. The module
 //! [`reader`](super::reader) chooses the thread.

@@ -6,7 +6,8 @@
 //!
 //! Each connection begins on a thread that serves many connections. When an application of either node first uses the
 //! connection, the connection moves to a thread of its own. So an unused connection costs no thread, and application
-//! code delays no other connection. In a large cluster, most connections are unused.
+//! code delays no other connection. In a large cluster, most connections are unused. `Connection::serve` in `drive.rs`
+//! decides when a connection moves.
 //!
 //! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of threads.
 //! With dozens of busy peers, the system then switches between threads less often. But

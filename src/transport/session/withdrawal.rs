@@ -5,6 +5,8 @@
 //! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not started to
 //!   handle the request, the peer drops the request. Otherwise, the peer drops the reply.
 //!
+//! `Outbox::withdraw` chooses among these ways.
+//!
 //! There is one exception: if the peer has already accepted the request for an inline handler, the peer ignores
 //! `Withdrawn` and sends the reply.
 //!
