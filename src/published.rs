@@ -351,8 +351,7 @@ impl Snapshot {
 
     /// Asks the reactor for a connection to a member if this node has none and keeps none. Returns true in this case.
     pub(crate) fn ask(&self, to: &NodeId, deadline: Instant) -> bool {
-        let is_missing = !self.peers.read().contains_key(to)
-            && self.row(to).is_some_and(|row| row.is_on_demand());
+        let is_missing = !self.peers.read().contains_key(to) && self.is_on_demand(to);
         if is_missing {
             let until = deadline.max(now() + ASKED_FOR);
             let is_known = self.asked.lock().insert(to.clone(), until).is_some();
@@ -361,6 +360,11 @@ impl Snapshot {
             }
         }
         is_missing
+    }
+
+    /// Returns true if this node connects to the member only when an application needs that.
+    pub(crate) fn is_on_demand(&self, node: &NodeId) -> bool {
+        self.row(node).is_some_and(|row| row.is_on_demand())
     }
 
     pub(crate) fn wake_reactor(&self) {

@@ -106,6 +106,28 @@ fn every_member_is_reached_although_most_are_not_connected() {
 }
 
 #[test]
+fn a_broadcast_reaches_the_members_whose_connections_give_way_meanwhile() {
+    const ROUNDS: usize = 10;
+    let lab = Lab::new("broadcasts");
+    let nodes = start(&lab, 6);
+    thread::scope(|scope| {
+        for (_, app) in &nodes {
+            scope.spawn(move || {
+                for _ in 0..ROUNDS {
+                    let delivery = app.broadcast(b"news", PATIENCE);
+                    assert_eq!((delivery.ok.len(), delivery.failed), (MEMBERS - 1, vec![]));
+                }
+            });
+        }
+    });
+    for (_, app) in &nodes {
+        eventually("every message has arrived", || {
+            app.messages().len() == ROUNDS * (MEMBERS - 1)
+        });
+    }
+}
+
+#[test]
 fn a_steady_load_loses_nothing_while_connections_give_way() {
     let lab = Lab::new("crowded");
     let nodes = start(&lab, 6);

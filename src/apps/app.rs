@@ -42,6 +42,15 @@ pub struct Delivery {
     pub failed: Vec<(NodeId, SendErrorKind)>,
 }
 
+impl Delivery {
+    fn add(&mut self, node: &NodeId, outcome: Result<(), SendErrorKind>) {
+        match outcome {
+            Ok(()) => self.ok.push(node.clone()),
+            Err(kind) => self.failed.push((node.clone(), kind)),
+        }
+    }
+}
+
 /// An application on a node. [`Node::register`](crate::Node::register) returns it.
 ///
 /// Applications with the same name on different nodes can send each other messages, requests, datagrams and streams.
@@ -260,26 +269,27 @@ impl App {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
         let snapshot = &self.0.home.snapshot;
-        let (far, near): (Vec<_>, Vec<_>) =
-            to.iter().partition(|node| snapshot.ask(node, deadline));
-        let mut send = |node: &NodeId, connect_by| match self.send_bytes(
-            node,
-            payload,
-            connect_by,
-            deadline,
-            Connection::send,
-        ) {
-            Ok(()) => delivery.ok.push(node.clone()),
-            Err(kind) => delivery.failed.push((node.clone(), kind)),
+        let send = |node: &NodeId, connect_by| {
+            self.send_bytes(node, payload, connect_by, deadline, Connection::send)
         };
-        // One member without a connection must not hold up the others.
-        near.into_iter().for_each(|node| send(node, None));
-        let mut far: Vec<_> = far.into_iter().map(|node| (node, now())).collect();
+        // One member without a connection must not hold up the others. Only the attempt shows who has one, because a
+        // connection can give way at any moment, even to those that this call opens.
+        let mut far = Vec::new();
+        for node in to {
+            match send(node, None) {
+                Err(SendErrorKind::NotConnected(_)) if snapshot.is_on_demand(node) => {
+                    far.push((node, now()));
+                }
+                outcome => delivery.add(node, outcome),
+            }
+        }
         snapshot.await_change(deadline, || {
             let is_due = |(node, ask_at): &mut (&NodeId, Instant)| {
                 must_not_wait() || !snapshot.is_coming(node, deadline, ask_at)
             };
-            (far.extract_if(.., is_due)).for_each(|(node, _)| send(node, Some(deadline)));
+            for (node, _) in far.extract_if(.., is_due) {
+                delivery.add(node, send(node, Some(deadline)));
+            }
             far.is_empty().then_some(())
         });
         delivery
@@ -526,8 +536,7 @@ impl App {
 
     /// Opens a byte stream to the application with the same name on the node `to`.
     ///
-    /// The peer's application gets the stream from [`streams`](Self::streams), but only after you have written to the
-    /// stream or called [`finish`](Stream::finish).
+    /// The peer's application gets the stream from [`streams`](Self::streams), even before you have written to it.
     ///
     /// This call waits only for a connection, for at most `timeout`; see [`App`]. Reads and writes have their own
     /// time-outs. A stream to this node itself arrives at once.
