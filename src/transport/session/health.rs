@@ -239,6 +239,8 @@ impl Session {
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);
         self.health.missed = 0;
+        // A busy peer can leave out a ping. That one must not count as missed again and again.
+        (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
         // The peer's reactor last ran `reactor_age_ms` before the peer answered. The peer answered after `sent_at`. So
         // the reactor last ran at the time `at` or later.

@@ -264,6 +264,21 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_ping_that_the_peer_left_out_is_not_missed_after_a_later_answer() {
+        let now = Instant::now();
+        let mut ends = pair(now);
+        settle(&mut ends, now);
+        ends[0].session.health.pings.insert(0, (now, None));
+        ends[0].session.ping_now(now);
+        exchange(&mut ends, now);
+        let second = Duration::from_secs(1);
+        ends[0].session.look_after_peer(second, now + 2 * second);
+        assert_eq!(ends[0].session.health.pings.len(), 1, "the next ping");
+        assert_eq!(ends[0].session.figures(now).ping_failures_total, 0);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn they_get_to_know_each_other_and_a_message_waits_for_room() {
         let now = Instant::now();
         let mut ends = pair(now);
