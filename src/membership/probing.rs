@@ -398,9 +398,9 @@ impl Swim {
         let seq = self.probes.next_seq();
         let interval = self.config.probe_interval;
         let longest = match self.is_probed_by_all(&target) {
-            // Others have had the same experience, so this node's own health does not matter. Unless the host is
-            // very busy, the probe ends together with the shortest suspicion.
-            true => interval.max(self.config.hasty_probe() + self.slack()) + self.slack(),
+            // Others have had the same experience, so this node's own health does not matter. The probe ends
+            // together with the shortest suspicion.
+            true => interval + self.slack(),
             false => self.scaled(interval),
         };
         let end = now + longest;

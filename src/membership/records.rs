@@ -48,6 +48,7 @@ use super::{
     Action, Body, Ending, Event, Statement, Swim, SyncEntry,
     member::{Belief, Member},
     message,
+    spreading::Kind,
     timer::Timer,
 };
 
@@ -277,9 +278,7 @@ impl Swim {
         member.is_proven = source == Source::Connection;
         self.members.insert(member, &mut self.rng);
         if is_live {
-            // What one sync has brought, other syncs bring, too. If all nodes of a large cluster sent it again, this
-            // would be most of the traffic while many join.
-            if !(matches!(source, Source::Sync(_)) && self.is_large()) {
+            if !self.is_left_to_syncs(source) {
                 self.introduce(now, &record);
             }
             self.on_address_taken(now, &node, claim.gossip_addr);
@@ -288,6 +287,12 @@ impl Swim {
             let end = now + self.config.tombstone;
             self.timers.set(Timer::Reap(node), end);
         }
+    }
+
+    /// Returns true if this node does not pass on a record by gossip. What one sync has brought, other syncs bring, too.
+    /// If all nodes of a large cluster sent it again, this would be most of the traffic while many join.
+    fn is_left_to_syncs(&self, source: Source<'_>) -> bool {
+        matches!(source, Source::Sync(_)) && self.is_large()
     }
 
     /// Handles a record in which the member `claimant` has the gossip address `addr`. If another live member has the
@@ -400,7 +405,9 @@ impl Swim {
             }
         }
         self.forget_doubts(node);
-        if is_certified_anew {
+        if before == MemberStatus::Alive && !claim.left && self.is_left_to_syncs(source) {
+            self.news.remove(node, Kind::Record);
+        } else if is_certified_anew {
             self.introduce(now, &record);
         } else {
             self.spread_record(now, &record);

@@ -240,7 +240,7 @@ impl Swim {
         }
         self.sync_soon(now);
         let before = self.introduced_at.replace(now);
-        let interval = self.config.probe_interval;
+        let interval = self.stretched(self.config.probe_interval);
         if before.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
             let node = record.record.node.clone();
             let half = self.config.retransmits(self.members.live()) / 2;
@@ -329,13 +329,17 @@ impl Swim {
         }
         // Plans another round even if this round had no targets. The random choice sometimes finds only dead members.
         if self.has_news() {
-            let interval = self.config.gossip_interval;
-            // While hundreds of nodes join on one busy host, each datagram costs time that the joining nodes need.
-            let pause = match self.is_large() {
-                true => self.strain.longer(interval),
-                false => interval,
-            };
+            let pause = self.stretched(self.config.gossip_interval);
             self.timers.set(Timer::Gossip, now + pause);
+        }
+    }
+
+    /// Makes a pause longer if the cluster is large and the host is busy. While hundreds of nodes join on one host, each
+    /// datagram and each sync takes time that their seed needs. Fewer of them carry the same news.
+    fn stretched(&self, pause: Duration) -> Duration {
+        match self.is_large() {
+            true => self.strain.longer(pause),
+            false => pause,
         }
     }
 
@@ -413,13 +417,12 @@ impl Swim {
     /// Plans another sync soon, because the last one has brought new members. If many nodes join a large cluster together,
     /// gossip cannot carry all of their certificates.
     pub(super) fn sync_again(&mut self, now: Instant) {
-        self.sync_pause = self.config.probe_interval;
+        self.sync_pause = self.config.probe_interval * 4;
         self.sync_soon(now);
     }
 
     fn sync_soon(&mut self, now: Instant) {
-        // On a busy host, fewer syncs with more news each need less processor time.
-        let pause = self.strain.longer(self.config.probe_interval * 2);
+        let pause = self.stretched(self.config.probe_interval * 2);
         let soon = now + self.rng.between(pause, pause * 2);
         if self.timers.due(&Timer::Sync).is_some_and(|at| at > soon) {
             self.timers.set(Timer::Sync, soon);
@@ -445,7 +448,8 @@ impl Swim {
             return;
         };
         let every = self.config.sync_every(self.members.live());
-        self.timers.set(Timer::Sync, now + self.sync_pause);
+        let pause = self.stretched(self.sync_pause).min(every);
+        self.timers.set(Timer::Sync, now + pause);
         self.sync_pause = (self.sync_pause * 2).min(every);
         if self.config.rules.own {
             self.synced_with = Some(with.clone());

@@ -8,7 +8,7 @@
 //! 1. If the datagram has less than 1,200 bytes, the listener drops it. If the QUIC version is
 //!    unknown, the listener answers with the supported version.
 //! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
-//!    host, the first limit is lower.
+//!    host, both limits are lower.
 //! 3. A sender can prove its source address with a token. The listener accepts at most 32
 //!    handshakes without a token at the same time, and 16 from one source address. Above these
 //!    limits, the listener answers with a Retry packet, which contains a token. The listener does
@@ -375,8 +375,9 @@ impl Endpoint {
         let links = self.links.values();
         let half_open: Vec<_> = links.filter_map(|link| link.half_open).collect();
         let from_source = half_open.iter().filter(|(other, _)| *other == source);
-        let max = self.strain.fewer(MAX_HALF_OPEN);
-        if half_open.len() >= max || from_source.clone().count() >= MAX_HALF_OPEN_PER_SOURCE {
+        if half_open.len() >= self.strain.fewer(MAX_HALF_OPEN)
+            || from_source.clone().count() >= self.strain.fewer(MAX_HALF_OPEN_PER_SOURCE)
+        {
             return None;
         }
         let is_unproven = |(_, is_proven): &&(IpAddr, bool)| !is_proven;
