@@ -60,13 +60,35 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(3);
 /// this time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
+/// The last record of a member that is gone.
+#[derive(Debug)]
+enum Last {
+    /// The table of members has the same record. To share it saves much memory if half of a large cluster fails.
+    Heard(Arc<VerifiedRecord>),
+    /// The record comes from the roster file, and nobody has verified it.
+    Restored(Box<(Record, SignedRecord)>),
+}
+
+impl Last {
+    fn record(&self) -> &Record {
+        match self {
+            Self::Heard(verified) => &verified.record,
+            Self::Restored(both) => &both.0,
+        }
+    }
+
+    fn signed(&self) -> &SignedRecord {
+        match self {
+            Self::Heard(verified) => &verified.signed,
+            Self::Restored(both) => &both.1,
+        }
+    }
+}
+
 /// A member that is dead or has left.
 #[derive(Debug)]
 struct Gone {
-    record: SignedRecord,
-    addr: SocketAddr,
-    /// The fingerprint of the member's certificate.
-    certificate: [u8; 32],
+    last: Last,
     left: bool,
     /// How long the member had already been gone when the roster created this entry. `since` is the
     /// time of the creation.
@@ -117,15 +139,15 @@ impl Roster {
     /// member, because it has been gone for too long.
     pub fn restore(&mut self, now: Instant, record: &Record, entry: &Entry) -> bool {
         let left = entry.status == MemberStatus::Left;
-        entry.gone_for < self.retention
-            && self.insert(now, record, &entry.record, left, entry.gone_for)
+        let last = Last::Restored(Box::new((record.clone(), entry.record.clone())));
+        entry.gone_for < self.retention && self.insert(now, last, left, entry.gone_for)
     }
 
     /// Adds a member that died or left.
-    pub fn handle_gone(&mut self, now: Instant, record: &VerifiedRecord, left: bool) {
+    pub fn handle_gone(&mut self, now: Instant, record: &Arc<VerifiedRecord>, left: bool) {
         let known = self.gone.get(&record.record.node);
         let before = known.map_or(Duration::ZERO, |known| known.gone_for(now));
-        self.insert(now, &record.record, &record.signed, left, before);
+        self.insert(now, Last::Heard(Arc::clone(record)), left, before);
     }
 
     /// Removes a member that is alive again.
@@ -136,7 +158,7 @@ impl Roster {
 
     /// Removes all members whose certificate is on the deny-list, and returns these members.
     pub fn expel(&mut self, is_denied: impl Fn(&[u8; 32]) -> bool) -> Vec<NodeId> {
-        self.take_out(|gone| is_denied(&gone.certificate))
+        self.take_out(|gone| is_denied(&gone.last.record().certificate))
     }
 
     /// Handles a member that `membership` has forgotten. If this node should continue to dial the
@@ -151,7 +173,7 @@ impl Roster {
             self.gone.remove(node);
         }
         let gone = self.gone.get(node)?;
-        Some((gone.addr, gone.gone_for(now)))
+        Some((gone.last.record().quic_addr, gone.gone_for(now)))
     }
 
     /// Requests a save, because a member's record or this node's own record has changed.
@@ -235,8 +257,8 @@ impl Roster {
             gone_for: Duration::ZERO,
         });
         let gone = self.gone.values().map(|gone| Entry {
-            record: gone.record.clone(),
-            certificate: certificate(&gone.certificate),
+            record: gone.last.signed().clone(),
+            certificate: certificate(&gone.last.record().certificate),
             status: if gone.left {
                 MemberStatus::Left
             } else {
@@ -262,15 +284,9 @@ impl Roster {
 
     /// Adds a member that is dead or has left. If the roster is full, drops the member that has
     /// been gone for the longest time. Returns `false` if the dropped member is the new member.
-    fn insert(
-        &mut self,
-        now: Instant,
-        record: &Record,
-        signed: &SignedRecord,
-        left: bool,
-        before: Duration,
-    ) -> bool {
-        if !self.gone.contains_key(&record.node) && self.gone.len() >= MAX_ENTRIES {
+    fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) -> bool {
+        let node = last.record().node.clone();
+        if !self.gone.contains_key(&node) && self.gone.len() >= MAX_ENTRIES {
             self.dropped += 1;
             // Drops the member that has been gone for the longest time. A member that this node
             // lost recently is more likely to come back.
@@ -288,14 +304,12 @@ impl Roster {
         }
         self.changed = true;
         let gone = Gone {
-            record: signed.clone(),
-            addr: record.quic_addr,
-            certificate: record.certificate,
+            last,
             left,
             before,
             since: now,
         };
-        self.gone.insert(record.node.clone(), gone);
+        self.gone.insert(node, gone);
         true
     }
 }
@@ -313,7 +327,7 @@ mod tests {
         Instant::now()
     }
 
-    fn record(name: &str) -> VerifiedRecord {
+    fn record(name: &str) -> Arc<VerifiedRecord> {
         let addr: SocketAddr = "127.0.0.1:4000".parse().unwrap();
         let record = Record {
             cluster: "test".parse().unwrap(),
@@ -333,16 +347,16 @@ mod tests {
             payload: record.encode(),
             signature: vec![7; 70],
         };
-        VerifiedRecord {
+        Arc::new(VerifiedRecord {
             record,
             signed,
             certificate: Arc::default(),
-        }
+        })
     }
 
     fn entry(name: &str, status: MemberStatus, gone_for: Duration) -> Entry {
         Entry {
-            record: record(name).signed,
+            record: record(name).signed.clone(),
             certificate: Arc::from([5; 500]),
             status,
             gone_for,
