@@ -26,7 +26,7 @@ use super::{
     send_stream::{
         Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
     },
-    withdrawal::{WITHDRAWN, Withdrawal},
+    withdrawal::Withdrawal,
 };
 use crate::{
     delivery::{inbox::MAX_APPS, stream::Given},
@@ -85,7 +85,7 @@ pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
 /// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. Such a frame
 /// tells the peer that a caller no longer waits for a reply. The frame only saves the peer some work.
-const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
+pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 
 /// The id of the control stream, on which the nodes exchange data for their own work. This is always the
 /// first stream of the node that has opened the connection (RFC 9000 §2.1).
@@ -118,10 +118,10 @@ pub(crate) struct Outbox {
     next_uni: u64,
     next_bidi: u64,
     /// The streams on which this node sends, from the oldest to the newest of each type.
-    streams: BTreeMap<u64, SendStream>,
+    pub(super) streams: BTreeMap<u64, SendStream>,
     /// The unanswered large requests that have their own streams. The key is the id of the request. The value
     /// contains the id of the stream and the size of the request.
-    large: BTreeMap<u64, (u64, usize)>,
+    pub(super) large: BTreeMap<u64, (u64, usize)>,
     max_message_bytes: usize,
     /// The streams that QUIC must reset, with the error code for each stream.
     resets: Vec<(u64, u64)>,
@@ -196,7 +196,7 @@ impl Outbox {
         framing::encode_unit(&[], &frame.encode_to_vec(), |frame| stream.push(frame));
     }
 
-    fn control_bytes(&self) -> usize {
+    pub(super) fn control_bytes(&self) -> usize {
         let control = self.streams.get(&CONTROL);
         control.map_or(0, |control| control.queued_bytes)
     }
@@ -500,29 +500,6 @@ impl Outbox {
             self.requests.shrink_to(MAX_SPARE_REQUESTS);
         }
         awaited
-    }
-
-    /// Withdraws a request, because the caller no longer waits for the reply. Returns `None` if the reply has
-    /// already arrived.
-    pub(crate) fn withdraw(&mut self, request: u64) -> Option<(Awaited, Withdrawal)> {
-        let large = self.large.get(&request).map(|(id, _)| *id);
-        let awaited = self.answered(request)?;
-        if let Some(id) = large {
-            if let Some(stream) = self.streams.get(&id) {
-                let withdrawal = match stream.opened {
-                    true => Withdrawal::UnderWay,
-                    false => Withdrawal::Unsent,
-                };
-                self.reset_raw(id, WITHDRAWN);
-                return Some((awaited, withdrawal));
-            }
-        } else if self.streams.values_mut().any(|s| s.withdraw(request)) {
-            return Some((awaited, Withdrawal::Unsent));
-        }
-        if self.control_bytes() <= MAX_COURTESY_BYTES {
-            self.push_control(Control::Withdrawn(request));
-        }
-        Some((awaited, Withdrawal::UnderWay))
     }
 
     /// Starts a sync. Queues this node's half (`frames`) on a new stream, and returns the id of the stream.

@@ -5,8 +5,6 @@
 //! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not started to
 //!   handle the request, the peer drops the request. Otherwise, the peer drops the reply.
 //!
-//! `Outbox::withdraw` chooses among these ways.
-//!
 //! There is one exception: if the peer has already accepted the request for an inline handler, the peer ignores
 //! `Withdrawn` and sends the reply.
 //!
@@ -18,8 +16,11 @@ use std::{
     ops::Range,
 };
 
+use super::outbox::{MAX_COURTESY_BYTES, Outbox};
+use crate::{transport::calls::Awaited, wire::control::Control};
+
 /// The error code with which this node resets the stream of a large request if the caller no longer waits.
-pub(crate) const WITHDRAWN: u64 = 2;
+const WITHDRAWN: u64 = 2;
 
 /// The maximum number of requests that [`Early`] remembers. Above this number, [`Early`] forgets the oldest
 /// request. This is harmless: if that request still arrives, this node handles it, and the peer drops the
@@ -33,6 +34,31 @@ pub(crate) enum Withdrawal {
     Unsent,
     /// The peer may have received the request and carried it out.
     UnderWay,
+}
+
+impl Outbox {
+    /// Withdraws a request, because the caller no longer waits for the reply. Returns `None` if the reply has
+    /// already arrived.
+    pub(crate) fn withdraw(&mut self, request: u64) -> Option<(Awaited, Withdrawal)> {
+        let large = self.large.get(&request).map(|(id, _)| *id);
+        let awaited = self.answered(request)?;
+        if let Some(id) = large {
+            if let Some(stream) = self.streams.get(&id) {
+                let withdrawal = match stream.opened {
+                    true => Withdrawal::UnderWay,
+                    false => Withdrawal::Unsent,
+                };
+                self.reset_raw(id, WITHDRAWN);
+                return Some((awaited, withdrawal));
+            }
+        } else if self.streams.values_mut().any(|s| s.withdraw(request)) {
+            return Some((awaited, Withdrawal::Unsent));
+        }
+        if self.control_bytes() <= MAX_COURTESY_BYTES {
+            self.push_control(Control::Withdrawn(request));
+        }
+        Some((awaited, Withdrawal::UnderWay))
+    }
 }
 
 /// The requests that wait on one stream, in the order of sending. If a caller no longer waits for a reply,
