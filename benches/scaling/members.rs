@@ -288,6 +288,9 @@ fn start(crowd: &Crowd, own: &[&str], nodes: usize) -> Result<Host, String> {
         .args(["--members", &crowd.members.to_string()])
         .args(["--max-connections", &crowd.max_connections.to_string()])
         .arg("--crowd")
+        // Nodes on hosts of their own share no lock of the allocator. Here, a thread that waits for a processor with
+        // such a lock would stop other nodes. The default of glibc is eight locks for each processor.
+        .env("MALLOC_ARENA_MAX", (4 * NODES_A_PROCESS).to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
