@@ -610,6 +610,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
     let node = builder.seed(&victim.quic).start().unwrap();
     node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
     let to = &cluster::id("n2");
+    let events = node.events();
     let app = node.register("echo").unwrap();
     let answered = AtomicU64::new(0);
     let ended = Mutex::new(Vec::new());
@@ -636,7 +637,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         );
         (error.to_string(), is_typed)
     };
-    let killed_at = thread::scope(|scope| {
+    let (killed_at, dead_at) = thread::scope(|scope| {
         for _ in 0..16 {
             scope.spawn(|| {
                 let error = loop {
@@ -707,10 +708,14 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         eventually("requests are answered", || answered.load(Relaxed) > 2_000);
         let killed_at = Instant::now();
         victim.kill();
-        killed_at
+        let is_death = |kind| matches!(kind, EventKind::MemberDead { .. });
+        while !is_death(events.recv_timeout(PATIENCE).unwrap().kind) {}
+        (killed_at, Instant::now())
     });
     let ended = ended.into_inner().unwrap();
     assert_eq!(ended.len(), 21);
+    let noticed = dead_at - killed_at;
+    assert!(noticed < 4 * SECOND + by_others(), "dead after {noticed:?}");
     for Ended {
         call,
         at,
@@ -721,11 +726,13 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         let after = at.saturating_duration_since(killed_at);
         assert!(*is_typed, "{call}: {error}");
         // The killed peer's host reports that its port is closed. The node waits one more second for a sign of life
-        // before it ends the connection.
-        assert!(
-            after < 2 * SECOND + by_others(),
-            "{call} after {after:?}: {error}"
-        );
+        // before it ends the connection. A call that has sent nothing yet then waits for the next connection, until the
+        // member is dead.
+        let limit = match error.starts_with("no connection") {
+            true => dead_at + SECOND / 2,
+            false => killed_at + 2 * SECOND,
+        };
+        assert!(*at < limit + by_others(), "{call} after {after:?}: {error}");
     }
     let last = ended.iter().map(|ended| ended.at).max().unwrap();
     eprintln!("the last call ended {:?} after the kill", last - killed_at);
