@@ -89,10 +89,11 @@ fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
         !is_listed && member.text("status") != "left"
     });
     let far = far.map(|member| {
+        let status = member.text("status");
         Json::object()
             .with("peer_name", member.text("node"))
-            .with("member_status", member.text("status"))
-            .with("state", FAR)
+            .with("member_status", status)
+            .with("state", if status == "dead" { "down" } else { FAR })
     });
     let peers = conns.map(|conn| {
         let name = conn["peer"].as_str().unwrap_or("-");
