@@ -45,6 +45,10 @@ const PROBE_TIMEOUTS: usize = 3;
 /// of the ping interval, the session answers the ping. Otherwise, the reactor must answer the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
+/// If the peer is silent, the node that has dialled pings first, by at most this time. A longer lead would only delay the
+/// other node in noticing a crash.
+const MAX_LEAD: Duration = Duration::from_millis(250);
+
 pub(super) struct Health {
     pub(super) heard_at: Instant,
     /// When the peer's host reported that the peer's port is closed, or that the peer does not know this
@@ -154,7 +158,7 @@ impl Session {
         // ping and its answer show each node that the other node is alive.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
-            Side::Accepted => (interval * 19 / 10, interval * 5 / 4),
+            Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
         };
         let silent_at = (self.health.heard_at + quiet).max(self.health.asked_at + interval);
         Some(silent_at.min(self.health.asked_at + own))
