@@ -1,18 +1,20 @@
-//! Finds the IP address of this host that other hosts reach. A container, for example, gets its address only when it
-//! starts.
+//! Finds the IP address at which other hosts can reach this host. The address cannot always be configured in advance: a
+//! container, for example, gets its address only when it starts.
 
 use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
-/// Addresses that no host has (RFC 5737, RFC 3849). The way to them is the default route.
+/// Addresses that are reserved for documentation, so no host has them (RFC 5737, RFC 3849). The kernel therefore
+/// chooses the default route for them.
 const FAR_AWAY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
 
-/// Returns the address for a socket that can send to `peer` from any address and port of this host.
+/// Returns the unspecified address with port 0, in the IP version of `peer`. If a socket binds to it, the system
+/// chooses the address and the port.
 pub(super) fn any_like(peer: SocketAddr) -> SocketAddr {
     match peer {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -27,7 +29,8 @@ pub fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Returns the address from which this host sends to `peer`, unless other hosts cannot use that address.
+/// Returns the address from which this host sends to `peer`. Returns `None` if there is no route, or if other hosts
+/// cannot use the address, because it is a loopback address or an IPv6 link-local address.
 pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
     let own = connected(peer).and_then(|socket| socket.local_addr());
     Some(own.ok()?.ip()).filter(|ip| match ip {
@@ -36,8 +39,9 @@ pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
     })
 }
 
-/// Returns the address by which others most likely reach a socket that is bound to `any`, an unspecified address. Looks
-/// at the way to the seeds first, then at the default route, and then at the other routes. The last resort is loopback.
+/// Returns the address at which other hosts most likely reach a socket that is bound to `any`, an unspecified address.
+/// The result is the source address of the first usable route: the routes to the seeds come first, then the default
+/// route, and then the other routes. Without a usable route, the result is the loopback address.
 pub(crate) fn guess(any: IpAddr, seeds: &[String]) -> IpAddr {
     let seeds = seeds.iter().filter_map(|seed| seed.parse().ok());
     let far_away = FAR_AWAY.map(|ip| SocketAddr::new(ip, 9));
@@ -48,7 +52,8 @@ pub(crate) fn guess(any: IpAddr, seeds: &[String]) -> IpAddr {
     found.unwrap_or_else(|| Ipv4Addr::LOCALHOST.into())
 }
 
-/// Returns an address in each IPv4 network of this host. A host without a way to the internet has no default route.
+/// Returns an address in each IPv4 network to which this host has a route. `guess` needs them for a host without a
+/// default route, such as a host without internet access.
 fn networks() -> impl Iterator<Item = SocketAddr> {
     let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let networks = routes.lines().filter_map(|line| {
@@ -56,7 +61,8 @@ fn networks() -> impl Iterator<Item = SocketAddr> {
         let network = u32::from_str_radix(network, 16)
             .ok()
             .filter(|it| *it != 0)?;
-        // The kernel prints the bytes as they are in memory.
+        // The kernel stores the address in network byte order, but prints it as a number in the host's byte order.
+        // Adding 1 gives the first host address of the network.
         let first = u32::from_be_bytes(network.to_ne_bytes()) + 1;
         Some(SocketAddr::new(Ipv4Addr::from(first).into(), 9))
     });

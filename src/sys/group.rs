@@ -1,9 +1,10 @@
-//! Reads the limits that a container, or a service of systemd, has by its control group.
+//! Reads the limits of this process's control group (cgroup). Containers and systemd services get their limits in this
+//! way.
 
 use std::fs;
 
-/// Returns the content of a file of this process's control group. `controller` is for systems with the first version of
-/// control groups, where each controller has a folder of its own.
+/// Returns the content of a file of this process's control group. `controller` matters only with cgroup v1, where each
+/// controller has a folder of its own.
 pub fn read(controller: &str, file: &str) -> Option<String> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let mut folders = Vec::new();
@@ -11,7 +12,7 @@ pub fn read(controller: &str, file: &str) -> Option<String> {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
         if controllers.is_empty() {
-            // In a container, the folder of its group can be at the top, whatever the path says.
+            // Tries the top folder too. A container can see its own group there, even if `path` names another folder.
             folders.extend([path.to_owned(), String::new()]);
         } else if controllers.split(',').any(|it| it == controller) {
             folders.extend([format!("/{controller}{path}"), format!("/{controller}")]);
@@ -21,7 +22,8 @@ pub fn read(controller: &str, file: &str) -> Option<String> {
     files.find_map(|folder| fs::read_to_string(format!("/sys/fs/cgroup{folder}/{file}")).ok())
 }
 
-/// Returns how many bytes of memory this process and its group may use, or `None` without a limit.
+/// Returns how many bytes of memory the control group of this process may use. Without a limit, the result is `None`,
+/// or a huge number with cgroup v1.
 pub(crate) fn memory() -> Option<usize> {
     let limit = read("memory", "memory.max").or_else(|| read("memory", "memory.limit_in_bytes"));
     limit?.trim().parse().ok()

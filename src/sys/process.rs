@@ -23,7 +23,8 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     kibibytes.checked_mul(1_024)
 }
 
-/// Returns the CPU time of a process: the time in user mode + the time in system mode. `process` is its number, or `self`.
+/// Returns the CPU time of a process: the time in user mode plus the time in system mode. `process` is a process id, or
+/// `self`.
 pub fn cpu_time(process: &str) -> Option<Duration> {
     Some(ticks(process, 14)? + ticks(process, 15)?)
 }

@@ -1,7 +1,7 @@
 //! Looks up the addresses of seeds. A *seed* is another node's address, which can contain a host name.
 //!
-//! A look-up can take half a minute. The node's main thread must not wait that long. So each look-up has its own thread.
-//! If too many are running, further names wait in a queue. Two threads never look up the same name at the same time.
+//! A look-up can take half a minute. The reactor must not wait that long. So each look-up has its own thread. If too
+//! many are running, further names wait in a queue. Two threads never look up the same name at the same time.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -54,7 +54,7 @@ impl Resolver {
         if let Ok(addr) = seed.parse() {
             self.answer(seed, Ok(vec![addr]));
         } else if self.in_flight.contains(&seed) || self.waiting.contains(&seed) {
-            // The answer to the first call is also for this one.
+            // A look-up of this name is already running or waiting. Its answer serves this call too.
         } else if self.in_flight.len() + self.waiting.len() >= CAPACITY {
             self.answer(seed, Err("too many look-ups are waiting".into()));
         } else {
@@ -76,7 +76,8 @@ impl Resolver {
         Some(answer)
     }
 
-    /// Starts the next look-ups. If the resolver is dropped meanwhile, their threads end afterwards.
+    /// Starts look-ups for waiting names, up to `MAX_THREADS` at a time. Nobody joins the threads: if the resolver is
+    /// dropped, each thread still finishes its look-up and then ends.
     fn start(&mut self) {
         while self.in_flight.len() < MAX_THREADS
             && let Some(seed) = self.waiting.pop_front()

@@ -11,9 +11,9 @@
 //! time, but without EDNS. EDNS is an extension of DNS for longer answers. Some servers and firewalls refuse or drop
 //! queries with EDNS (RFC 6891 §7).
 //!
-//! If a name does not exist, this module tries it below each search domain, as the system's resolver does for hosts. It
-//! uses no cache and no DNSSEC. A false answer does little harm, because the node
-//! verifies the certificate of each peer that it dials.
+//! If a name does not exist or has no SRV records, this module appends each search domain of `/etc/resolv.conf` and
+//! asks again, as the system's resolver does for hosts. The module uses no cache and no DNSSEC. A false answer does
+//! little harm, because the node verifies the certificate of each peer that it dials.
 
 use std::{
     fs,
@@ -89,7 +89,7 @@ pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     Ok(addrs)
 }
 
-/// Returns the text of the file. The comments in it can have any encoding.
+/// Returns the text of the file. Replaces bytes that are not UTF-8, because comments in the file can have any encoding.
 fn resolv_conf(path: &Path) -> String {
     let mut bytes = Vec::new();
     if let Ok(file) = fs::File::open(path) {
@@ -99,8 +99,8 @@ fn resolv_conf(path: &Path) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Returns `name`, and then `name` below each search domain. A name with a final dot has no search domain. The last line
-/// with search domains counts, as resolv.conf(5) defines.
+/// Returns `name`, and then `name` with each search domain appended. A name with a final dot is absolute, and gets no
+/// search domain. If several lines list search domains, only the last one counts, as resolv.conf(5) defines.
 fn names(name: &str, resolv_conf: &str) -> Vec<String> {
     let mut lines = resolv_conf.lines().rev().map(str::split_whitespace);
     let domains = lines.find_map(|mut words| {
@@ -119,8 +119,9 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let rest = line.trim().strip_prefix("nameserver")?;
         let ip = rest.split_whitespace().next()?;
-        // A link-local address ends with `%` and the name of a network interface. Only the system can parse such an
-        // address, but it would also look up a name.
+        // A link-local address ends with `%` and the name of a network interface. Only `to_socket_addrs` can parse that
+        // form, but it would also look up a host name. So this line first checks that the part before `%` is an IP
+        // address.
         ip.split('%').next()?.parse::<IpAddr>().ok()?;
         (ip, 53).to_socket_addrs().ok()?.next()
     };
@@ -132,8 +133,8 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     servers
 }
 
-/// Returns the hosts and their ports for the first of `names` that has some. Preferred hosts come first. Each host is an
-/// absolute name with a final dot.
+/// Returns the hosts and their ports for the first of `names` that has SRV records. Preferred hosts come first. Each
+/// host is an absolute name with a final dot.
 fn targets(
     servers: &[SocketAddr],
     names: &[String],

@@ -1,4 +1,5 @@
-//! Reads text files in the encodings that editors use: UTF-8 and UTF-16. Also judges who can read a file with a key.
+//! Reads text files in the encodings that editors use: UTF-8 and UTF-16. Also checks that the permissions of a key file
+//! keep the key secret.
 
 use std::{
     fs::Metadata,
@@ -8,8 +9,9 @@ use std::{
 
 use rustix::process::{Gid, getegid, getgroups};
 
-/// Returns true if no stranger has access to a file. Only the owner may have access, with one exception: if root owns the
-/// file, the own group of this process may read it. systemd and Kubernetes give keys to a service in this way.
+/// Returns true if the permissions of a file keep it secret. Only the owner may have access, with one exception: if
+/// root owns the file, the file's group may read it, provided that this is root's group or a group of this process.
+/// systemd and Kubernetes give keys to a service in this way.
 pub fn is_secret(file: &Metadata) -> bool {
     let group = Gid::from_raw(file.gid());
     let is_own = || getegid() == group || getgroups().is_ok_and(|own| own.contains(&group));
@@ -48,8 +50,8 @@ fn to_utf8(mut bytes: Vec<u8>) -> Vec<u8> {
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         _ => return bytes,
     };
-    // UTF-16 uses two bytes for each unit. If a single byte is left at the end, the text is incomplete. A replacement
-    // character then shows the missing part.
+    // UTF-16 uses two bytes for each code unit. If a single byte is left at the end, the text is incomplete. A
+    // replacement character then shows the missing part.
     let units = bytes[2..]
         .chunks(2)
         .map(|pair| pair.try_into().map_or(0xfffd, unit));

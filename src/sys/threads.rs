@@ -7,8 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The stack size of threads that run no application code, except inline handlers, which must be short. TLS handshakes need most of this size in builds without
-/// optimisation. A thread uses memory only for the part of the stack that it needs.
+/// The stack size of the library's own threads. The only application code on them is inline handlers, which must be
+/// short. TLS handshakes need most of this size in builds without optimisation. A thread uses memory only for the part
+/// of the stack that it needs.
 const STACK_BYTES: usize = 512 * 1_024;
 
 /// The stack size of threads that run application code. This is also the default size in Rust, and application code
@@ -17,8 +18,8 @@ const APP_STACK_BYTES: usize = 2 << 20;
 
 pub(crate) type Handle = thread::JoinHandle<()>;
 
-/// Starts a thread that runs no application code, except inline handlers. The name must have at most 15 bytes, because Linux cuts off longer
-/// names.
+/// Starts a thread that runs no application code other than inline handlers. The name must have at most 15 bytes,
+/// because Linux cuts off longer names.
 ///
 /// # Errors
 ///

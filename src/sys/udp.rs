@@ -1,11 +1,10 @@
 //! The UDP sockets of the transport. Only this file contains `unsafe` code, because some socket
 //! options and control messages have no safe wrapper.
 //!
-//! **Batches.** Linux can split one large send into datagrams of equal size (GSO, `UDP_SEGMENT`).
-//! Linux can also join several datagrams from one sender into one receive (GRO, `UDP_GRO`). Both
-//! features save most of the CPU time that a datagram needs. This module sets the size for GSO
-//! once, as a socket option. If each send contained the size, the kernel would have to find the
-//! network route each time.
+//! **Batches.** Linux can split one large send into datagrams of equal size (GSO, `UDP_SEGMENT`). Linux can also join
+//! several datagrams from one sender into one receive (GRO, `UDP_GRO`). Both features save most of the CPU time that a
+//! datagram needs. This module sets the size for GSO as a socket option. If each send contained the size instead, the
+//! kernel would have to find the network route each time.
 //!
 //! When a node starts, this module tests both features on a separate socket. If a feature is not
 //! supported or [`Offload`] switches it off, this module handles datagrams one by one.
@@ -23,9 +22,9 @@
 //! arrives at the wrong socket anyway, the connection passes the datagram to the reactor. The
 //! *reactor* is the main thread of the node.
 //!
-//! **Several addresses.** A listener on `0.0.0.0` or `[::]` has all addresses of the host. A peer
-//! ignores an answer from another address than the one that it has asked. So the kernel tells the
-//! listener at which address each datagram arrived (`IP_PKTINFO`), and the answer comes from there.
+//! **Several addresses.** A listener on `0.0.0.0` or `[::]` receives on all addresses of the host. A peer accepts
+//! answers only from the address to which it has sent. So the kernel tells the listener at which address each datagram
+//! arrived (`IP_PKTINFO`), and the node answers from that address. The code calls this address `asked`.
 
 use std::{
     io,
@@ -62,8 +61,9 @@ pub(crate) const MAX_SEGMENTS: usize = 64;
 /// Prevents the network from splitting datagrams into fragments. If a datagram is too large for the
 /// network path, the kernel refuses it or the network drops it.
 ///
-/// The kernel then also sends datagrams that are larger than the path carries, as far as ICMP messages have told it. It only
-/// reports such a message once, as an error. Each connection finds out the size by itself (RFC 9000 §14).
+/// With this setting, the kernel ignores the path MTU that ICMP messages report, and still sends larger datagrams. It
+/// only reports each such ICMP message once, as an error of the socket. Each connection finds out the size by itself
+/// (RFC 9000 §14).
 pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
     if socket.local_addr()?.is_ipv6() {
         let (option, value) = (libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE);
@@ -151,7 +151,8 @@ impl BoundSocket {
         self.socket.send_to(bytes, as_seen_from(self.addr, peer))
     }
 
-    /// Answers a peer that has asked the address `asked` of this host.
+    /// Sends `bytes` to `peer`. `asked` is the address of this host to which the peer has sent, and becomes the source
+    /// address of the answer.
     pub(crate) fn answer(
         &self,
         bytes: &[u8],
@@ -246,8 +247,8 @@ pub(crate) fn dial(peer: SocketAddr) -> io::Result<UdpSocket> {
     connected(open(any_like(peer), false)?, peer)
 }
 
-/// Opens the socket for an accepted connection on the listener's port. The peer has asked the address
-/// `asked` of this host.
+/// Opens the socket for an accepted connection on the listener's port. `asked` is the address of this host to which the
+/// peer has sent.
 pub(crate) fn accept(
     listener: SocketAddr,
     peer: SocketAddr,
@@ -258,9 +259,10 @@ pub(crate) fn accept(
         connected(socket, as_seen_from(listener, peer))
     };
     let socket = at(listener)?;
-    // The kernel has chosen the source address by its routes. If the peer has asked another one, the new
-    // socket takes that one. The guard does not work for a single address. So this socket can get
-    // datagrams of other senders for a moment, and the connection passes them to the reactor.
+    // The kernel has chosen the source address by its routes. If the peer has sent to another address, this code opens
+    // a socket on that address instead. The BPF program of `guard` does not cover a socket that is bound to another
+    // address than the listener. So until `connect`, that socket can get datagrams of other senders. The connection
+    // passes them to the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),
@@ -299,8 +301,8 @@ fn open(addr: SocketAddr, is_shared: bool) -> io::Result<Socket> {
 /// listener must be the first socket of a reuseport group, which contains all sockets on one port.
 fn guard(listener: &BoundSocket) -> io::Result<()> {
     SockRef::from(listener).set_reuse_port(true)?;
-    // The kernel accepts the BPF program only if at least two sockets share the port. So this one
-    // also uses the port for a moment.
+    // The kernel accepts the BPF program only if at least two sockets share the port. So a helper socket shares the
+    // port until this function returns.
     let _helper = open(listener.addr, true)?;
     steer_to_first(listener)
 }
@@ -403,12 +405,12 @@ pub(crate) struct Received {
     /// The size of each datagram. The last datagram may be shorter.
     pub(crate) segment: usize,
     pub(crate) from: SocketAddr,
-    /// The address of this host that the sender has asked. `None` if the socket has only one address.
+    /// The address of this host to which the datagram was sent. `None` if the socket has only one address.
     pub(crate) asked: Option<IpAddr>,
 }
 
-/// A buffer for a control message that contains an `int`. The buffer also has room for the
-/// message's header and for alignment.
+/// A buffer for the control messages of one receive: the size of joined datagrams (`UDP_GRO`), or the address to which
+/// a datagram was sent (`IP_PKTINFO`). The buffer also has room for the header and for alignment.
 #[repr(C, align(8))]
 struct ControlRoom([u8; 64]);
 

@@ -1,6 +1,6 @@
 //! Lets a thread sleep until a socket is ready or until another thread wakes it.
 //!
-//! The node's main thread calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
+//! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
 //! [`PollSet`], which is an epoll set. A [`Poller`] adds one socket and one waker to a `PollSet`.
 //!
 //! Sometimes another thread reads the socket itself. Then the socket must not wake the sleeping thread. So the other
@@ -62,8 +62,8 @@ impl Woken {
     };
 }
 
-/// If a thread cannot read a socket, it pauses before it tries again. After each further failure, the pause is longer by
-/// this time.
+/// If a thread fails to read a socket twice in a row, it pauses for this time before it tries again. Each further
+/// failure makes the pause longer by this time.
 const REST: Duration = Duration::from_millis(1);
 
 /// The maximum pause of a thread that repeatedly cannot read a socket. The pause must be short, because the thread also
@@ -196,8 +196,8 @@ impl Poller {
         Ok(Self { set, key, interest })
     }
 
-    /// Sets which events of the socket end a sleep. Without any, only errors end a sleep, because the kernel always
-    /// reports errors.
+    /// Sets which events of the socket end a sleep. If `interest` is empty, the socket ends a sleep only with an error,
+    /// because the kernel always reports errors.
     pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) {
         if std::mem::replace(&mut self.interest, interest) == interest {
             return;
@@ -254,7 +254,7 @@ pub(crate) fn sleep(
     });
     let mut polled: Vec<PollFd<'_>> = polled.collect();
     let timeout = deadline.map(|deadline| deadline.saturating_duration_since(now));
-    // A time-out that is too long for the system is none.
+    // If the time-out is too long for a `Timespec`, the thread sleeps without a time-out.
     let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
     match poll(&mut polled, timeout.as_ref()) {
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),

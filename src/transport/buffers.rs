@@ -4,10 +4,10 @@
 //! connection needs no buffer. A buffer has 64 KiB, because one send or receive can carry many
 //! datagrams.
 //!
-//! Large pieces of outgoing data also use these buffers until the peer has acknowledged the data.
-//! This saves time, because the allocator would otherwise return the memory to the system and
-//! request it again, page by page. The number of these pieces is limited, because each connection
-//! limits its unacknowledged data. This module keeps at most [`MAX_KEPT`] unused buffers.
+//! Large pieces of outgoing data also use these buffers until the peer has acknowledged the data. Reusing a buffer
+//! saves time, because the allocator would return freed memory to the system and request it again, page by page. The
+//! number of outgoing pieces is limited, because each connection limits its unacknowledged data. This module keeps at
+//! most [`MAX_KEPT`] unused buffers.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

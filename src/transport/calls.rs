@@ -81,7 +81,7 @@ impl<'a> Terms<'a> {
     }
 
     /// Returns the error for a request that got no reply before the deadline. A thread that must not wait, such as an
-    /// inline handler, gets `Busy`: it has given up at once, without a time-out.
+    /// inline handler, gets `Busy` instead of `Timeout`, because that thread gives up at once, before the deadline.
     fn late(&self, peer: NodeId) -> RequestError {
         if must_not_wait() {
             return RequestError::Busy(peer);
@@ -153,9 +153,9 @@ impl Connection {
     /// Waits until applications may use the connection and `take` returns a value. Returns that value and the lock.
     /// If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try the
-    /// next connection. But a thread that must not wait cannot wait for a new connection. If the connection has ended,
-    /// such a thread gets `Untaken::Failed`.
+    /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try
+    /// the next connection. There is one exception: if the connection has ended and this thread must not wait, the
+    /// result is `Untaken::Failed`, because the thread could not wait for a new connection.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -174,9 +174,9 @@ impl Connection {
         Ok((taken?, state))
     }
 
-    /// Waits until the replaced connections have sent the application's older data of this `kind`.
-    /// If the data consists of messages, the peer must also have acknowledged them. So new data on
-    /// this connection cannot overtake older data. Returns `false` if `deadline` passes first.
+    /// Waits until the earlier connections to this peer have sent the application's older data of this `kind`. If the
+    /// data consists of messages, the peer must also have acknowledged them. So new data on this connection cannot
+    /// overtake older data. Returns `false` if `deadline` passes first.
     fn await_predecessor(&self, kind: StreamKind, app: &Arc<str>, deadline: Instant) -> bool {
         let replaced = self.past.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
@@ -192,8 +192,9 @@ impl Connection {
     /// and the finished streams. Ignores requests that this node sends after the call. Returns at
     /// `deadline` at the latest.
     ///
-    /// At the time `soon`, the function stops waiting for acknowledgements of messages, because the peer's application
-    /// may never read them. It still waits for the finished streams. What happens then depends on the peer:
+    /// `soon` is a first, shorter time limit. At that time, the function stops waiting for acknowledgements of
+    /// messages, because the peer's application may never read them. It still waits for the finished streams. Whether
+    /// it still waits for replies depends on the peer:
     ///
     /// - The peer has reported how many replies it still expects. Such a peer sends no new
     ///   requests, so the function waits for the remaining replies.
@@ -271,8 +272,9 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages, but may have the application by now. This message gets its own
-                // confirmation, so it can be sent anyway. `flush` reports the refused messages.
+                // The peer has refused earlier messages, but may have registered the application since then. The sender
+                // waits for the outcome of this message, and so would learn of a new refusal. So the message is sent,
+                // and `flush` reports the earlier ones as lost.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -356,10 +358,10 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // The peer refuses messages if it does not have the application. On the current
-            // connection, every `flush` reports the refusal until the application sends its next
-            // message. A replaced connection gets no more messages, so these reports would never
-            // stop. There, only the first `flush` reports the refusal.
+            // The peer refuses messages if it does not have the application. On the current connection, every `flush`
+            // reports the refusal until the application sends its next message. A draining connection never gets a next
+            // message, so the reports would never stop. So on a draining connection, only the first `flush` reports the
+            // refusal.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
@@ -516,7 +518,8 @@ impl Connection {
             return Err(full());
         }
         self.note_use();
-        // If many datagrams wait, this thread sends them itself. The queue could be full before the worker runs.
+        // If many datagrams wait, this thread sends them at once. If it left them to the worker, the queue could fill
+        // up before the worker runs.
         match state.session.outbox.has_many_datagrams() {
             true => self.send_now(state, clock()),
             false => self.send_queued(state),
@@ -557,9 +560,9 @@ impl Connection {
         (status, payload)
     }
 
-    /// Puts the reply of an inline handler into the outbox without waiting, because the calling thread also
-    /// serves other requests. If the outbox has no room for the reply, the requester receives an error instead.
-    /// This is rare, because the outbox has more room for replies than for other data. Returns the lock.
+    /// Puts the reply of an inline handler into the outbox without waiting, because the calling thread also serves
+    /// other requests. If the outbox has no room for the reply, the requester receives an error instead. This is rare,
+    /// because the outbox has more room for replies than for other data. Returns the guard of the connection's lock.
     pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) -> Guard<'_> {
         let (status, payload) = self.reply_of(app, answer);
         let head = framing::reply_head(id, status);

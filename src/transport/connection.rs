@@ -1,9 +1,8 @@
 //! One connection: its data, and who may touch which part.
 //!
 //! A [`Connection`] has the parts that threads use without the connection's lock, such as the socket, the statistics
-//! and the reactor's commands. The lock protects the [`State`]. A thread that holds this lock only computes, or reads
-//! data that has already arrived. The thread unlocks before it sends, waits or runs a handler
-//! ([`drive`](super::drive)).
+//! and the reactor's commands. The lock protects the [`State`]. A thread that holds this lock never blocks on the
+//! socket. The thread unlocks before it sends new packets, waits or runs a handler ([`drive`](super::drive)).
 
 #![expect(
     clippy::disallowed_methods,
@@ -52,9 +51,9 @@ const COMMAND_CAPACITY: usize = 256;
 /// this many entries, the listener drops the datagrams. So there is always room for other commands.
 const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 
-/// While a thread waits for room in the outbox, it checks at this interval whether there is room.
-/// All connections of the process share one memory limit. If another connection frees memory,
-/// nobody wakes the thread.
+/// While a thread waits for room in the outbox, it checks at this interval whether there is room. The check is
+/// necessary because all connections of the process share one memory limit, and nobody wakes the thread if another
+/// connection frees memory.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// How long after its deadline a call still waits for the lock of a connection. The lock is held that long only if
@@ -87,8 +86,8 @@ pub(crate) struct Connection {
     pub(crate) addr: SocketAddr,
     pub(super) context: Arc<Context>,
     /// The replies to the peer's requests find the connection through this reference. It is weak, because an
-    /// application can keep a request after its node has stopped. The connection's socket would then still occupy the
-    /// node's port.
+    /// application can keep a request after its node has stopped. With a strong reference, that request would keep the
+    /// connection's socket open, and the node's port occupied.
     me: Arc<Weak<Self>>,
     pub(super) path: Path,
     pub(super) waker: Arc<Waker>,
@@ -104,7 +103,8 @@ pub(crate) struct Connection {
     pub(super) next_request: AtomicU64,
     /// The number of threads that wait for the peer, for example for a reply.
     pub(super) waiting: AtomicUsize,
-    /// The statistics for the public API. They have their own lock, because the reactor must not wait for the state.
+    /// The statistics for the public API. They have their own lock, because the reactor reads them and must not wait
+    /// for the lock of `state`.
     info: Mutex<Arc<ConnectionInfo>>,
     /// True if the statistics are too old. The next turn then updates them.
     pub(super) wants_info: AtomicBool,
@@ -112,10 +112,12 @@ pub(crate) struct Connection {
     /// lock and the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) past: Mutex<Past>,
-    /// The names of the peer's applications. `None` if the peer has not sent them. Nodes with the
-    /// first released version never send them.
+    /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of
+    /// nodosum never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
-    /// How often the reactor has looked for a connection to close since an application last used this one.
+    /// Measures how long no application has used this connection. When the node has too many connections, the reactor
+    /// adds 1 for each connection that it could close, and closes the one with the highest value. Each use sets the
+    /// value to 0.
     pub(crate) unused_for: AtomicU64,
     /// The time at which the timer must check this connection.
     pub(super) due: Due,
@@ -129,8 +131,8 @@ pub(super) struct State {
     /// `None` while a thread has taken the sender out to send. So only one thread sends at a time, and the packets stay
     /// in order.
     pub(super) sender: Option<Sender>,
-    /// True if the outbox has data that was left for another thread to send. That is the thread that has taken
-    /// `sender`, or the worker.
+    /// True if a thread has put data into the outbox without sending it. The thread that has taken `sender` sends this
+    /// data, or else the worker.
     pub(super) has_more: bool,
     /// Wakes the worker when the socket has data.
     pub(super) poller: Poller,
@@ -138,8 +140,8 @@ pub(super) struct State {
     pub(super) is_broken: bool,
     /// The datagram that closes the connection.
     pub(super) farewell: Vec<u8>,
-    /// The number of the timer's checks after the end of the connection. `None` until the callers and the reactor have
-    /// been told of the end.
+    /// How often the timer has checked the connection since its end. The number decides whether the timer repeats
+    /// `farewell`. `None` until the callers and the reactor have been told of the end.
     pub(super) looks_after_end: Option<usize>,
 }
 
@@ -147,7 +149,7 @@ pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
 impl State {
     /// Takes the lock for a call of an application. Returns `None` if the caller is a logger that quiche has called,
-    /// because this thread then already holds the lock of a connection, and could deadlock.
+    /// because quiche runs under the lock of a connection. Locking again could deadlock.
     pub(super) fn enter(state: &Mutex<Self>) -> Option<Guard<'_>> {
         (!holds_lock()).then(|| state.lock())
     }
@@ -317,8 +319,8 @@ impl Connection {
         self.last_info()
     }
 
-    /// Returns the statistics that were last published. Their field `state` is always current, but the numbers may be
-    /// old.
+    /// Returns the statistics that were last published. Their field `state` is always current, because each change of
+    /// the phase publishes them. The numbers may be old.
     pub(crate) fn last_info(&self) -> Arc<ConnectionInfo> {
         Arc::clone(&self.info.lock())
     }

@@ -39,12 +39,11 @@ use crate::{
     },
 };
 
-/// While a thread works through queued effects, such as calls of inline handlers, it sends the collected replies after
-/// this number of effects. A higher number would save system calls, but the peer would wait longer.
+/// While a thread works through queued effects, such as calls of inline handlers, it sends the collected replies each
+/// time it has run this many effects. A higher number would save system calls, but the peer would wait longer.
 const EFFECTS_AT_ONCE: usize = 16;
 
-/// The connection keeps an empty queue of [`Effect`]s for later, if the capacity of the queue is at
-/// most this value. It frees a larger queue, to save memory.
+/// When the queue of [`Effect`]s becomes empty, it keeps memory for at most this many effects.
 const MAX_SPARE_EFFECTS: usize = 64;
 
 /// Work that must wait until the connection's lock is released, because most of this work runs
@@ -116,8 +115,9 @@ impl Connection {
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
-            // Sends before the next effect in two cases. Data that other threads have left in the outbox must not wait
-            // for a handler. And the peer should not wait for the results of a long queue until its end.
+            // Sends before the next effect in two cases. First, if other threads have left data in the outbox, because
+            // that data must not wait for a handler. Second, after every `EFFECTS_AT_ONCE` effects, so that the peer
+            // gets the first replies before a long queue is finished.
             if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
                 self.finish_turn(&mut state, buffer, now);
             }

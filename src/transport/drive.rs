@@ -6,8 +6,8 @@
 //! threads can share a packet, and no thread waits for another thread's system call.
 //!
 //! If sends follow each other within microseconds (a *burst*), the thread only queues its data and wakes the worker.
-//! This saves a system call for each small message. The thread still sends by itself if handlers are running, a caller
-//! is reading the socket, or `Config::workers` is set.
+//! This saves a system call for each small message. Even in a burst, the thread itself sends if inline handlers are
+//! running, if a caller is reading the socket, or if `Config::workers` is not 0.
 //!
 //! **Receiving.** Either the worker reads the socket, or a thread that waits for a reply. The module
 //! [`reader`](super::reader) chooses the thread.
@@ -43,11 +43,11 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// In one turn, a thread can read the socket several times. Then it processes all this data. These
-/// limits end the reading while the data still fits into the CPU cache. Without them, a peer that
-/// never stops sending could keep the thread reading forever.
+/// In one turn, a thread can read the socket several times before it processes the data. `MAX_RECEIVES` limits the
+/// number of these system calls, and `MAX_RECEIVED_BYTES` the number of bytes.
 ///
-/// `MAX_RECEIVES` is the maximum number of system calls.
+/// The limits end the reading while the data still fits into the CPU cache. Without them, a peer that never stops
+/// sending could keep the thread reading forever.
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 
@@ -68,8 +68,8 @@ const QUIET_AFTER: Duration = Duration::from_millis(100);
 /// The maximum time between two checks of a connection by the timer.
 const IDLE_LOOK: Duration = Duration::from_secs(60);
 
-/// If the socket has no room for a datagram, the timer tries to send it again after this time. The same applies to a
-/// notice that has no room in the queue of the reactor.
+/// The timer tries again after this time if the socket has no room for a datagram, or the reactor's queue has no room
+/// for a notice.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
 
 impl Connection {
@@ -83,8 +83,8 @@ impl Connection {
         self.context.count(|counts| counts.worker_panics += 1);
         let mut state = self.state.lock();
         state.is_broken = true;
-        // The panic may have interrupted an effect or a send. Without this reset, other threads would assume forever
-        // that this thread still runs the effects or has the sender.
+        // The panic may have happened while this thread delivered data to applications, or had taken the sender.
+        // Without this reset, other threads would forever leave the delivering and the sending to this thread.
         state.delivery.is_running = false;
         state.sender.get_or_insert_default();
         drop(state);
@@ -99,8 +99,8 @@ impl Connection {
     /// Sends what the caller has just put into the outbox.
     pub(super) fn send_queued(&self, mut state: Guard<'_>) {
         self.note_use();
-        // The caller is an inline handler of this connection. Its thread sends later, together with the results of the
-        // other handlers.
+        // If the caller is an inline handler of this connection, there is nothing to do. Its thread sends the data
+        // later, together with the results of the other handlers.
         if Role::current() == Role::Inline(Some(self.address())) {
             return;
         }
@@ -117,13 +117,13 @@ impl Connection {
         self.send_now(state, now);
     }
 
-    /// Sends what waits in the outbox, even if it was left to the worker.
+    /// Sends what waits in the outbox on this thread. Unlike `send_queued`, does not leave a burst to the worker.
     pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
 
     /// Calls `act` with the session, and then sends what `act` has added. Returns `None` if the connection has ended,
-    /// or if this thread cannot [`enter`](State::enter).
+    /// if the turn panics, or if this thread already holds the lock of a connection ([`State::enter`]).
     pub(super) fn with_session<T>(
         &self,
         act: impl FnOnce(&mut Session, &mut Turn<'_>) -> T,
@@ -148,8 +148,8 @@ impl Connection {
         }
     }
 
-    /// Calls `act` with the session. Then publishes a change of the phase, and wakes the threads that wait for the
-    /// outbox. The session uses `buffer` to read streams.
+    /// Calls `act` with the session. If the session's phase has changed, publishes new statistics. Then wakes the
+    /// threads that wait for the outbox. The session uses `buffer` to read streams.
     pub(super) fn begin_turn<T>(
         &self,
         state: &mut State,
@@ -190,7 +190,7 @@ impl Connection {
             while !state.is_over() && sends_left > 0 && state.session.must_send() {
                 self.send_packets(state, &mut sender, &mut sends_left, buffer, now);
                 // If the peer's certificate was refused, the connection closes only now, after the send. The peer needs
-                // the last packets of the handshake to decrypt the reason.
+                // the last packets of the handshake to decrypt the packet that says why the connection closes.
                 state.session.refuse_certificate();
             }
             if sends_left == 0 {
@@ -208,7 +208,7 @@ impl Connection {
         }
     }
 
-    /// Sends the packets that QUIC makes, until it has no more, the socket is full or no sends are left.
+    /// Sends the packets that QUIC makes, until it has no more, the socket is full or `sends_left` is 0.
     fn send_packets(
         &self,
         state: &mut Guard<'_>,
@@ -272,7 +272,8 @@ impl Connection {
         self.context.timer.set(self, due, is_idle);
     }
 
-    /// Sets the socket events that wake the worker. There are none unless the worker is the socket's reader.
+    /// Sets the socket events that wake the worker. If the worker is not the socket's reader, switches these events
+    /// off.
     fn watch(&self, state: &mut State) {
         let interest = match state.reading.by {
             Reader::Worker if state.is_socket_full() => Interest::IN | Interest::OUT,
@@ -335,10 +336,12 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Serves a peer that sends one request after the other. Normally, the worker thread first waits for the socket and
-    /// for commands, and then receives. Here it blocks in the receive call instead. This saves a system call for each
-    /// request. A command then waits until data arrives, or for at most [`udp::RECEIVE_PATIENCE`]. Any other wake-up of
-    /// the worker is delayed by up to twice this time.
+    /// Lets the worker serve a peer that sends one request after the other. Normally, the worker first sleeps until the
+    /// socket has data or a command arrives, and then receives. Here it blocks in the receive call instead, which saves
+    /// a system call for each request.
+    ///
+    /// Meanwhile, nothing can wake the worker. So a command waits until data arrives, or for at most
+    /// [`udp::RECEIVE_PATIENCE`]. Any other wake-up waits until this function returns, which takes up to twice as long.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let deadline = clock() + 2 * udp::RECEIVE_PATIENCE;
@@ -348,10 +351,10 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Sends the waiting data. Then reads the socket until `is_done` returns `true`. Returns earlier
-    /// if the connection's worker thread must read the socket instead. This is always the case if
-    /// another thread is waiting for the peer (`is_alone` is false). Passing the socket from one
-    /// caller to the next would take more time.
+    /// Sends the waiting data. Then reads the socket until `is_done` returns `true`. Returns earlier if the
+    /// connection's worker thread must read the socket instead. This thread does not read at all if another thread is
+    /// already waiting for the peer (`is_alone` is false), because passing the socket from one caller to the next would
+    /// be slower than leaving it to the worker.
     fn send_and_read(
         &self,
         mut state: Guard<'_>,
@@ -379,7 +382,8 @@ impl Connection {
     }
 
     /// If a thread waits for room to write on a stream, moves data from the outbox to QUIC now, not only at the end of
-    /// the turn. The waiting thread may be the caller. It would otherwise block in a receive although there is room.
+    /// the turn. The waiting thread may be this thread. It must learn of the new room now, or it would block in a
+    /// receive although it could write.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -387,8 +391,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether a thread may wait in a receive until data arrives. Such a receive can last for
-    /// [`udp::RECEIVE_PATIENCE`].
+    /// Returns whether a thread may block in a receive until data arrives. Such a receive can last for
+    /// [`udp::RECEIVE_PATIENCE`], so at least that much time must be left before `deadline`.
     fn may_block(&self, state: &State, now: Instant, deadline: Instant) -> bool {
         let is_possible = self.path.own().is_some() && !state.is_socket_full();
         let is_over = state.is_over() || state.session.is_over();
@@ -481,8 +485,8 @@ impl Connection {
             }
             received = udp::receive(socket, buffer, false);
         }
-        // If the check for more data has found some, the next turn checks again. If not, the next `LOOK_FOR_MORE` turns
-        // skip the check.
+        // `is_curious` is true if this turn has read the socket again even after a few bytes. If that read has found
+        // more data, the next turn reads again too. If not, the next `LOOK_FOR_MORE` turns skip the extra read.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -551,8 +555,8 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
         self.finish_turn(&mut state, buffer, now);
-        // Even a closed connection must move if applications use it. Its end runs the callbacks of unanswered requests,
-        // and an `nd-idle` thread must not run application code.
+        // Even a closed connection must move if applications use it. Ending the connection runs the callbacks of
+        // unanswered requests, and an `nd-idle` thread must not run application code.
         let must_move = is_guest && (state.delivery.is_used() || state.session.is_used());
         // While another thread has the sender, the connection must not end. That thread sends the closing datagram, and
         // then wakes the worker again.
@@ -599,7 +603,8 @@ impl Connection {
             self.begin_turn(&mut state, buffer, now, Session::on_time);
             self.finish_turn(&mut state, buffer, now);
             if state.delivery.has_work() {
-                // Application code on the timer's thread could delay all other connections.
+                // The worker must run the waiting application code. On the timer's thread, that code could delay all
+                // other connections.
                 self.waker.wake();
             }
         });

@@ -78,8 +78,8 @@ impl Connection {
         all
     }
 
-    /// Repeats the closing datagram. The first call sends nothing, because this node has just sent the datagram.
-    /// Returns `true` if the timer must call this function again.
+    /// Repeats the closing datagram. The first call only sets the timer, because this node has just sent the datagram
+    /// for the first time. Returns `true` if the timer must call this function again.
     #[cold]
     pub(super) fn repeat_farewell(&self, state: &mut State, now: Instant) -> bool {
         let has_room = !self.context.notices.is_full();

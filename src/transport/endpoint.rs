@@ -73,8 +73,8 @@ const MIN_INITIAL_BYTES: usize = 1_200;
 /// The QUIC error for an invalid Retry token (RFC 9000 §20.1).
 const INVALID_TOKEN: u64 = 0xb;
 
-/// The maximum number of answers per second to unknown senders. The limit applies separately to
-/// version negotiation, Retry packets, closed connections and stateless resets.
+/// The maximum number of answers per second to unknown senders. The limit applies separately to each kind of answer:
+/// version negotiation, Retry, the close after an invalid token, and stateless reset.
 const MAX_ANSWERS_PER_SECOND: u32 = 100;
 
 /// The minimum size of a datagram that the listener answers with a stateless reset. A smaller
@@ -311,10 +311,11 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The peer's address has changed, but this connection still sends to the old address. The reset makes
-                // the peer open a new connection. But the datagram could also be an attacker's replay, and the real
-                // reset token would let the attacker end the connection. So this reset has a token that belongs to no
-                // connection.
+                // The peer's address seems to have changed, but this connection still sends to the old address. A
+                // stateless reset makes the peer open a new connection. But the datagram could also be an attacker's
+                // replay, and the real reset token would let the attacker end the connection. So this reset has a token
+                // that belongs to no connection. A real peer still takes it as a warning, and closes the connection if
+                // nothing else arrives (`Session::note_refused`).
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);
@@ -575,8 +576,8 @@ impl Endpoint {
         }
     }
 
-    /// Removes a connection after its last notice, and waits until its thread has ended.
-    /// Until then, the connection still gets its late datagrams, and counts towards the limits for
+    /// Removes a connection after its last notice, and waits until its thread has ended. Before this call, an ended
+    /// connection still gets its late datagrams, and an unfinished handshake still counts towards the limits for
     /// handshakes. Otherwise, unknown senders could use more threads than these limits allow.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {

@@ -138,10 +138,9 @@ pub struct Config {
     pub stream_window: u64,
     /// The maximum number of unread bytes from the peer on all streams together. Default: 102 MiB.
     ///
-    /// If an application does not read, its streams fill up to
-    /// [`stream_window`](Self::stream_window). The default is large enough even if this happens to
-    /// the streams of all applications. So an application that does not read never blocks another
-    /// application.
+    /// If an application does not read, its streams fill up to [`stream_window`](Self::stream_window). The default
+    /// leaves room even if the streams of all applications are full. So an application that does not read never blocks
+    /// another application.
     pub connection_window: u64,
     /// The maximum number of bidirectional streams that a peer can have open at the same time.
     /// Default: 1,024.
@@ -163,11 +162,12 @@ pub struct Config {
     /// But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its peers answer
     /// fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// The maximum number of packets that a node encrypts with the AES-GCM key of one connection. The number applies to
+    /// The maximum number of packets that a node encrypts with the AES-GCM key of one connection. The limit assumes
     /// packets of 2,048 bytes. If the packets are smaller, the node can encrypt more of them.
     ///
-    /// The QUIC library quiche never changes the key, so the node replaces the connection before this limit. Open
-    /// streams stay on the old connection. When the old connection reaches the limit, these streams end with an error.
+    /// The QUIC library quiche never changes the key, so the node replaces the connection before it reaches this limit.
+    /// Open streams stay on the old connection. When the old connection reaches the limit, these streams end with an
+    /// error.
     ///
     /// The default is 2^28, the limit of RFC 9001 appendix B.1.1, minus a reserve of 2^16. So a connection can
     /// carry 549 GB in each direction. The reserve is necessary because the node does not check the limit before
@@ -245,9 +245,9 @@ impl Config {
     /// Checks the settings. The error message names the settings that are wrong or do not fit
     /// together.
     pub(crate) fn check(&self) -> Result<(), String> {
-        // An application may leave its streams unread, so each of them can hold `stream_window`
-        // bytes. The node itself reads replies and control data without delay. So the streams with
-        // such data need little room: four times `stream_window` is enough for all of them.
+        // An application may leave its streams unread (*stalled*), and each of these streams then holds `stream_window`
+        // bytes of the connection's window. The node itself reads replies and control data without delay, so four times
+        // `stream_window` is enough for all streams that carry those.
         let in_line = 2 * (crate::delivery::inbox::MAX_APPS + MAX_RAW_STREAMS);
         let stalling = (in_line + outbox::MAX_LARGE_STREAMS) as u64;
         let needed = (stalling + 4).saturating_mul(self.stream_window);
@@ -398,7 +398,8 @@ pub(crate) enum Notice {
         /// verified this certificate.
         certificate: Vec<u8>,
         keyring_digest: Vec<u8>,
-        /// True if the peer has an old version, which knows nothing of [`Control::GivesWay`].
+        /// True if the peer speaks only protocol version 1. Such a peer does not understand [`Control::GivesWay`], with
+        /// which a node gives up a connection because it has too many.
         is_old: bool,
     },
     /// The peer has chosen this connection, so applications can now use it.
@@ -411,8 +412,8 @@ pub(crate) enum Notice {
     /// The peer has sent a health ping, and the reactor must answer it. The connection sends this notice only if the
     /// reactor has not run recently. Otherwise, the connection itself answers.
     Pinged { id: u64 },
-    /// The connection's key has encrypted many packets. Before it reaches [`Config::max_packets`], the reactor must
-    /// replace the connection.
+    /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
+    /// reaches [`Config::max_packets`].
     Worn,
     /// The peer has sent a control frame that the reactor must handle.
     Control(Control),
@@ -446,8 +447,8 @@ pub(crate) enum Command {
     /// This connection is replaced or no longer needed. Finish all open requests, messages and streams. Then close the
     /// connection with [`CloseCode::Duplicate`].
     Drain,
-    /// True if this node considers the peer dead. The connection then closes as soon as the peer
-    /// stops answering. False if this node considers the peer alive again.
+    /// Tells the connection whether this node considers the peer dead. After `true`, the connection closes as soon as
+    /// the peer stops answering. `false` means that this node considers the peer alive again.
     Doubt(bool),
     /// Send a health ping now.
     Ping,

@@ -42,8 +42,8 @@ pub(crate) struct Past {
 }
 
 /// The maximum number of replaced connections that a connection remembers. There are normally only one or two, because
-/// most replaced connections end within seconds. Those that stay longer are kept open by streams, and rarely have
-/// messages for which a new message must wait. So the oldest can be forgotten.
+/// most replaced connections end within seconds. A replaced connection stays longer only while applications use its
+/// streams. By then, it rarely has messages left for which a new message must wait. So it is safe to forget the oldest.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

@@ -13,8 +13,8 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! While the peer sends requests in a loop, the worker itself takes the socket like a caller. It then blocks in the
-//! receive call, and notices other events only after this call.
+//! While the peer sends requests in a loop, the worker itself reads the socket as a [`Reader::Caller`]. The worker then
+//! blocks in the receive call, and notices commands and other wake-ups only after that call returns.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +38,7 @@ pub(super) enum Reader {
     Vacant(Instant),
 }
 
-/// The thread that reads the socket. `left_at` is the time at which a caller last stopped waiting.
+/// Says which thread reads the socket (`by`). `left_at` is the time at which a caller last stopped waiting.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     pub(super) by: Reader,

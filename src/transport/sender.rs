@@ -139,10 +139,11 @@ impl Sender {
     /// Makes the kernel stop splitting sends, because it has refused a send. Returns `true` if the sender must try
     /// again.
     ///
-    /// While the kernel is set to split sends, some systems refuse even a single datagram. Then the sender switches the
-    /// splitting off until it sends several datagrams again. If the kernel refuses several datagrams, the sender sends
-    /// each datagram separately from now on. Such a refusal means that the network device cannot compute the checksums,
-    /// or that the network path does not carry datagrams of this size.
+    /// `is_single` is true if the refused send had only one datagram. Some systems refuse even such a send while the
+    /// kernel is set to split sends. The splitting then stays off only until the next batch of several datagrams.
+    ///
+    /// If the refused send had several datagrams, the sender sends each datagram separately from now on. Either the
+    /// network device cannot compute the checksums, or the network path does not carry datagrams of this size.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

@@ -68,9 +68,10 @@ impl Drop for Running {
 }
 
 pub(crate) struct Timer {
-    /// All connections of the process share this lock. It comes from `std`, whose lock goes to a thread that is already
-    /// running. `parking_lot` sometimes hands its lock to the longest waiter, which is asleep. On a busy host, that
-    /// thread holds the lock while it waits for a CPU, and blocks hundreds of other threads.
+    /// All connections of the process share this lock. It is the `Mutex` of `std`, because a running thread can always
+    /// take that lock when it is free. `parking_lot` sometimes hands its lock directly to the longest waiter, which is
+    /// asleep. On a busy host, that thread would hold the lock while it waits for a CPU, and block hundreds of other
+    /// threads.
     state: Mutex<State>,
     wake: Condvar,
     began: Instant,

@@ -43,9 +43,9 @@ impl quiche::BufFactory for Pieces {
 /// exists for AES-GCM. A ChaCha20 key can encrypt more packets than a connection can send (RFC 9001
 /// §6.6).
 ///
-/// Forged packets also wear out a key, but quiche does not count them. So this node sets no limit for them. An attacker
-/// would have to send very many: at a million forged packets per second, an AES-GCM key is safe for 142 years, and a
-/// ChaCha20 key for 19 hours.
+/// QUIC also limits the number of forged packets that a key may try to decrypt. quiche does not count them, so this
+/// node does not enforce that limit. An attacker would have to send very many: at a million forged packets per second,
+/// an AES-GCM key is safe for 142 years, and a ChaCha20 key for 19 hours.
 pub(super) fn wears_out(quic: &mut Quic) -> bool {
     let tls: &mut SslRef = quic.as_mut();
     let cipher = tls.current_cipher();

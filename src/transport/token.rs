@@ -17,9 +17,9 @@ use ring::{hmac, rand::SystemRandom};
 
 use crate::wire::record::encode_addr;
 
-/// The length in bytes of the connection ids that this node chooses. In practice, nobody can guess
-/// an id of eight bytes. Longer ids would make every packet to this node larger. After a Retry,
-/// three ids must also fit into the 128 bytes that quiche has for the parameters of a handshake.
+/// The length in bytes of the connection ids that this node chooses. In practice, nobody can guess an id of eight
+/// bytes. Longer ids would make every packet to this node larger. They might also not fit into the handshake: quiche
+/// has only 128 bytes for the transport parameters, which contain three ids after a Retry.
 pub(crate) const ID_BYTES: usize = 8;
 
 /// The time for which a Retry token is valid.

@@ -51,7 +51,7 @@ struct Member {
     thread: Option<threads::Handle>,
 }
 
-/// The connections of one worker thread. The thread runs while this map is not empty.
+/// The connections of one worker thread. The thread runs while `connections` is not empty.
 struct Shared {
     set: PollSet,
     connections: Mutex<BTreeMap<u64, Arc<Connection>>>,
@@ -167,7 +167,8 @@ impl Shared {
     }
 }
 
-/// Ends a connection because its worker cannot sleep.
+/// Ends a connection because a call on its worker's poll set has failed. The worker could not wait for the connection's
+/// events any more.
 fn fail(connection: &Connection, error: &io::Error) {
     connection.end(CloseReason::Io(error.to_string()));
 }
@@ -180,8 +181,8 @@ fn start_alone(connection: &Arc<Connection>) -> io::Result<()> {
     // digits of a longer number fit.
     let name = format!("nd-peer-{}", connection.id.0 % 10_000_000);
     let body = Arc::clone(connection);
-    // Locks before the spawn, because the new thread may end the connection at once. The reactor then waits for this
-    // lock, and so always finds the handle to join.
+    // Locks before the spawn, because the new thread may end the connection at once. The reactor then wants to join the
+    // thread. It must wait for this lock first, so it always finds the handle.
     let mut worker = connection.worker.lock();
     *worker = Some(threads::spawn(&name, move || run_alone(&body, &set))?);
     Ok(())

@@ -41,8 +41,9 @@ const MAX_PINGS: usize = 64;
 /// after a single lost packet.
 const PROBE_TIMEOUTS: usize = 3;
 
-/// A health ping asks whether a node's reactor still runs. If the reactor has run within this time, or within a tenth
-/// of the ping interval, the session answers the ping. Otherwise, the reactor must answer the ping itself.
+/// A health ping asks whether a node's reactor still runs. The session answers the ping on behalf of the reactor if the
+/// reactor has run within this time, or within a tenth of the ping interval if that is longer. Otherwise, the reactor
+/// must answer the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
 /// If the peer is silent, the node that has dialled pings first, by at most this time. A longer lead would only delay the
@@ -65,8 +66,9 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// Two counters of QUIC, as they were when `note_silence` last found a new packet from the peer: the received
-    /// packets and the probe timeouts. The second value is `usize::MAX` after the silence has been reported.
+    /// QUIC's number of received packets and its number of probe timeouts, stored when `note_silence` last found a new
+    /// packet from the peer. Probe timeouts above the stored number show that the peer is silent. After the silence has
+    /// been reported, the second value is `usize::MAX`.
     silence: (usize, usize),
 }
 
@@ -187,7 +189,8 @@ impl Session {
         }
     }
 
-    /// Sends a regular health ping. Counts a miss if an earlier ping, for which no caller waits, has no answer yet.
+    /// Sends a regular health ping. Counts a miss if an earlier ping has no answer yet. Pings for which a caller waits
+    /// do not count.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
         let mut pings = self.health.pings.values();
@@ -211,8 +214,8 @@ impl Session {
     /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
     pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
-        // An application can ping before the command `Accept` has arrived here. The peer would close the connection if
-        // the ping came before READY, so this call sends READY first.
+        // An application can ping before the reactor's command `Accept` has arrived here, and so before this node has
+        // sent READY. The peer would close the connection if a ping came before READY, so `accept` sends READY first.
         self.accept(now);
         let id = self.health.next_ping;
         self.health.next_ping += 1;
@@ -243,7 +246,8 @@ impl Session {
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);
         self.health.missed = 0;
-        // A busy peer can leave out a ping. That one must not count as missed again and again.
+        // Forgets older unanswered pings, unless a caller waits for them. A busy peer may never answer such a ping, and
+        // it would then count as a miss at every later ping.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
         // The peer's reactor last ran `reactor_age_ms` before the peer answered. The peer answered after `sent_at`. So

@@ -30,8 +30,8 @@ use crate::{
     },
 };
 
-/// The maximum number of frames in the peer's half of a sync. A half has at most one frame for each member. Other
-/// frames carry the gossip keys, and say what the peer knows already.
+/// The maximum number of frames that the peer may send in one sync. The peer sends at most one frame for each member.
+/// Its other frames carry the gossip keys, and say what the peer knows already.
 const MAX_SYNC_FRAMES: usize = 20_000;
 
 /// The maximum memory for unfinished messages on one connection, as a multiple of the maximum message size. A
@@ -63,7 +63,8 @@ pub(super) struct Incoming {
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
     fin: bool,
-    /// True while the preamble has arrived only partly, or while [`Session::open`] makes the stream wait.
+    /// True while the preamble (the first bytes, which name the kind of the stream) has arrived only partly, or while
+    /// [`Session::open`] makes the stream wait.
     is_waiting: bool,
     /// The threads that wait for new bytes of this stream.
     readers: Vec<Arc<Slot<()>>>,
@@ -198,8 +199,8 @@ impl Session {
         }
     }
 
-    /// Returns true if the stream must wait because too many notices wait for the reactor. Only bidirectional streams
-    /// carry data for the reactor, so only they must wait.
+    /// Returns true if the stream must wait because too many notices wait for the reactor. Only the control stream and
+    /// syncs carry data for the reactor. They are bidirectional, so only bidirectional streams must wait.
     fn is_crowded(&self, id: u64) -> bool {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
@@ -235,7 +236,7 @@ impl Session {
         }
         let incoming = place.take();
         if incoming.is_none() && !self.quic.stream_readable(id) {
-            // The stream was noted for reading, but the application has read it to its end since then.
+            // The stream was on the list of streams to read, but the application has read it to its end since then.
             self.streams.remove(&id);
             return Ok(());
         }
@@ -465,8 +466,9 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // The peer obeys the same limit for streams of large units. But a new stream may arrive before the end of
-            // an earlier stream. So a stream above the limit waits, and is not an error.
+            // This stream carries one large request or reply. The peer opens no more such streams than `may_open`
+            // allows. But a new stream may arrive before the end of an earlier one. So a stream above the limit waits,
+            // and is not an error.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -654,8 +656,9 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
-            // Ignores a `Drained` that arrives before this node has finished its own work. When the peer sent that
-            // frame, it may not have known this node's last streams.
+            // `Drained` says that the peer has finished its work on this connection. The frame counts only if this node
+            // has already finished its own work. Otherwise, the peer may have sent the frame before it knew of this
+            // node's last streams.
             (_, Some(Control::Drained(_))) => self.peer_drained = self.drained,
             // The reactor handles all other frames.
             (_, Some(frame)) => self.notices.push_back(Notice::Control(frame)),
@@ -778,7 +781,8 @@ impl Session {
         }
     }
 
-    /// Drops the state of a raw stream, which the session has kept for the application after the connection ended.
+    /// Drops the state of a stream for plain bytes. The session keeps this state after the connection has ended, so
+    /// that the application can read the rest.
     pub(crate) fn forget_raw(&mut self, id: u64) {
         self.streams.remove(&id);
     }

@@ -56,8 +56,8 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 
 /// The maximum number of unfinished syncs on one connection, whichever node has started them.
 ///
-/// This node keeps its half of a sync in memory until the peer has received that half. So at this limit, this node
-/// starts no further sync. If the peer starts too many syncs, this node closes the connection.
+/// In a sync, both nodes send frames, and this node keeps its own in memory until the peer has received them. So at
+/// this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
 /// If the peer does not answer the handshake in time, QUIC sends at most this many datagrams again.
@@ -169,7 +169,8 @@ pub(super) struct Session {
     /// is complete.
     greeted: Option<Hello>,
     /// The time limit for the whole handshake, or in the phase `Draining` for the remaining work. `None` between these
-    /// phases, and while raw streams keep a draining connection open, because they have no time limit.
+    /// phases, and while applications' streams of plain bytes (*raw* streams) keep a draining connection open, because
+    /// those have no time limit.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
@@ -188,8 +189,8 @@ pub(super) struct Session {
     told_apps: u64,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
-    /// The number of bytes that applications have read from raw streams since `write` last asked QUIC for packets. The
-    /// peer may not know yet that there is room for these bytes again.
+    /// The number of bytes that applications have read from their streams since `write` last asked QUIC for packets.
+    /// Reading frees room in the flow-control window, and the peer may not know of this room yet.
     read_bytes: u64,
     /// Why this node refuses the peer's certificate. The connection closes a little later, because the peer
     /// first needs the last packets of the handshake.
@@ -200,7 +201,8 @@ pub(super) struct Session {
     drained: bool,
     /// True if the peer's frame `Drained` has arrived while `drained` was already true.
     peer_drained: bool,
-    /// When [`wear_of`] reaches this value, this node checks whether it needs a new connection with new keys.
+    /// A key may encrypt only a limited number of packets. When the count of [`wear_of`] reaches this value, this node
+    /// checks whether it needs a new connection with new keys.
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -349,10 +351,10 @@ impl Session {
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
                 self.deadline = Some(turn.now + self.config.drain_timeout);
                 self.enter(Phase::Draining);
-                // A new connection replaces this one. Applications can send on the new connection only after
-                // this connection has sent its remaining data or has closed. So this node must notice quickly
-                // if the peer is gone. In the phase `Draining`, it therefore sends pings more often. This call
-                // restarts the interval until the next ping, and sets the number of unanswered pings to 0.
+                // A new connection replaces this one. Applications can send on the new connection only after this
+                // connection has sent its remaining data or has closed. So this node must notice quickly if the peer is
+                // gone. In the phase `Draining`, this node therefore sends pings more often. `begin_anew` restarts the
+                // interval until the next ping, and sets the number of unanswered pings to 0.
                 self.health.begin_anew(turn.now);
             }
             Command::Use | Command::Drain => {}
@@ -366,8 +368,8 @@ impl Session {
             Command::StartSync(frames) => {
                 if self.syncs() < MAX_SYNCS {
                     let stream = self.outbox.start_sync(&frames);
-                    // The peer's answer has no preamble that names the kind of the stream. So this call stores the
-                    // kind.
+                    // The peer's answer does not begin with the bytes that name the kind of a stream (the preamble). So
+                    // `expect` stores the kind.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
                     // Too many syncs are unfinished, so this sync fails immediately. Without a notice, the reactor
@@ -434,8 +436,8 @@ impl Session {
         self.read_streams(turn);
         self.read_datagrams(turn.host);
         self.acknowledge();
-        // Sends the list of this node's applications if it is new to the peer. During the handshake, the peer would
-        // close the connection because of this frame.
+        // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
+        // is complete, because the peer would treat an earlier list as a protocol error.
         if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
             && let Some((version, names)) = turn.host.new_apps(self.told_apps)
         {
@@ -516,8 +518,9 @@ impl Session {
             self.outbox.push_control(Control::Drained(true));
             self.outbox.has_changed = true;
         }
-        // The peer's application may still read a raw stream that this node has finished. So if the connection has had
-        // raw streams, this node waits for the peer's `Drained` without a time limit.
+        // The peer's application may still read a stream of plain bytes (a raw stream) that this node has finished. So
+        // if the connection has had raw streams, this node waits without a time limit for the frame `Drained`, with
+        // which the peer says that its work is finished too.
         let may_stay = is_settled && self.outbox.had_raws;
         if has_raws || may_stay {
             self.deadline = None;
@@ -544,9 +547,9 @@ impl Session {
     /// Asks the reactor for a new connection, because a key has used up a part of its limit, `max_packets`. At the
     /// limit, closes this connection.
     ///
-    /// A connection without raw streams is replaced early, so that the next stream starts with fresh keys. A connection
-    /// with raw streams is replaced only at half of the limit. Its streams keep it open, so early replacements would
-    /// leave many old connections to one peer.
+    /// A connection without applications' streams (raw streams) is replaced early, so that the next stream starts with
+    /// fresh keys. A connection with raw streams is replaced only at half of the limit. Those streams keep the replaced
+    /// connection open, so early replacements would leave many old connections to one peer.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -600,8 +603,8 @@ impl Session {
         self.closing.is_some() || self.quic.local_error().is_some()
     }
 
-    /// Tells all waiting callers that the connection has ended. Keeps the raw streams, because applications can
-    /// still read what has arrived.
+    /// Tells all waiting callers that the connection has ended. Keeps the streams of plain bytes, because applications
+    /// can still read what has arrived on them.
     #[cold]
     pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.enter(Phase::Ended);
@@ -617,7 +620,7 @@ impl Session {
             raw.map(|raw| raw.wake_readers()).is_some()
         });
         self.stalled.clear();
-        // Callers then stop waiting for an answer, because their channels close.
+        // Dropping the pings closes their channels, so callers stop waiting for the answers.
         self.health.pings.clear();
     }
 
@@ -703,8 +706,8 @@ impl Session {
 }
 
 /// Returns how much a connection has used up its keys, counted like [`Config::max_packets`]. Each direction has its own
-/// key, and the result is for the key that has encrypted more. The peer's key matters here, because the peer may be
-/// unable to open a new connection itself. Forged packets are left out, because QUIC does not count them.
+/// key, and the result is for the key that has encrypted more. This node also watches the peer's key, because the peer
+/// may be unable to dial the replacement itself. Forged packets are left out, because QUIC does not count them.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so each packet counts 16 bytes more.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;

@@ -59,16 +59,16 @@ const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
 /// If more bytes wait, this node closes the connection, because the peer probably does not read them.
 pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
 
-/// The maximum number of streams that one node may use for applications on a connection. Each application has
-/// one stream for messages, one for requests and one for replies. The library has three internal applications.
-/// Two of them need one stream for requests and one for replies, and one needs only a stream for messages.
+/// The maximum number of streams that one node may use for applications on a connection. Each application has one
+/// stream for messages, one for requests and one for replies. The other five streams are for the library's three
+/// internal applications: two of them use requests and replies, and one uses only messages.
 pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 
 /// The maximum number of *refusals* that this node remembers for a connection. The peer refuses the messages
 /// of an application if the peer does not have this application.
 ///
-/// Above the maximum, this node forgets the oldest refusal. A node has at most [`MAX_APPS`] applications at a time. So
-/// the application of the oldest refusal has probably ended by then.
+/// Above the maximum, this node forgets the oldest refusal. A node has at most [`MAX_APPS`] applications at a time, far
+/// fewer than this maximum. So the application of the oldest refusal is probably no longer registered.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
 /// A request or reply with more bytes than this does not fit into one frame. Such a unit is *large*, and can get its
@@ -83,8 +83,9 @@ const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 /// large replies.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
-/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. Such a frame
-/// tells the peer that a caller no longer waits for a reply. The frame only saves the peer some work.
+/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. Such a frame tells the
+/// peer that a caller no longer waits for a reply. Leaving the frame out is harmless, because it only saves the peer
+/// some work.
 pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 
 /// The id of the control stream, on which the nodes exchange data for their own work. This is always the
@@ -129,14 +130,15 @@ pub(crate) struct Outbox {
     datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of refused messages that no stream counts any more. This node has reported them to the
-    /// sender, or has removed their stream. [`SendStream::unacknowledged`] counts all other refused messages.
+    /// The number of messages that the peer has refused, and that [`SendStream::unacknowledged`] no longer counts. A
+    /// message moves to this count when this node reports the refusal to the sender, or removes the stream.
     refused: u64,
-    /// True if each half of a raw stream ends with a byte that the application does not see; see
-    /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
+    /// True if each direction of a stream for plain bytes ends with an extra byte that the application does not see;
+    /// see [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
-    /// The reference count shows whether finished halves of raw streams are still under way. The last piece of each
-    /// half holds a clone until QUIC drops the piece.
+    /// When an application finishes a stream for plain bytes, the last piece of its data holds a clone of this `Arc`.
+    /// QUIC drops the piece when the peer has acknowledged it. So the reference count shows whether any finished stream
+    /// is still under way.
     ending: Arc<()>,
     /// The stream that last gave data to QUIC. The next round robin begins with the stream after this id.
     last_served: u64,
@@ -229,8 +231,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // If all streams are busy, this function still creates the stream and exceeds `MAX_APP_STREAMS`. This can
-            // only happen while streams of removed applications are busy.
+            // If all streams are busy, this function still creates the stream and exceeds `MAX_APP_STREAMS`. That
+            // happens only while applications that are no longer registered still have busy streams.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -435,8 +437,8 @@ impl Outbox {
 
     /// Returns whether there is room for a reply which says that this node has no handler for the application.
     ///
-    /// Other peers may have used up the memory limit of the process. Even then, this peer can get a few such
-    /// replies.
+    /// If the process has reached its memory limit, this peer still gets a sixteenth of the usual room for such
+    /// replies, because other peers may have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -502,7 +504,7 @@ impl Outbox {
         awaited
     }
 
-    /// Starts a sync. Queues this node's half (`frames`) on a new stream, and returns the id of the stream.
+    /// Starts a sync. Queues this node's `frames` on a new stream, and returns the id of the stream.
     #[cold]
     pub(crate) fn start_sync(&mut self, frames: &[Vec<u8>]) -> u64 {
         let id = take_id(&mut self.next_bidi);
@@ -512,7 +514,7 @@ impl Outbox {
         id
     }
 
-    /// Queues this node's half of a sync (`frames`) on a stream. The stream ends after these frames.
+    /// Queues this node's `frames` of a sync on a stream. This node's direction of the stream ends after these frames.
     #[cold]
     pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
         let stream = self.streams.entry(id);
@@ -524,7 +526,7 @@ impl Outbox {
         stream.fin = true;
     }
 
-    /// Returns the ids of the streams on which this node sends its half of a sync.
+    /// Returns the ids of the streams on which this node sends its frames of a sync.
     pub(crate) fn syncs(&self) -> impl Iterator<Item = u64> + '_ {
         let streams = self.streams.iter();
         streams.filter_map(|(id, stream)| (stream.kind == StreamKind::Sync).then_some(*id))
@@ -615,8 +617,9 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns whether this node has finished a half of a raw stream that the peer has not acknowledged completely.
-    /// With a peer of protocol version 1, no byte marks the end. Such a half counts only until QUIC has taken it.
+    /// Returns whether this node has finished its direction of a stream for plain bytes, and the peer has not
+    /// acknowledged all of it yet. With a peer of protocol version 1, no extra byte marks the end of the stream, so
+    /// there is no last byte to acknowledge. The stream then counts only until QUIC has taken all its data.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -779,8 +782,8 @@ impl Outbox {
         has_more
     }
 
-    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores raw streams. Also ignores
-    /// the control stream, because it keeps getting new health pings.
+    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores streams for plain bytes.
+    /// Also ignores the control stream, because it keeps getting new health pings.
     pub(crate) fn is_written_out(&self) -> bool {
         let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
         self.streams
@@ -796,8 +799,8 @@ impl Outbox {
         stream.is_none_or(|(_, stream)| stream.is_settled())
     }
 
-    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores raw streams and the control
-    /// stream.
+    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores streams for plain bytes and
+    /// the control stream.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_written_out() && self.has_answered(u64::MAX)
     }

@@ -17,8 +17,8 @@ use crate::{
     transport::{MIN_DATAGRAM_BYTES, token::ID_BYTES},
 };
 
-/// The longest time for which this node delays an acknowledgement. The peer expects an acknowledgement within
-/// 25 ms (RFC 9000 §18.2). This limit is much lower, because the timer may be late.
+/// The longest time for which this node delays an acknowledgement. The peer expects an acknowledgement within 25 ms
+/// (RFC 9000 §18.2). This node's delay is much shorter, because the timer may be late.
 const ACK_AFTER: Duration = Duration::from_millis(8);
 
 /// If more bytes than this arrive at once, this node acknowledges them immediately. The bytes are probably a
@@ -44,8 +44,8 @@ const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 /// A connection can count as idle only after this node has sent no application data on it for this time.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
-/// If applications send again within this time, more data will probably follow. So the worker may send that data.
-/// Waking the worker takes about this long.
+/// A send that follows the previous one within this time is part of a *burst*: more data will probably follow. The
+/// caller can then leave the sending to the worker. Waking the worker takes about this long.
 const BURST: Duration = Duration::from_micros(30);
 
 /// The bytes of a packet around an application datagram: the first byte, the peer's connection id, the longest packet
@@ -67,18 +67,20 @@ pub(crate) struct Pace {
     /// When this node last sent an acknowledgement without data.
     lone_ack_at: Option<Instant>,
     /// True if the previous acknowledgement could not share a packet with data, because this node had no data to send
-    /// within [`ACK_AFTER`]. The next acknowledgement will probably leave alone too, so a delay is useless.
+    /// within [`ACK_AFTER`]. There will probably be no data for the next acknowledgement either, so a delay is useless.
     is_lonely: bool,
     wrote_much_at: Option<Instant>,
     /// When this node last sent application data.
     talked_at: Option<Instant>,
     /// The number of packets that QUIC has lost, plus the number that it has sent again.
     repairs: usize,
-    /// The maximum number of streams that may be in QUIC's send queue with nothing to send; see
-    /// [`outbox`](super::outbox). After a packet was lost or sent again, any stream can be in this state. Each such
-    /// stream can make one call of `send` return no packet, although other streams have data.
+    /// How many streams may be in quiche's send queue although they have nothing to send. A stream gets into this state
+    /// if its data counts as lost but is acknowledged late. So the value is 0 until a packet was lost or sent again,
+    /// and the number of all streams afterwards. Each such stream can make one call of `send` return no packet,
+    /// although other streams have data.
     idle_streams: usize,
-    /// The size of the piece of data that `write` has just given to QUIC, if QUIC has nothing else to send.
+    /// Set if `write` has just given QUIC a single piece of data, and QUIC has nothing else to send. The value is the
+    /// size of the piece. `fill` uses it to recognise the last packet without asking QUIC again.
     lone_bytes: Option<usize>,
     /// True if QUIC has ever lost a packet. Acknowledgements can then be long, so the size of a packet does not prove
     /// that the packet contains data.
@@ -86,7 +88,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Makes a delayed acknowledgement leave without data, after it has waited for `ACK_AFTER`.
+    /// If an acknowledgement has waited for `ACK_AFTER`, makes this turn send it without data.
     pub(crate) fn on_time(&mut self, now: Instant) {
         if self.ack_owed_at.is_some_and(|at| now >= at + ACK_AFTER) {
             self.is_lonely = true;
@@ -183,8 +185,8 @@ impl Session {
         }
     }
 
-    /// Returns `true` if the caller must now send the packets that QUIC makes, and clears this flag. These packets also
-    /// carry any delayed acknowledgement.
+    /// Returns `true` if the caller must now send the packets that QUIC makes, and clears `Pace::must_send`. These
+    /// packets also carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
         let must_send = std::mem::take(&mut self.pace.must_send);
         if must_send {
@@ -212,8 +214,9 @@ impl Session {
         let together = together && size.is_some();
         let quic = &mut self.quic;
         let idle_streams = self.pace.idle_streams;
-        // Asks again for each stream that may be idle. Ignores errors: either QUIC has nothing to send, or the
-        // connection has failed, and QUIC remembers the reason.
+        // A stream with nothing to send can make one call of `send` return no packet, although other streams have data.
+        // So this closure tries up to `idle_streams` more times. It ignores errors: either QUIC has nothing to send, or
+        // the connection has failed, and QUIC remembers the reason.
         let make = |room: &mut [u8]| {
             let mut packets = (0..=idle_streams).map(|_| quic.send(room));
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))

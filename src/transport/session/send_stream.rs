@@ -49,8 +49,9 @@ pub(crate) enum Confirmation {
     Received,
     /// The peer has no such application.
     Refused,
-    /// The peer has refused the stream, and this message was not the first on it. The peer may have dropped the message
-    /// without checking for the application again.
+    /// The peer has refused the stream because it did not have the application, and this message was not the first on
+    /// the stream. After a refusal, the peer drops all further messages of the stream unseen. So the peer may have the
+    /// application by now, and a second attempt can succeed.
     Dropped,
     /// The connection ended before the peer acknowledged the message.
     Lost,
@@ -89,7 +90,8 @@ pub(super) struct SendStream {
 }
 
 impl SendStream {
-    /// Prepares a stream that the peer has opened. This node sends only its answer on it.
+    /// Prepares this node's direction of a stream that the peer has opened. That direction needs no preamble, because
+    /// the peer has already named the kind of the stream.
     pub(super) fn answer(kind: StreamKind, app: &Arc<str>) -> Self {
         Self {
             kind,
@@ -181,8 +183,8 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // A stream also counts as empty if no more bytes wait than a preamble can have. A stream for replies counts as
-        // empty up to `MAX_QUEUED_BYTES`.
+        // Up to `little` waiting bytes, the stream counts as empty and accepts data of any size. For most streams,
+        // `little` is the maximum size of the preamble, which waits on every new stream.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),
@@ -273,8 +275,8 @@ impl Drop for SendStream {
     }
 }
 
-/// A message, request or reply that waits to be sent. Small ones are copied. Larger ones are split into
-/// frames before the caller locks the connection, so that other threads wait less.
+/// A message, request or reply that waits to be sent. Small ones are copied into the stream's buffer when they are
+/// queued. Larger ones are split into frames before the caller locks the connection, so that other threads wait less.
 pub(crate) enum Unit<'a> {
     Small { head: &'a [u8], payload: &'a [u8] },
     Frames(Vec<Bytes>),
