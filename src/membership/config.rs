@@ -33,8 +33,8 @@ pub struct Config {
     /// Determines how many times this node sends each piece of news. With `n` members, the number is
     /// `retransmit_mult · ⌈log₁₀(n + 1)⌉`.
     pub retransmit_mult: u32,
-    /// The time between two syncs that this node starts. In a sync, this node and one random member exchange all their
-    /// records. With more than 32 members, the time is longer than this setting.
+    /// The time between two syncs that this node starts. In a sync, this node asks one random member for all records
+    /// that this node does not know. With more than 32 members, the time is longer than this setting.
     pub sync_interval: Duration,
     /// How long this node still sends gossip to a dead member. If the member is in fact alive, the gossip tells it that
     /// others consider it dead. The member can then prove that it is alive.
@@ -50,8 +50,9 @@ pub struct Config {
     pub max_members: usize,
     /// The maximum size of a datagram's content in bytes, before encryption.
     pub max_payload_bytes: usize,
-    /// The number of members to which this node can be connected. In a larger cluster, this node does not see itself
-    /// that the port of a member is closed, and it has no handshake from which it could learn a certificate.
+    /// The maximum number of members to which this node can be connected. A cluster with more live members is *large*.
+    /// There, this node has no connection to most members. So it does not notice when their ports close, and it cannot
+    /// get their certificates from a handshake.
     pub max_connections: usize,
     /// The additional rules that this node follows.
     pub rules: Rules,
@@ -77,7 +78,7 @@ pub struct Rules {
     /// shorter (Lifeguard, LHA-Suspicion). Off: every suspicion lasts for the minimum time.
     pub lha_suspicion: bool,
     /// If this node considers a member suspect or dead, its datagrams to the member say so. The member can then refute
-    /// this quickly (Lifeguard, Buddy).
+    /// the accusation quickly (Lifeguard, Buddy).
     pub buddy: bool,
     /// This node also observes its connections. An answer on a connection counts as a successful probe, and a
     /// [`Doubt`](super::Doubt) can start a probe.
@@ -95,10 +96,10 @@ pub struct Rules {
     /// - If this node has news that it has never sent, it can send each member several datagrams in one round. Off: it
     ///   sends each member at most one datagram in one round.
     /// - If other members also report a member as suspect or dead, this node sends its own report fewer times.
-    /// - With fewer than ten members, this node sends its news as often as with ten. Off: in such a cluster, the news often
-    ///   misses a member until the next sync.
-    /// - A new node starts syncs often at first, and then less and less often. In a sync, two nodes exchange all their
-    ///   records. Off: the time between two syncs is always the full interval.
+    /// - With fewer than ten members, this node sends its news as often as with ten. Off: it sends the news fewer
+    ///   times, so a member of such a small cluster often misses news until the next sync.
+    /// - A new node starts syncs often at first, and then less and less often. Off: the time between two syncs is
+    ///   always the full interval.
     /// - This node chooses a random member for each sync, but avoids the member of the previous sync. Off: it can
     ///   choose the same member again.
     /// - When this node leaves the cluster, it immediately tells many members directly. Off: only gossip tells them.
@@ -223,6 +224,9 @@ impl Config {
     /// - Enough other members also accuse the suspect. If the cluster is too small for this, a second failed probe by
     ///   this node is enough.
     ///
+    /// In a large cluster, it is also enough that another member has declared the suspect dead, and that this node's
+    /// probe has failed.
+    ///
     /// Even this time is long enough for a suspect that is alive to refute the suspicion. It is also long enough for a
     /// process that restarts immediately to join again.
     pub fn suspicion_floor(&self, n: usize) -> Duration {
@@ -253,16 +257,16 @@ impl Config {
     }
 
     /// Returns how many times this node sends each piece of news in a cluster of `n` members:
-    /// `retransmit_mult · ⌈log₁₀(n + 1)⌉`. With `own` rules, fewer than ten members count as ten.
+    /// `retransmit_mult · ⌈log₁₀(n + 1)⌉`. If [`Rules::own`] is on, fewer than ten members count as ten.
     pub fn retransmits(&self, n: usize) -> u32 {
         let n = if self.rules.own { n.max(10) } else { n };
         let digits = (n as f64 + 1.0).log10().ceil() as u32;
         self.retransmit_mult.saturating_mul(digits)
     }
 
-    /// Returns the time between two syncs that this node starts, in a cluster of `n` members. Above 32 members, the time
-    /// grows with the logarithm of `n`. Otherwise the traffic would grow too fast, because every member starts syncs, and
-    /// each sync has a few bytes for each member.
+    /// Returns the time between two syncs that this node starts, in a cluster of `n` members. Above 32 members, the
+    /// time grows with the logarithm of `n`. Otherwise the traffic would grow too fast, because every member starts
+    /// syncs, and each sync has a few bytes for each member.
     pub fn sync_every(&self, n: usize) -> Duration {
         let doublings = (n as f64 / 32.0).log2().ceil().max(0.0);
         self.sync_interval * (doublings as u32 + 1)

@@ -43,10 +43,10 @@
 //! in the first [`EventClock`] that it has received from any peer. This node refuses their events up to that time.
 //!
 //! **Repair.** Gossip does not reach every member. If each of many members sends an event `r` times, about one member
-//! in `eʳ` misses the event. But members also exchange all their records from time to time, in a *sync*. Each sync also
-//! contains the events of the last two sync intervals, up to 64 KiB. So a member gets the events that it has missed,
-//! even after a short network failure. One sync is not always enough, because the other member can have missed the same
-//! event. So the next sync goes to a different member.
+//! in `eʳ` misses the event. But members also ask each other for missing records from time to time, in a *sync*. Each
+//! sync also contains the events of the last two sync intervals, up to 64 KiB. So a member gets the events that it has
+//! missed, even after a short network failure. One sync is not always enough, because the other member can have missed
+//! the same event. So the next sync goes to a different member.
 //!
 //! **The clock.** Each node has a Lamport clock, which is the highest Lamport time that the node knows. Each received
 //! event can advance the clock, but by at most [`MAX_LAMPORT_STEP`]. So a member that sends a false time cannot move
@@ -112,9 +112,9 @@ const MAX_PENDING_PER_ORIGIN: usize = 64;
 /// they can exceed the limit.
 const MAX_PENDING: usize = 256;
 
-/// The maximum total size of the recent events that this node keeps, in bytes. This node sends them again whenever it
-/// exchanges all records with a member. These events travel on the control stream of a connection. The limit is a
-/// quarter of the data that can wait on that stream. The size of each event includes [`RECENT_OVERHEAD_BYTES`].
+/// The maximum total size of the recent events that this node keeps, in bytes. This node sends them again in each sync.
+/// These events travel on the control stream of a connection. The limit is a quarter of the data that can wait on that
+/// stream. The size of each event includes [`RECENT_OVERHEAD_BYTES`].
 const MAX_RECENT_BYTES: usize = 64 * 1_024;
 
 /// An estimate of the memory that each recent event needs besides its payload and signature, in bytes.
@@ -495,8 +495,7 @@ impl Swim {
         self.events.push_back(Event::User(Arc::new(event)));
     }
 
-    /// Returns the recent events, which this node sends again when it exchanges all records with a member. The oldest
-    /// event comes first.
+    /// Returns the recent events, which this node sends again in each sync. The oldest event comes first.
     pub fn recent_events(&mut self, now: Instant) -> impl Iterator<Item = &VerifiedEvent> {
         let keep = self.config.sync_every(self.members.live()) * 2;
         let events = &mut self.user_events;

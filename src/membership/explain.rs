@@ -68,8 +68,8 @@ pub struct Explanation {
 /// What the connections to a member show. This is the last answer of the member, and the last [`Doubt`]s about it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Evidence {
-    /// The latest time at which the member's main thread was certainly running. This node learns the time from the
-    /// member's answers to health pings.
+    /// The latest time at which the member's reactor thread was certainly running. This node learns the time from the
+    /// member's answers to the regular pings on the connection.
     pub last_answer: Option<Instant>,
     /// For each kind of doubt that occurred, the time of the last one.
     pub doubts: Vec<(Doubt, Instant)>,
@@ -89,7 +89,7 @@ pub struct Case {
     /// The duration of the suspicion if no other member accuses the suspect.
     pub longest: Duration,
     /// How many further accusers are necessary to shorten the suspicion to `shortest`. The number is 0 if the cluster
-    /// has too few members for this rule.
+    /// is too small or too large for this rule.
     pub wanted: usize,
     /// The first accusations, at most [`MAX_CASE_ACCUSATIONS`]. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
@@ -167,7 +167,7 @@ pub enum Ending {
         fast: bool,
     },
     /// Another member reported the suspect's death, and this node believed the report without its own probe. This node
-    /// does so only in experiments that switch off the rules [`Rules::own`](super::Rules).
+    /// does so only in experiments that switch off [`Rules::own`](super::Rules).
     TakenOver {
         /// The member that reported the death.
         from: NodeId,

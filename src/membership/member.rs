@@ -111,13 +111,13 @@ impl DecayingCount {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) record: Arc<VerifiedRecord>,
-    /// The end of the record's signature. A sync needs it from all members, and to follow thousands of records to their
-    /// signatures would take most of its time.
+    /// A copy of the last 8 bytes of the record's signature, for [`mark`](Self::mark). A sync needs the marks of all
+    /// members. Without the copy, it would spend most of its time following pointers to thousands of signatures.
     signature_end: u64,
     pub(super) belief: Belief,
     /// The time when `belief` last changed.
     pub(super) since: Instant,
-    /// The time when the member's main thread last answered over a connection.
+    /// The time when the member's reactor thread last answered over a connection.
     answered_at: Option<Instant>,
     rare: Option<Box<Rare>>,
     past: Option<Box<Past>>,
@@ -177,8 +177,9 @@ impl Member {
         }
     }
 
-    /// Returns the mark of this member, by which another node sees whether it knows the same record and the same
-    /// status. The last bytes of an ECDSA signature are as good as random, so nobody has to compute a hash.
+    /// Returns the *mark* of this member: a fingerprint of its record and status. In a sync, two nodes compare marks to
+    /// find the members about which they differ. The last bytes of an ECDSA signature are as good as random, so they
+    /// serve as a hash of the record.
     pub(super) fn mark(&self) -> u64 {
         self.signature_end ^ (u64::from(encode_status(self.status())) << 56)
     }
@@ -279,8 +280,8 @@ impl Member {
 
     // ---- evidence
 
-    /// Notes that the member's main thread answered at the time `at`. If the answer is newer than all doubts about the
-    /// member, it clears them.
+    /// Notes that the member's reactor thread answered at the time `at`. If the answer is newer than all doubts about
+    /// the member, it clears them.
     pub(super) fn note_answer(&mut self, at: Instant) {
         self.answered_at = self.answered_at.max(Some(at));
         if self.last_doubt_at().is_none_or(|doubt_at| doubt_at < at) {

@@ -212,9 +212,9 @@ impl Members {
             return;
         };
         if place < self.next {
-            // `swap_remove` moves the last slot of the list into the gap. This node has not probed that slot yet. But
-            // all slots before `next` count as probed, so the gap must not be there. So `next` moves back by one, and
-            // the removed slot changes places with the slot at the new `next`.
+            // The slots before `next` count as already probed. `swap_remove` fills the gap with the last slot of the
+            // list, which this node has not probed yet. If the gap were before `next`, that slot would miss its probe.
+            // So `next` first moves back by one, and the removed slot changes places with the slot at the new `next`.
             self.next -= 1;
             self.order.swap(place, self.next);
             place = self.next;

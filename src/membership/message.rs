@@ -60,8 +60,8 @@ pub const MAX_RECORDS: usize = 64;
 /// signature for each event. A datagram of the default size has room for about nine events.
 pub const MAX_EVENTS: usize = 16;
 
-/// The maximum number of certificates in one message. The limit is low, because the receiver must find out who issued
-/// them. A datagram of the default size has room for two.
+/// The maximum number of certificates in one message. The limit is low, because the receiver must verify the issuer of
+/// each certificate. A datagram of the default size has room for two.
 pub(super) const MAX_CERTIFICATES: usize = 4;
 
 const KIND_SUSPECT: u32 = 1;
@@ -120,7 +120,7 @@ pub enum Body {
 pub const MESSAGE_TYPES: [&str; 5] = ["ping", "ping_req", "ack", "nack", "gossip"];
 
 impl Body {
-    /// Returns the place of this type of message in [`MESSAGE_TYPES`].
+    /// Returns the index of this type of message in [`MESSAGE_TYPES`].
     pub(super) fn place(&self) -> usize {
         match self {
             Self::Ping { .. } => 0,

@@ -24,7 +24,7 @@
 //! **Evidence.** The caller also reports what it observes on the connection to a member. There are two kinds of
 //! evidence:
 //!
-//! - An *answer* shows that the member's main thread is running. For one probe interval, the answer counts as a
+//! - An *answer* shows that the member's reactor thread is running. For one probe interval, the answer counts as a
 //!   successful probe. During this interval, accusations by other members begin no suspicion. This node still pings the
 //!   member by datagram, because gossip works only if datagrams arrive.
 //! - A *doubt* is a sign that the member may be dead. For example, the connection was lost, or the member left pings
@@ -167,21 +167,23 @@ pub struct Swim {
     sync_after_signing: Option<NodeId>,
     /// The time when this node last sent news to random members.
     gossiped_at: Option<Instant>,
-    /// The time when this node last heard of a new member of a large cluster, but not in a sync.
+    /// The time when `introduce` last handled a member with a new certificate in a large cluster. If the next such
+    /// member comes too soon after this time, this node does not spread its record by gossip.
     introduced_at: Option<Instant>,
-    /// True while this node joins a cluster and does not know all members yet. The members that it knows may be busy with
-    /// many other new nodes. So it accuses a member only if it has also lost the connection.
+    /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
+    /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
+    /// node has also lost its connection to that member.
     pub is_joining: bool,
-    /// The pause after the next sync. In a sync, this node asks a member for the records that it lacks. Each sync doubles
-    /// the pause, up to the normal interval. A new node starts with a short pause, because it may not know all members
-    /// yet.
+    /// The pause after the next sync. In a sync, this node asks a member for the records that it lacks. Each sync
+    /// doubles the pause, up to the normal interval. A new node starts with a short pause, because it may not know all
+    /// members yet.
     sync_pause: Duration,
-    /// The member with which this node last exchanged all records. Next time, this node prefers another member, which
+    /// The member that this node chose for its last regular sync. Next time, this node prefers another member, which
     /// may have other news.
     synced_with: Option<NodeId>,
     rival: Option<Rival>,
     members: Members,
-    /// The last record version (incarnation) and process of each member that this node removed recently. Has at most
+    /// The last incarnation and boot id of each member that this node recently removed from the table. Has at most
     /// `max_members` entries.
     retired: BTreeMap<NodeId, (u64, BootId)>,
     probes: Probes,
@@ -309,8 +311,8 @@ impl Swim {
         self.on_record(now, record, Source::Member(from));
     }
 
-    /// Handles the entries that the member `from` has sent in a sync. An entry has a record, and the status of its member
-    /// in the view of `from`. The effect of an entry depends on this status:
+    /// Handles the entries that the member `from` has sent in a sync. An entry has a record, and the status of its
+    /// member in the view of `from`. The effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
     /// - Suspect or dead: this node begins or shortens a suspicion. If this node does not know a dead member yet, it
@@ -464,8 +466,8 @@ impl Swim {
         }
     }
 
-    /// Handles an answer that `node` sent over an authenticated connection. The answer proves that the main thread of
-    /// `node` was running at the time `at`. Such an answer counts as a successful probe.
+    /// Handles an answer that `node` sent over an authenticated connection. The answer proves that the reactor thread
+    /// of `node` was running at the time `at`. Such an answer counts as a successful probe.
     pub fn handle_peer_answered(&mut self, now: Instant, node: &NodeId, at: Instant) {
         let is_heeded = self.config.rules.evidence && *node != self.id;
         let Some(member) = self.members.get_mut(node).filter(|_| is_heeded) else {
@@ -581,7 +583,7 @@ impl Swim {
         Ok(())
     }
 
-    /// Sets the names of this node's applications. The other members find them in the record.
+    /// Sets the names of this node's applications. The other members read these names from this node's record.
     pub fn set_apps(&mut self, names: Vec<String>) {
         let apps = fitting_apps(names, &self.desired.tags);
         if self.desired.apps != apps {

@@ -297,7 +297,8 @@ impl Swim {
         if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        // The more suspects wait, the later a place becomes free.
+        // Only `MAX_CHECKS` checks run at a time. So with more suspects, this check may have to wait longer for its
+        // turn.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
         let (soonest, latest) = (
             self.config.probe_timeout,
@@ -398,8 +399,9 @@ impl Swim {
         let seq = self.probes.next_seq();
         let interval = self.config.probe_interval;
         let longest = match self.is_probed_by_all(&target) {
-            // Others have had the same experience, so this node's own health does not matter. The probe ends
-            // together with the shortest suspicion.
+            // Another member has already accused the target, so this node's own health is not the reason for the
+            // silence. The health score therefore does not extend this probe. The probe lasts as long as the shortest
+            // suspicion.
             true => interval + self.slack(),
             false => self.scaled(interval),
         };
@@ -454,8 +456,9 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns true if all members of a large cluster probe this suspect, because another member has accused it. If
-    /// each of them asked helpers, one suspect would cost thousands of datagrams. The accuser has already asked some.
+    /// Returns true if the cluster is large and another member began the suspicion of `node`. All members may then
+    /// probe `node`, so this node asks no helpers. If each member asked helpers, one suspect would cost thousands of
+    /// datagrams. The accuser has already asked some helpers.
     fn is_probed_by_all(&self, node: &NodeId) -> bool {
         let suspicion = self.members.get(node).and_then(Member::suspicion);
         self.is_large() && suspicion.is_some_and(|suspicion| suspicion.accuser != self.id)
@@ -528,8 +531,14 @@ impl Swim {
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
-        // In a large cluster, a suspicion begins only with members that are connected to the suspect. To all others, a new
-        // member may not answer, because it does not know them yet. But they may have forgotten an old member that died.
+        // Ignores the failed probe of an alive member in two cases:
+        //
+        // - The cluster is large, and this node has never had a connection to the member. A new member may not know
+        //   this node yet, and then does not answer. So only the members that are connected to it begin a suspicion.
+        //   This rule ends after the time `tombstone`, because by then those members may have forgotten a member that
+        //   died.
+        // - This node is still joining and has not lost its connection to the member. The member may just be busy with
+        //   other new nodes.
         let is_new = now < member.since + self.config.tombstone;
         let is_unknown = is_large && is_new && !member.has_evidence();
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {
@@ -575,7 +584,7 @@ impl Swim {
 
     /// Increases the health score after a failed probe, because this node itself may have caused the failure. Each
     /// helper that did not answer this node's request increases the score by one. If this node asked no helpers, the
-    /// failed probe increases the score by one, unless another member had the same experience.
+    /// failed probe usually increases the score by one.
     fn doubt_own_health(&mut self, probe: &Probe, is_tried_again: bool) {
         let asked = probe.helpers.len();
         let silent = if asked == 0 || !self.config.rules.lha_probe {
@@ -583,8 +592,11 @@ impl Swim {
         } else {
             asked - probe.nacks.len()
         };
-        // The score does not increase if the target was already dead, because it could not answer. Nor does it increase
-        // if this node asked no helpers and will probe the target again, because the next probe would only be longer.
+        // The score does not increase if the target was already dead, because it could not answer. If this node asked
+        // no helpers, there are two more exceptions:
+        //
+        // - This node will probe the target again. A higher score would only make that probe longer.
+        // - In a large cluster, another member has accused the target. So the problem is not at this node.
         let is_sign = asked > 0 || !(is_tried_again || self.is_probed_by_all(&probe.target));
         if is_sign && self.members.get(&probe.target).is_none_or(Member::is_live) {
             let silent = u32::try_from(silent).unwrap_or(u32::MAX);

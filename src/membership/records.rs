@@ -170,8 +170,9 @@ impl Swim {
     }
 
     /// Counts how often another process with this node's name signs a higher incarnation than this node. Returns
-    /// whether this node may now sign an even higher one. An ended process leaves at most one or two such records, but
-    /// a running process answers each time.
+    /// whether this node may now sign an even higher one. The count shows whether the other process still runs. An
+    /// ended process leaves at most one or two such records, but a running process outbids each new record of this
+    /// node.
     fn may_answer_rival(&mut self, now: Instant, claim: &Record) -> bool {
         let rival = match &mut self.rival {
             Some(rival) if rival.boot == claim.boot => rival,
@@ -249,10 +250,14 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // Stores the member as dead and probes it, because another member reports it as alive. After a long network
-            // failure, two members may have forgotten each other. A member can also have come back without its state
-            // directory, and begun again with a low incarnation. Without the probe, this node would reject its record for
-            // up to an hour. But an older record of the same process proves nothing: the member may have left since.
+            // The member was removed, and this record is not newer than its last one. If the sender reports the member
+            // as alive, this node stores the member as dead and probes it. The member may really be alive:
+            //
+            // - After a long network failure, two members may have forgotten each other.
+            // - The member may have restarted without its state directory, and so with a low incarnation.
+            //
+            // Without the probe, this node would reject the record for up to an hour. But an older record of the same
+            // process gets no probe, because the member may have left after it signed that record.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -289,8 +294,9 @@ impl Swim {
         }
     }
 
-    /// Returns true if this node does not pass on a record by gossip. What one sync has brought, other syncs bring, too.
-    /// If all nodes of a large cluster sent it again, this would be most of the traffic while many join.
+    /// Returns true if this node does not pass on a record from `source` by gossip. This applies to records from a sync
+    /// in a large cluster, because the other members get these records from their own syncs. If every node also
+    /// gossiped them, they would make up most of the traffic while many nodes join.
     fn is_left_to_syncs(&self, source: Source<'_>) -> bool {
         matches!(source, Source::Sync(_)) && self.is_large()
     }
@@ -344,8 +350,8 @@ impl Swim {
             Source::Connection if same && hearsay && !record.record.left => {
                 self.on_back(now, node);
             }
-            // Starts a sync, which is an exchange of all records. So the member learns what this node has stored about
-            // it, and can then sign a newer record.
+            // Starts a sync with the member. The sync shows the member what this node has stored about it, so the
+            // member can then sign a newer record.
             Source::Connection if doubted || !same => {
                 self.actions.push_back(Action::Sync { with: node.clone() });
             }
@@ -476,7 +482,8 @@ impl Swim {
         // can outlive the newer one. This node accepts the record in two cases:
         //
         // - The old process itself sent the record. It can connect only while the newer process is not connected.
-        // - The newer process is gone. The old process has seen its last record, because it has signed a newer one.
+        // - The newer process is dead or has left. The old process must have seen the last record of the newer process,
+        //   because it has signed a record with a higher incarnation.
         if source == Source::Connection || !is_live {
             return true;
         }

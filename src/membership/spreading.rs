@@ -13,8 +13,8 @@
 //! news. This rule is the feedback of Demers and others (*Epidemic algorithms*, PODC 1987).
 //!
 //! **Syncs.** From time to time, a member asks another one over their connection for all records that it does not know.
-//! If thousands of members join at the same time, gossip cannot carry all the news. This node then drops the pieces that
-//! it has sent most often, and the syncs deliver them.
+//! If thousands of members join at the same time, gossip cannot carry all the news. This node then drops the pieces
+//! that it has sent most often, and the syncs deliver them.
 
 use std::{
     cmp::Reverse,
@@ -39,9 +39,9 @@ use super::{
 /// datagram counts as full. Without this limit, this node could look at thousands of pieces for each datagram.
 pub(super) const MAX_PASSED_OVER: usize = 32;
 
-/// The maximum number of pieces of news in the queue. A node sends at most about 250 new records per second. So a
-/// node needs 16 seconds to send each piece of a full queue one time. If the queue is full, this node drops a piece.
-/// Other members get dropped records later, when they exchange all records with this node.
+/// The maximum number of pieces of news in the queue. A node sends at most about 250 new records per second. So a node
+/// needs 16 seconds to send each piece of a full queue one time. If the queue is full, this node drops a piece. Other
+/// members get dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
 /// If other members send the same news as this node, this node sends it fewer times. But it still sends the news at
@@ -86,9 +86,9 @@ pub(super) struct NewsQueue {
 }
 
 impl NewsQueue {
-    /// Adds a piece of news, and removes the older piece of the same kind about the same member. The piece counts as sent
-    /// `transmits` times, so that more urgent pieces go first. If the queue is
-    /// full, also removes the piece that this node has sent most often, and returns true.
+    /// Adds a piece of news, and removes the older piece of the same kind about the same member. The new piece counts
+    /// as already sent `transmits` times. With a higher number, it waits behind more urgent pieces and is sent fewer
+    /// times. If the queue is full, also removes the piece that this node has sent most often, and returns true.
     pub(super) fn push(&mut self, node: NodeId, kind: Kind, news: Vec<u8>, transmits: u32) -> bool {
         self.remove(&node, kind);
         let is_full = self.len() >= MAX_PIECES;
@@ -227,10 +227,14 @@ impl Swim {
         self.spread(now, node, Kind::Record, news, 0);
     }
 
-    /// Spreads the first record of a member under its certificate. In a large cluster, most members have no handshake with
-    /// that member, so the certificate travels with the record, if both fit into one datagram. Such news is large, so it
-    /// goes last, and half as often. A datagram introduces one member, and a sync many. So if members join faster than one in
-    /// each probe interval, syncs tell the others.
+    /// Spreads a record whose certificate other members may not have yet: the member is new, or has a new certificate.
+    ///
+    /// In a large cluster, most members never have a handshake with that member, so they cannot get the certificate
+    /// from a handshake. This node therefore sends the certificate with the record, if both fit into one datagram. Such
+    /// news is large, so it waits behind other news and is sent half as often.
+    ///
+    /// A datagram has room for only one such member, but a sync carries many. So if the previous such member came less
+    /// than a probe interval ago, this node does not gossip the record. The other members then get it in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -248,7 +252,8 @@ impl Swim {
         }
     }
 
-    /// Returns true if this node cannot be connected to all living members and to a new one.
+    /// Returns true if the cluster is *large*: `max_connections` is too low for this node to be connected to all other
+    /// live members and to one more that joins.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }
@@ -258,8 +263,9 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many transmissions of the verdict on a condemned member count as done. A few always remain, for the
-    /// members that have missed it.
+    /// Returns how many times this node has already passed on another member's statement that `node` is dead. This node
+    /// sends its own statement that many times fewer. The result is capped so that [`MIN_TRANSMITS`] transmissions
+    /// remain, for the members that have missed the news.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);
@@ -334,8 +340,9 @@ impl Swim {
         }
     }
 
-    /// Makes a pause longer if the cluster is large and the host is busy. While hundreds of nodes join on one host, each
-    /// datagram and each sync takes time that their seed needs. Fewer of them carry the same news.
+    /// Makes a pause between rounds of gossip or between syncs longer if the cluster is large and the host is busy. If
+    /// hundreds of nodes join on one host, each datagram and each sync takes processor time away from the seed node
+    /// through which they join. With longer pauses, fewer datagrams and syncs carry the same news.
     fn stretched(&self, pause: Duration) -> Duration {
         match self.is_large() {
             true => self.strain.longer(pause),
@@ -405,8 +412,7 @@ impl Swim {
 
     // ---- syncs
 
-    /// Starts the regular syncs, in which two members exchange all their records. Does nothing if the syncs are
-    /// already running, or if this node has left the cluster.
+    /// Starts the regular syncs. Does nothing if the syncs are already running, or if this node has left the cluster.
     pub(super) fn wake_sync(&mut self, now: Instant) {
         if !self.own.record.left && self.timers.due(&Timer::Sync).is_none() {
             let wait = self.rng.between(self.sync_pause / 2, self.sync_pause);
@@ -414,8 +420,8 @@ impl Swim {
         }
     }
 
-    /// Plans another sync soon, because the last one has brought new members. If many nodes join a large cluster together,
-    /// gossip cannot carry all of their certificates.
+    /// Plans another sync soon, because the last sync has brought new members, and more may be joining. If many nodes
+    /// join a large cluster together, gossip cannot carry all of their certificates, so syncs must deliver them.
     pub(super) fn sync_again(&mut self, now: Instant) {
         self.sync_pause = self.config.probe_interval * 4;
         self.sync_soon(now);
@@ -457,19 +463,22 @@ impl Swim {
         self.actions.push_back(Action::Sync { with });
     }
 
-    /// Returns one mark for each member. The receiver of these marks sends only what this node does not know. This node
-    /// also marks what it knows by hearsay, so that others do not tell it again.
+    /// Returns one *mark* for each member: a short fingerprint of the member's record and status. This node sends the
+    /// marks in a sync, and the peer answers only with the entries whose marks are missing. There are also marks for
+    /// members that were already dead or had left when this node first heard of them. Otherwise peers would send these
+    /// entries again.
     pub fn marks(&self) -> Vec<u64> {
         self.members.iter().map(Member::mark).collect()
     }
 
-    /// Returns all records that this node sends to the member `with` if it knows none of them.
+    /// Returns all entries that this node sends in a sync to the member `with`, if `with` knows none of them.
     pub fn sync_entries(&self, with: Option<&NodeId>) -> Vec<SyncEntry> {
         self.missing_entries(with, Vec::new()).0
     }
 
-    /// Returns the records that the member `with` does not know. `marks` are the [`marks`](Self::marks) of that member.
-    /// Also returns true if this node does not know all of them, so that it can learn from `with`.
+    /// Returns the entries that the member `with` does not know. `marks` are the [`marks`](Self::marks) of that member.
+    /// The second result is true if `marks` contains a mark that this node does not have. This node can then learn
+    /// something from `with`.
     ///
     /// The result does not contain members that had already died or left when this node first heard of them. The only
     /// exception is `with` itself. If `with` has restarted, it needs its last known record, so that it can sign a

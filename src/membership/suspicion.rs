@@ -18,9 +18,9 @@
 //! - A suspicion can also last only for the time `floor`, which is even shorter than `min`. For this, the suspect's
 //!   host must have reported a closed port. In addition, a probe by this node must have failed, and enough members must
 //!   have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe replaces them.
-//! - In a cluster that is too large to be connected to everybody, few members can accuse the suspect first-hand. There,
-//!   nobody waits for confirmations. If another member has declared the suspect dead, one failed probe by this node is
-//!   enough for the time `floor`.
+//! - In a large cluster, each node is connected to few members, so few members can accuse the suspect first-hand.
+//!   There, nobody waits for confirmations. If another member has declared the suspect dead, one failed probe by this
+//!   node shortens the suspicion to `floor`.
 
 use std::{
     collections::BTreeSet,
@@ -46,8 +46,8 @@ pub(super) struct Waits {
     /// The number of confirmations that shorten the suspicion to `min`. The value is 0 if the cluster is too small
     /// or too large for confirmations.
     pub(super) wanted: usize,
-    /// True if the cluster is so large that this node is connected to few members. Then others notice for it that the
-    /// port of a member is closed.
+    /// True if the cluster is so large that this node is connected to few members. This node then relies on other
+    /// members to notice that the suspect's port is closed.
     pub(super) is_large: bool,
 }
 

@@ -110,7 +110,7 @@ pub enum Action {
         with: NodeId,
     },
     /// Send a ping to this member over the connection. If there is no connection to the member, do nothing. The
-    /// member's main thread answers the ping. Report the answer with
+    /// member's reactor thread answers the ping. Report the answer with
     /// [`Swim::handle_connection_ack`](super::Swim::handle_connection_ack).
     PingOverConnection {
         /// The member.
@@ -175,8 +175,8 @@ pub struct Counters {
     pub suspicions: u64,
     /// Deaths that this node declared.
     pub deaths: u64,
-    /// Deaths that this node declared before the minimum suspicion time was over, because the member's host reported a
-    /// closed port.
+    /// Deaths that this node declared after the shortest possible suspicion. Either the member's host reported a closed
+    /// port, or the cluster is large and another member had already declared the member dead.
     pub fast_deaths: u64,
     /// How many times this node made a newer record about itself to refute another node. The other node had accused
     /// this node, or had sent a different record with this node's name.
@@ -205,8 +205,7 @@ pub struct Counters {
     /// Probe requests from other members that this node refused, because it was already making too many probes for
     /// others.
     pub relays_refused: u64,
-    /// Pieces of news that do not fit into a datagram. Other members receive such news only when they exchange all
-    /// records with this node.
+    /// Pieces of news that do not fit into a datagram. Other members receive such news only in a sync.
     pub oversized_news: u64,
     /// Pieces of news that this node dropped, because the queue was full.
     pub dropped_news: u64,

@@ -37,14 +37,18 @@
 //!
 //! An attacker can invent accusations in the name of an honest member. The honest member then seems to raise false
 //! alarms, but the harm is small. Its accusations still confirm suspicions that other members began. Its accusations in
-//! a *sync* also still count. In a sync, two members exchange their lists of members. The lists contain what a member
+//! a *sync* also still count. In a sync, a member sends entries of its member table. These entries show what the member
 //! believes, not what it has observed. So an accusation in a sync never counts as a false alarm.
 //!
-//! **Large clusters.** If the cluster has more members than this node can have connections, it sees few closed ports
-//! itself. There, a suspicion begins only with members that are or were connected to the suspect. The few members that
-//! hear the accusation tell the suspect, and nobody else. Only a verdict spreads to all members. A member
-//! gives it after its suspicion, or after one failed probe of a closed port. Each member then probes the suspect. If that
-//! fails and no refutation comes within one probe interval, the suspect is dead.
+//! **Large clusters.** A cluster is *large* if it has more members than this node can have connections. This node is
+//! then connected to few members, so it rarely sees a closed port itself. These rules apply:
+//!
+//! - Only members that are or were connected to the suspect begin a suspicion. `on_probe_failed` has one exception.
+//! - The few members that hear the accusation tell the suspect, but do not pass the accusation on.
+//! - Only a *verdict* spreads to all members. A verdict is the statement that the suspect is dead. A member sends it
+//!   when its suspicion time is over, or after one failed probe if the suspect's port is closed.
+//! - Each member that hears the verdict probes the suspect. It declares the suspect dead if this probe fails and no
+//!   refutation comes within one probe interval.
 //!
 //! # How long it takes to detect a crash
 //!
@@ -162,7 +166,8 @@ impl Swim {
             self.counters.unknown_members += 1;
             return false;
         };
-        // Timers and news keep the name. The copy in the table is shared, and the one in the message is not.
+        // Uses the name from the table, because timers and news store a clone of it. These clones then share their
+        // memory with the table. The name from the message is a separate allocation.
         let node = &member.node().clone();
         let memory = self.config.refutation_memory();
         let is_doubtful = own && by.is_some_and(|by| by.raises_false_alarms(now, memory));
@@ -200,8 +205,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Usually, a confirmation counts only if it comes from the accuser itself. So this node does not pass
-                // confirmations on.
+                // With the rule `own`, a confirmation counts only if it comes from the accuser itself. So this node
+                // passes confirmations on only if that rule is off.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -268,7 +273,8 @@ impl Swim {
             }
             return false;
         }
-        // Only experiments switch off this rule.
+        // Without the rule `own`, this node believes the report and makes no probe of its own. Only experiments switch
+        // that rule off.
         if !self.config.rules.own {
             let ending = Ending::TakenOver { from: by.clone() };
             self.declare_dead(now, node, by.clone(), ending);
@@ -280,15 +286,16 @@ impl Swim {
             self.plan_verdict(now, node);
         }
         if is_shortened && self.is_large() {
-            // Now this node also probes the suspect. If all members did so after each accusation, a single slow member
-            // would get thousands of pings.
+            // In a large cluster, this node probes the suspect only now, after another member has declared it dead. If
+            // all members probed after each accusation, a single slow member would get thousands of pings.
             self.ask_soon(now, node);
         }
         is_shortened
     }
 
     /// Reduces how many times this node still sends its statement about `node`, because another member has just sent
-    /// the same statement. Does nothing in a large cluster: there, gossip alone tells most members, and must miss nobody.
+    /// the same statement. Does nothing in a large cluster. There, most members have no connection to `node` and learn
+    /// of its death only by gossip, so gossip must reach everybody.
     fn heard_as_well(&mut self, node: &NodeId) {
         if self.config.rules.own && !self.is_large() {
             let max_transmits = self.config.retransmits(self.members.live());
@@ -336,8 +343,8 @@ impl Swim {
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
             for piece in self.correction(node, *known).into_iter().flatten() {
-                // If the record does not fit into the datagram, this function also leaves out the verdict. The
-                // verdict is useless without the record.
+                // If the record does not fit into the datagram, this function also leaves out the statement that the
+                // member is dead. The accuser would ignore that statement without the record.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
                     break;
                 }
@@ -351,9 +358,13 @@ impl Swim {
         self.transmit(to, &Body::Gossip, payload);
     }
 
-    /// Returns the latest record if the accuser knows only the older incarnation `known`, and the verdict if the member
-    /// is dead. The record comes first, because the accuser would ignore a verdict that belongs to an unknown record.
-    /// Returns neither if the member had already died or left when this node first heard of it.
+    /// Returns two encoded pieces of news for an accuser that knows the incarnation `known` of `node`:
+    ///
+    /// - The latest record of `node`, if it is newer than `known`.
+    /// - The verdict (the statement that `node` is dead), if `node` is dead.
+    ///
+    /// The record comes first, because the accuser would ignore a verdict about a record that it does not know. Returns
+    /// neither piece if `node` had already died or left when this node first heard of it.
     fn correction(&self, node: &NodeId, known: u64) -> [Option<Vec<u8>>; 2] {
         let Some(member) = self.members.get(node).filter(|member| !member.hearsay) else {
             return [None, None];
@@ -368,8 +379,9 @@ impl Swim {
         [record, verdict]
     }
 
-    /// Tells other members by gossip that this node suspects `node`. In a large cluster, a closed port makes this a
-    /// verdict, because only a verdict reaches all members. Each of them still probes `node` and waits for a refutation.
+    /// Tells other members by gossip that this node suspects `node`. If the cluster is large and the port of `node` is
+    /// closed, this node says that `node` is dead instead. In a large cluster, members pass on only that statement, so
+    /// a mere suspicion would not reach them all. Each receiver still probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {
@@ -382,7 +394,8 @@ impl Swim {
 
     // ---- suspicion
 
-    /// Makes an alive member a suspect. If another member began the suspicion, also plans a probe by this node.
+    /// Makes an alive member a suspect. If another member began the suspicion and the cluster is not large, also plans
+    /// a probe by this node.
     pub(super) fn suspect(&mut self, now: Instant, node: &NodeId, by: NodeId, first_hand: bool) {
         let Some(member) = self.members.get(node) else {
             return;
@@ -409,7 +422,8 @@ impl Swim {
         self.members.set_belief(node, belief, now);
         self.note_accusation(now, node, &by, first_hand, false);
         self.plan_verdict(now, node);
-        // In a large cluster, this node waits until a member declares the suspect dead; see `condemn`.
+        // In a large cluster, this node plans its probe only when another member declares the suspect dead. See
+        // `condemn`.
         if self.config.rules.own && by != self.id && !waits.is_large {
             let wait = self.rng.between(Duration::ZERO, waits.min / 2);
             self.check_by(now + wait, node);
@@ -517,7 +531,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node has been passing on the verdict of another member for a while.
+        // In a large cluster, this node may already have passed on another member's statement that `node` is dead.
+        // Those transmissions count for this node's own statement, so it is sent fewer times.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,
@@ -555,8 +570,8 @@ impl Swim {
         let Some((member, forced)) = member.and_then(|it| Some((it, it.forced()?.clone()))) else {
             return;
         };
-        // If `hearsay` is true, this node has never reported the member as up. In that case, this node does not
-        // report that the member left.
+        // If `hearsay` is true, the member was already dead when this node first heard of it. The caller never got
+        // `Event::Up` for the member, so it gets no `Event::Left` either.
         let was_told = !member.hearsay;
         self.bury(now, node, Belief::Left);
         if was_told {

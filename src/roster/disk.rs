@@ -17,12 +17,12 @@
 //! prove its identity. The node follows no symbolic links, and it does not write to files that
 //! another user has created.
 //!
-//! A separate thread writes the roster, because a write can fail or take seconds. The node's main
-//! thread passes each new copy of the roster ([`Image`]) to this thread, and does not wait. If the
-//! thread has not written the previous copy yet, the new copy replaces the previous one. So a slow
-//! disk costs the memory of one copy, and never delays the main thread. After a failed write, the
-//! thread tries again every [`RETRY_INTERVAL`]. If several writes fail one after another, the
-//! thread logs only the first failure.
+//! A separate thread writes the roster, because a write can fail or take seconds. The reactor
+//! passes each new copy of the roster ([`Image`]) to this thread, and does not wait. If the thread
+//! has not written the previous copy yet, the new copy replaces the previous one. So a slow disk
+//! costs the memory of one copy, and never delays the reactor. After a failed write, the thread
+//! tries again every [`RETRY_INTERVAL`]. If several writes fail one after another, the thread logs
+//! only the first failure.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -204,7 +204,8 @@ fn refuse(path: &Path, why: impl Into<String>) -> StartError {
 pub(crate) struct Writer {
     /// Passes the newest copy of the roster to the thread. `None` if there is nothing more to save.
     images: Mutex<Option<Sender<Image>>>,
-    /// The other end of `images`. A newer copy replaces the one that still waits there.
+    /// The receiving end of `images`. `save` uses it to remove a copy that the thread has not taken yet, so that a
+    /// newer copy can replace it.
     waiting: Receiver<Image>,
     pub(crate) counters: Arc<Counters>,
     thread: Mutex<Option<threads::Handle>>,

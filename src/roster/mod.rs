@@ -63,7 +63,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// The last record of a member that is gone.
 #[derive(Debug)]
 enum Last {
-    /// The table of members has the same record. To share it saves much memory if half of a large cluster fails.
+    /// The record comes from the member table of `membership`, and shares its memory with that table. This saves much
+    /// memory if half of a large cluster fails.
     Heard(Arc<VerifiedRecord>),
     /// The record comes from the roster file, and nobody has verified it.
     Restored(Box<(Record, SignedRecord)>),
@@ -134,9 +135,9 @@ impl Roster {
         }
     }
 
-    /// Adds an entry from a roster file. `record` is the decoded record of the entry, whose
-    /// signature nobody has verified yet. Returns `false` if the roster does not remember the
-    /// member, because it has been gone for too long.
+    /// Adds an entry from a roster file. `record` is the decoded record of the entry, whose signature nobody has
+    /// verified yet. Returns `false` if the roster does not remember the member, because the member has been gone for
+    /// too long or the roster is full.
     pub fn restore(&mut self, now: Instant, record: &Record, entry: &Entry) -> bool {
         let left = entry.status == MemberStatus::Left;
         let last = Last::Restored(Box::new((record.clone(), entry.record.clone())));
