@@ -5,13 +5,15 @@
 //! reports that the member is up. This file uses no socket, clock or thread. So a simulator can run
 //! a whole cluster in virtual time.
 //!
-//! **Records and syncs.** Each node signs a [`Record`] that describes the node itself. The version
-//! number of a record is its *incarnation*.
+//! **Records.** Each node signs a [`Record`] that describes the node itself. The version number of
+//! a record is its *incarnation*.
 //!
-//! **Syncs.** In a *sync*, a node asks a connected node for all records that it does not know. The
-//! question has a mark of 8 bytes for each member, and the answer has only what is missing. If the
-//! other node does not know all marks, it asks back, once. Peers of the first released version know
-//! no marks. To them, a question has all records, and so has their answer.
+//! **Syncs.** In a *sync*, a node asks a connected node for all records that it does not know. For
+//! each member that the asking node knows, the question contains a *mark*: 8 bytes that stand for
+//! the member's record and status. The answer contains only the records whose marks are missing. If
+//! the question has marks that the other node does not know, that node *asks back*: it starts one
+//! sync of its own. Peers of the first released version do not understand marks. A question to such
+//! a peer contains all records, and so does its answer.
 //!
 //! **New connections.** Both nodes send their own record. The handshake has proved who the peer is,
 //! so each node trusts this record. The node that dialled also starts a sync in two cases: it did
@@ -94,13 +96,13 @@ pub enum Action {
         /// The frames.
         frames: Vec<Control>,
     },
-    /// Send one half of a sync to the peer.
+    /// Send the question or the answer of a sync to the peer.
     SendSync {
         /// The connection.
         connection: ConnectionId,
-        /// The stream on which the peer has asked. `None` if this node asks. Then pass the peer's
-        /// answer to [`Cluster::handle_entries`] and [`Cluster::handle_sync`]. If there is none,
-        /// call [`Cluster::handle_sync_broken`].
+        /// The stream on which the peer has asked. `None` if this node asks. In that case, pass the
+        /// peer's answer to [`Cluster::handle_entries`] and [`Cluster::handle_sync`]. If no answer
+        /// comes, call [`Cluster::handle_sync_broken`].
         stream: Option<u64>,
         /// What this node knows already, if it asks.
         known: Known,
@@ -176,11 +178,12 @@ pub struct Cluster {
     /// Connected peers for which the cluster has not reported [`Event::Met`] yet. The stored time
     /// is the latest time for this event.
     unmet: BTreeMap<NodeId, Instant>,
-    /// When this node started a sync whose answer has not ended yet. Each connection has at most
-    /// one.
+    /// The start times of the syncs for whose complete answer this node still waits. Each
+    /// connection has at most one such sync.
     asked: BTreeMap<ConnectionId, Instant>,
-    /// The connections on which this node is going to start a sync, since when, and whether only
-    /// because the peer knows more; see [`Known::is_asked_back`].
+    /// The connections on which this node is going to start a sync. The time tells since when the
+    /// sync is wanted. The flag is true if the only reason is that the peer's own question had
+    /// unknown records; see [`Known::is_asked_back`].
     to_ask: BTreeMap<ConnectionId, (Instant, bool)>,
     /// Remembers dead members and members that left.
     pub roster: Roster,
@@ -262,8 +265,8 @@ impl Cluster {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
             self.queue_event_clock(connection);
-            // The peer asks back if it knows less. So it is enough if one of them starts a sync.
-            // This is the node that dialled.
+            // Only the node that dialled starts a sync. That is enough, because the peer starts a
+            // sync of its own if the question shows that the peer lacks records.
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.want_sync(now, connection, false);
             }
@@ -295,7 +298,7 @@ impl Cluster {
     }
 
     /// Handles the peer's answer to a health ping on this connection. The answer proves that the
-    /// main thread of the peer was running at the time `at`.
+    /// reactor of the peer was running at the time `at`.
     pub fn handle_answered(&mut self, now: Instant, connection: ConnectionId, at: Instant) {
         if let Some(peer) = self.peers.get(&connection) {
             self.swim.handle_peer_answered(now, peer, at);
@@ -361,7 +364,9 @@ impl Cluster {
             Control::Probe(seq) => self.queue(connection, vec![Control::ProbeAck(seq)]),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
-                // The peer may be the only one that can tell this new node who the members are.
+                // The peer ends the connection to make room. If a sync is planned on it, this node
+                // starts the sync now. A new node may have no other peer that can tell it who the
+                // members are.
                 self.start_sync(now, connection);
                 let reason = CloseReason::Peer(CloseCode::Duplicate);
                 self.mesh.give_way(now, connection, reason);
@@ -371,8 +376,8 @@ impl Cluster {
         }
     }
 
-    /// Handles records that the peer has sent in a sync. Then verify each `ForcedLeave` among them,
-    /// and pass it to [`Swim::handle_forced_leave`].
+    /// Handles records that the peer has sent in a sync. Afterwards, the caller must verify each
+    /// `ForcedLeave` among them, and pass it to [`Swim::handle_forced_leave`].
     pub fn handle_entries(
         &mut self,
         now: Instant,
@@ -395,8 +400,8 @@ impl Cluster {
         self.swim.handle_sync(now, &peer, entries);
     }
 
-    /// Handles the end of the peer's half of a sync. If the peer has asked, `stream` is the stream
-    /// for this node's answer, and `known` is what the peer knows already.
+    /// Handles the end of the peer's question or answer in a sync. If the peer has asked, `stream`
+    /// is the stream for this node's answer, and `known` is what the peer knows already.
     pub fn handle_sync(
         &mut self,
         now: Instant,
@@ -410,23 +415,28 @@ impl Cluster {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
         };
-        // So the events about the members in the list come before `Event::Started`.
+        // Queues the events about the received members now, so that they come before
+        // `Event::Started`.
         self.pass_on(now);
         self.note_who_left(now);
         let mut has_learnt = true;
         if stream.is_some() {
-            // Such a node knows only itself. A node of an earlier version sends no marks.
+            // A question has one mark for each member that the peer knows. So a peer with one mark
+            // is new, and knows only itself. A peer of an earlier version sends no marks.
             let is_new = known.marks.len() == 1;
             let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
             if is_new && self.swim.is_large() && self.swim.strain().is_high() {
-                // Hundreds of nodes may join through this busy one. So it tells them only whom to ask for the others.
+                // This node is busy, and hundreds of nodes may be joining through it. So it sends
+                // only its own record and those of the peer's near members. The peer can ask these
+                // members for the rest.
                 let near = self.mesh.near_members_of(&peer);
                 entries.retain(|entry| {
                     let node = &entry.record.record.node;
                     near.contains(node) || *node == self.swim.me().record.node
                 });
             }
-            // Otherwise, this node has nothing to learn from the peer.
+            // The peer's question counts as a completed sync for this node only if it shows that
+            // the peer knows nothing that this node lacks.
             has_learnt = !is_behind;
             if !known.is_asked_back {
                 self.queue_events(now, connection);
@@ -455,8 +465,9 @@ impl Cluster {
         self.asked.remove(&connection);
     }
 
-    /// Returns when and on which connection this node starts its next sync. It first waits for the
-    /// answer to the last one, because each answer makes the next ones shorter.
+    /// Returns when and on which connection this node starts its next sync. This node first waits
+    /// for the answer to its previous sync, because later answers can leave out the records that
+    /// this answer brings.
     fn next_sync(&self) -> Option<(Instant, ConnectionId)> {
         let patience = self.swim.strain().longer(ANSWER_PATIENCE);
         let last = self.asked.values().max().map(|at| *at + patience);
@@ -579,15 +590,16 @@ impl Cluster {
         denied
     }
 
-    /// Ends one of the connections in [`Mesh::spare`], because there are too many.
+    /// Ends one of the connections in [`Mesh::spare`], because this node has too many connections.
     pub fn give_way(&mut self, now: Instant, connection: ConnectionId) {
         self.queue(connection, vec![Control::GivesWay(true)]);
         let reason = CloseReason::Local(CloseCode::Duplicate);
         self.mesh.give_way(now, connection, reason);
     }
 
-    /// Starts a sync with a member soon. In a large cluster, few members are connected, and any of
-    /// them has the news. So this node then asks the next one in the order of the names.
+    /// Starts a sync with a member soon. If the member is not connected, this node asks the
+    /// connected peer that follows it in the order of names. This is usual in a large cluster,
+    /// where few members are connected and any of them has the news.
     pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
         let next = self.mesh.connected().find(|(other, _)| *other >= node);
         if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
@@ -846,8 +858,8 @@ impl Cluster {
         }
     }
 
-    /// Notes that this node must start a sync on this connection. `is_asked_back` is true if it does
-    /// so only because the peer has asked and knows more.
+    /// Notes that this node must start a sync on this connection. `is_asked_back` is true if the
+    /// only reason is that the peer's own question has shown records that this node lacks.
     fn want_sync(&mut self, now: Instant, connection: ConnectionId, is_asked_back: bool) {
         let (_, is_back) = self.to_ask.entry(connection).or_insert((now, true));
         *is_back &= is_asked_back;

@@ -1,7 +1,7 @@
 //! Stores what a node publishes about itself: members, connections, and whether the node is ready.
 //!
-//! The main thread of the node (the *reactor*) writes copies of its state into this module. Other threads
-//! read these copies. So neither side has to wait for the other.
+//! The reactor writes copies of its state into this module. Other threads read these copies. So neither side has to
+//! wait for the other.
 //!
 //! The table of nodes has one [`Row`] for each node. When a node changes, the reactor replaces only the row
 //! of that node. The reactor copies the whole table only if another thread is reading it at that moment.
@@ -73,14 +73,14 @@ pub(crate) enum Stage {
     Started,
     /// The node is leaving the cluster.
     Leaving,
-    /// The main thread of the node has panicked. The node cannot recover.
+    /// The reactor has panicked. The node cannot recover.
     Failed(String),
     /// The node has shut down.
     Stopped,
 }
 
-/// The published state of one node in the table. `member` is set if the list of members contains that node.
-/// `peer` is set if this process has a connection to that node, or wants one.
+/// The published state of one node in the table. `member` is set if the list of members contains that node. `peer` is
+/// set if the mesh knows that node, whether it is connected or not.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) member: Option<MemberInfo>,
@@ -116,7 +116,8 @@ type Rows = BTreeMap<NodeId, Arc<Row>>;
 /// a request for metrics takes only milliseconds, even in a large cluster.
 const MAX_PEERS_COUNTED: usize = 1_000;
 
-/// A thread that waits for members checks at this interval which applications they have.
+/// A waiting thread checks its condition at least this often, because nothing wakes it when the applications of a
+/// member change. A thread that waits for a connection also repeats its request at this interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// If an application needs a connection but does not wait for it, this node still tries to connect for this time.
@@ -164,7 +165,8 @@ impl Totals {
     }
 }
 
-/// Reads the statistics of a connection: `Connection::info` renews them, `Connection::last_info` costs nothing.
+/// A function that reads the statistics of a connection. `Connection::info` updates them first. `Connection::last_info`
+/// is cheaper, because it returns the last published ones.
 type ReadInfo = fn(&Connection) -> Arc<ConnectionInfo>;
 
 /// All published state of this node.
@@ -178,8 +180,8 @@ pub(crate) struct Snapshot {
     /// The number of such changes.
     changes: AtomicU64,
     rows: RwLock<Arc<Rows>>,
-    /// The number of members in `rows` that are alive, including this node. Threads can wait for a number, and look after
-    /// every change.
+    /// The number of members in `rows` that are alive, including this node. Threads that wait for a number of members
+    /// check it after every change, so they should not have to count the rows.
     alive: AtomicUsize,
     seeds: Mutex<Vec<SeedInfo>>,
     links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
@@ -189,8 +191,8 @@ pub(crate) struct Snapshot {
     closed: Mutex<VecDeque<ClosedConnection>>,
     /// The members to which applications need a connection, and until when.
     asked: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Wakes the reactor, so that it takes `asked`. An application can outlive the reactor, and must not keep its file
-    /// descriptor.
+    /// Wakes the reactor, so that it takes `asked`. The reference is weak, because an application can outlive the
+    /// reactor, and must not keep the waker's file descriptor open.
     pub(crate) reactor: OnceLock<Weak<Waker>>,
 }
 
@@ -349,7 +351,8 @@ impl Snapshot {
         self.peers.read().get(node).cloned()
     }
 
-    /// Asks the reactor for a connection to a member if this node has none and keeps none. Returns true in this case.
+    /// Asks the reactor for a connection to a member, if the member is not connected and this node connects to it only
+    /// on demand. Returns true in this case.
     pub(crate) fn ask(&self, to: &NodeId, deadline: Instant) -> bool {
         let is_missing = !self.peers.read().contains_key(to) && self.is_on_demand(to);
         if is_missing {
@@ -420,8 +423,9 @@ impl Snapshot {
         found.map_or_else(|| self.connection(to), Ok)
     }
 
-    /// Returns true if there is no connection to `to` yet, but one may come by `deadline`. Asks for it at `ask_at` and
-    /// again later, because a connection can give way before the caller has found it.
+    /// Returns true if there is no connection to `to` yet, but one may come by `deadline`. If the time `ask_at` has
+    /// come, asks the reactor for the connection, and sets `ask_at` to the time for the next request. One request is
+    /// not enough, because a new connection can end to make room before the caller has found it.
     pub(crate) fn is_coming(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
         if now >= deadline || self.peers.read().contains_key(to) {
@@ -464,7 +468,8 @@ impl Snapshot {
 
     /// Waits until there are more changes than `seen`, but not after `deadline`. Can return earlier.
     pub(crate) fn await_news(&self, seen: u64, deadline: Instant) {
-        // Nobody wakes this thread when the list of applications of a node changes. So it looks again.
+        // Nobody wakes this thread when the list of applications of a node changes. So the wait is short, and the
+        // caller then checks again.
         let until = deadline.min(now() + LOOK_AGAIN);
         let mut stage = self.stage.lock();
         if self.changes() == seen {
@@ -562,8 +567,8 @@ impl Snapshot {
         self.wait_until(reached, || self.missing(ready), timeout)
     }
 
-    /// Returns true if more than half of all nodes are alive. Nodes that have left do not count. Nodes that this node only
-    /// remembers from its state directory do.
+    /// Returns true if more than half of all nodes are alive. Nodes that have left do not count. Nodes that this node
+    /// only remembers from its state directory count as not alive.
     pub(crate) fn has_majority(&self) -> bool {
         let is_joining = self.stage() == Stage::Joining;
         let rows = self.rows();

@@ -9,8 +9,9 @@ use crate::names::NodeId;
 /// lease ends.
 const QUESTIONS: u64 = 5;
 
-/// The number of times that a node looks at its claims and votes in one lease time. The end of a lease is
-/// then noticed a fortieth late, which is still before another node can get the lease.
+/// The number of times that a node looks at its claims and votes in one lease time. So the node notices the
+/// end of its lease at most a fortieth of the lease time late. That is still before another node can get
+/// the lease.
 const TURNS: u64 = 40;
 
 /// The text for a voter that has not answered.
@@ -24,16 +25,18 @@ pub struct Claimed {
     pub holder: Option<NodeId>,
     /// This node holds the lease until this time. Zero while the claim waits.
     pub until: u64,
-    /// The core drops this value when the claim ends.
+    /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here, so
+    /// that the receiver learns of the end.
     pub token: Option<Box<dyn Any + Send>>,
-    /// The end of the vote of each voter that has voted for this claim.
+    /// For each voter that has voted for this claim, the time until which this node relies on the vote.
     votes: BTreeMap<NodeId, u64>,
 }
 
 impl Core {
     /// Begins to wait for a lease. Returns the fence of the claim.
     pub fn claim(&mut self, now: Now, name: &str) -> u64 {
-        // Two nodes can choose the same fence. The last digit of a clock helps them to differ next time.
+        // Two nodes can choose the same fence. Adding the last digit of the uptime makes it likely that
+        // their next fences differ.
         self.fence = self.fence.max(now.wall) + 1 + now.uptime % 10;
         let mut claimed = Claimed::default();
         claimed.claim.name = name.to_owned();
@@ -96,13 +99,15 @@ impl Core {
                 claimed.until = until.copied().filter(|it| *it > now.uptime).unwrap_or(0);
                 if is_waiting && claimed.until > 0 {
                     claimed.claim.held_since = now.wall.max(1);
-                    // The voters tell it to the nodes that wait.
+                    // Tells the voters at once that this node holds the lease. They pass this on to the
+                    // nodes that wait.
                     let claim = claimed.claim.clone();
                     self.ask(now, self.time, vec![claim]);
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // The claim cannot win. Fences from a voter with a quite wrong clock mean nothing.
+                // If the voter demands a higher fence, the claim cannot win, so this node ends it. This
+                // node ignores a demand that is too far in the future, because it comes from a wrong clock.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);

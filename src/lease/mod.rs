@@ -9,27 +9,30 @@
 //! them five times in each lease time. A question contains the time at which it was sent, and the
 //! answer repeats this time (`asker`).
 //!
-//! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the
-//! last question about the claim. When it ends, the voter votes for the claim with the lowest fence
-//! among those that wait, and tells its node (`voter`).
+//! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the last
+//! question about the claim. When the vote ends, the voter votes for the waiting claim with the lowest
+//! fence, and tells the node that made this claim (`voter`).
 //!
 //! **Why two nodes never hold one lease.** Two majorities have a voter in common, and this voter votes
 //! for one claim at a time. So it is enough that each vote ends for the asker before it ends for the
 //! voter:
 //!
-//! - The asker counts from the moment before it sent the question, and the voter from its arrival.
-//! - The asker counts on four fifths of the lease time. A host that corrects its clock may run fast or
-//!   slow by a twelfth (`maxslewrate` of chrony), and 4/5 is less than 11/13.
+//! - The *asker* is the node that sent the question. It measures the time of a vote from the moment before
+//!   sending. The voter measures it from the arrival of the question.
+//! - The asker relies on a vote for only 4/5 of the lease time. While a host corrects its clock, the clock
+//!   may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
+//!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
 //! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time.
-//! - A voter refuses a longer lease time than its own, because it would wait too briefly after a start.
-//! - A voter refuses a list of voters that differs from its own by more than one name, because only
-//!   then two majorities can have no voter in common.
-//! - An asker that gives votes back ends the claim. So late and repeated messages about the claim mean
-//!   nothing.
+//! - A voter refuses a longer lease time than its own. Such a vote could outlast the time for which the
+//!   voter waits after a restart.
+//! - A voter refuses a list of voters that differs from its own by more than one name. Majorities of such
+//!   lists might have no voter in common. With a difference of one name, they always have one.
+//! - An asker that gives votes back also ends the claim. So it ignores late and repeated answers about that
+//!   claim.
 //!
-//! **Why somebody gets it.** If several nodes ask at once, each of them may get some votes. The claim
-//! with the highest fence then stays, and the others end. Their nodes make new claims, which have higher
-//! fences and wait.
+//! **Why some node gets the lease.** If several nodes ask at once, each of them may get some votes. The
+//! claim with the highest fence then stays, and the others end. Their nodes make new claims, which have
+//! higher fences and wait.
 //!
 //! **Fence.** Each holder has a higher fence than all holders before. A voter remembers the fences of
 //! claims that have ended, and votes for higher ones only. The first fence of a claim is the time of day
@@ -70,10 +73,11 @@ struct Message {
     time: u64,
     #[prost(message, repeated, tag = "4")]
     claims: Vec<Claim>,
-    /// The reason why the voter does not vote, for people.
+    /// The reason why the voter does not vote, as a text for people to read.
     #[prost(string, tag = "5")]
     objection: String,
-    /// The process that asks. Otherwise, it could take an answer to an earlier process for its own.
+    /// The random number of the process that asks. The answer repeats it. Without it, a restarted node
+    /// could accept an answer that was meant for its earlier process.
     #[prost(uint64, tag = "6")]
     process: u64,
 }
@@ -81,7 +85,7 @@ struct Message {
 /// A claim to a lease.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Claim {
-    /// The name of the lease. Answers to claims do not contain the name.
+    /// The name of the lease. It is empty in the answer to a claim, because the fence identifies the claim.
     #[prost(string, tag = "1")]
     pub name: String,
     /// A process never uses a fence twice. So the fence also says which claim an answer is about.
@@ -93,7 +97,8 @@ pub struct Claim {
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     pub node: String,
-    /// In an answer, zero if the claim has the vote. Otherwise, only claims with a higher fence can get it.
+    /// In an answer, zero if the claim has the vote. Otherwise, a claim needs a fence above this value to
+    /// get the vote.
     #[prost(uint64, tag = "5")]
     least: u64,
 }
@@ -101,7 +106,7 @@ pub struct Claim {
 /// The part of a node that decides about leases. It has no socket, clock, thread or lock.
 #[derive(Debug, Default)]
 pub struct Core {
-    /// A random number.
+    /// A random number that tells this process from earlier processes of the same node.
     process: u64,
     voters: BTreeSet<NodeId>,
     /// The lease time in microseconds.
@@ -112,7 +117,7 @@ pub struct Core {
     /// claim cannot win. The node must then make a new one.
     pub claims: BTreeMap<u64, Claimed>,
     next_question: u64,
-    /// The last objections of the voters. They are empty if a voter votes.
+    /// For each voter, the latest reason why it does not vote. The text is empty if the voter votes.
     answers: BTreeMap<NodeId, String>,
     /// The leases that the voters have named since the last [`look`](Self::look).
     pub seen: BTreeSet<Claim>,
@@ -130,7 +135,8 @@ impl Core {
     pub fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
         Self {
             silent_until: now.uptime + time,
-            // This process does not know the fences of earlier ones. They are lower than this.
+            // This process does not know the fences for which earlier processes of this node have voted.
+            // Fences follow the time of day, so those fences are lower than this value.
             forgotten_fence: now.wall + time,
             process,
             voters,
@@ -140,7 +146,7 @@ impl Core {
     }
 
     /// Takes a message of another node. The caller must read the clocks after the message has arrived.
-    /// Ignores what is not a message.
+    /// Ignores bytes that cannot be decoded.
     pub fn handle_message(&mut self, now: Now, from: &NodeId, bytes: &[u8]) {
         match Message::decode(bytes) {
             Ok(question) if !question.voters.is_empty() => {

@@ -1,12 +1,12 @@
-//! Votes for one claim to each lease.
+//! The voter's side of leases: for each lease, it votes for one of the claims.
 
 use std::collections::BTreeMap;
 
 use super::{Claim, Core, Message, Now};
 use crate::names::NodeId;
 
-/// A voter takes no new claim of a node that has this number of claims. They need about 1 MiB. One
-/// question can contain as many.
+/// A voter takes no new claim from a node that already has this number of claims, which need about 1 MiB.
+/// It also reads at most this number of claims from one question.
 const MAX_CLAIMS: usize = 4_096;
 
 /// The maximum length of the name of a lease in bytes.
@@ -27,7 +27,8 @@ struct Waiting {
     held_since: u64,
 }
 
-/// All claims to one lease, by their fences. The first one has the vote until it ends.
+/// All claims to one lease, by their fences. The claim with the lowest fence has the vote until that claim
+/// ends.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     claims: BTreeMap<u64, Waiting>,
@@ -38,10 +39,10 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Tells the node that made a claim who has the vote.
+    /// Returns the answer to a claim: whether the claim has the vote, and which node holds the lease.
     fn answer(&self, process: u64, fence: u64) -> Claim {
         let chosen = self.claims.get(&self.choice.0);
-        // Another process can have the same fence.
+        // Compares the process too, because the claims of two processes can have the same fence.
         let is_chosen = self.choice.0 == fence && chosen.is_some_and(|it| it.process == process);
         let holder = chosen.filter(|it| it.held_since > 0);
         Claim {
@@ -70,7 +71,8 @@ impl Core {
                 fence: self.forgotten_fence,
                 ..Lease::default()
             });
-            // After a start, this voter does not know the holder. The holder has an old fence.
+            // A voter that has just started does not know the holder, whose fence is too low for a new
+            // claim. So while no claim has the vote, the voter takes the claim of a holder with any fence.
             let is_holder = claim.held_since > 0 && lease.choice.0 == 0;
             let is_new = !is_full && (is_holder || claim.fence > lease.fence);
             let known = lease.claims.get(&claim.fence);
@@ -117,10 +119,11 @@ impl Core {
         self.out.push_back((from.clone(), answer));
     }
 
-    /// Forgets claims that nobody has repeated in time, and votes for the first one to each lease. If another node has
-    /// the vote or the lease now, tells all nodes that wait.
+    /// Forgets claims that nobody has repeated in time, and gives the vote for each lease to the claim with
+    /// the lowest fence. If the vote or the holder has changed, tells all nodes that claim this lease.
     pub(super) fn settle(&mut self, now: Now) {
-        // A voter that has just started only listens. So it knows the holder when it votes.
+        // A voter that has just started collects claims, but does not vote yet. So it has heard from the
+        // current holder by the time of its first vote.
         let may_vote = now.uptime >= self.silent_until;
         self.leases.retain(|_, lease| {
             lease.claims.retain(|_, claim| claim.until > now.uptime);
@@ -150,7 +153,8 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // A question about all leases also finds lists that differ by one name.
+        // The two lists of voters may differ by one name. But a question about all leases, which has no
+        // claims, tolerates no difference. So its answer reveals even a difference of one name.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

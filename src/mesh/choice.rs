@@ -125,8 +125,9 @@ impl Mesh {
         let is_of_other = peer.boot.is_some_and(|known| known != boot);
         let is_crowded = peer.links.len() >= MAX_LINKS && !is_of_other;
         let is_counted = peer.links.is_empty() && !self.clingy.contains(node);
-        // The peer may already send requests on the connection, and a refusal would end them. So this node
-        // refuses it only if no other peer can make room, not even soon.
+        // The peer may already be sending requests on the new connection, and a refusal would end
+        // them. So at the limit, this node refuses the connection only if it needs all its other
+        // peers. A peer that it does not need can make room, now or soon.
         let can_make_room = || self.linked().iter().any(|other| !self.is_needed(other));
         let is_full = is_counted && self.has_reached_limit(0) && !can_make_room();
         Err(if *node == self.me && boot == self.boot {
@@ -241,8 +242,9 @@ impl Mesh {
         link.is_some_and(|link| link.side == Side::Dialed)
     }
 
-    /// Reports that `connection` is now in use. If the peer has left, `member_up` reports it later. A node
-    /// that has left can still run, and then closes each connection at once.
+    /// Reports that `connection` is now in use. If the peer has left the cluster, the report waits
+    /// until `member_up` finds the peer alive again. The reason is that a node that has left can
+    /// still run, and then closes each connection at once.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
@@ -275,22 +277,25 @@ impl Mesh {
         }
     }
 
-    /// Asks for room if this node is connected to too many peers. Two nodes that dial each other have two
-    /// connections for a moment, and the second one takes no room. Neither of them can end before the nodes
-    /// agree which one stays, so this node asks again whenever a connection ends.
+    /// Asks for room if this node is connected to too many peers. Two nodes that dial each other
+    /// have two connections for a moment, which count as one. Neither connection can make room
+    /// before the nodes agree which one stays. So this node checks again whenever it drains a
+    /// connection.
     fn make_room(&mut self) {
         if self.has_reached_limit(1) {
             self.actions.push_back(Action::MakeRoom);
         }
     }
 
-    /// Returns true if this node would be connected to as many peers as it may, with `fewer` less than now.
+    /// Returns true if the number of connected peers, minus `fewer`, has reached the limit of
+    /// connections.
     fn has_reached_limit(&self, fewer: usize) -> bool {
         let is_reached = |count: usize| count >= fewer && self.is_too_many(count - fewer);
         is_reached(self.up) && is_reached(self.linked().len())
     }
 
-    /// Returns true if this node keeps its connection to the peer although it has too many.
+    /// Returns true if this node keeps its connection to the peer even when there are too many
+    /// connections.
     fn is_needed(&self, node: &NodeId) -> bool {
         self.is_small() || self.clingy.contains(node) || self.near.contains(node)
     }
@@ -308,7 +313,8 @@ impl Mesh {
         })
     }
 
-    /// Drains the last connection to a peer. `reason` tells whether this node or the peer has too many.
+    /// Drains a connection to make room, without a new one to replace it. `reason` tells which node
+    /// has too many connections: this node (`Local`) or the peer (`Peer`).
     pub fn give_way(&mut self, now: Instant, connection: ConnectionId, reason: CloseReason) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
@@ -328,7 +334,8 @@ impl Mesh {
         self.drop_if_unneeded(&node);
     }
 
-    /// Notes whether a peer that is coming up has a version that knows nothing of
+    /// Notes whether a peer that has just finished its handshake runs an old version of nodosum. An
+    /// old version does not know that a connection can end to make room; see
     /// [`give_way`](Self::give_way).
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
         self.clingy.remove(node);
@@ -337,7 +344,8 @@ impl Mesh {
         }
     }
 
-    /// Returns true if [`handle_version`](Self::handle_version) has said that the peer is old.
+    /// Returns true if [`handle_version`](Self::handle_version) has noted that the peer runs an old
+    /// version of nodosum.
     pub fn is_old(&self, node: &NodeId) -> bool {
         self.clingy.contains(node)
     }

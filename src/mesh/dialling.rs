@@ -25,8 +25,9 @@
 //! - Gossip says that the peer has restarted or moved. Only a new handshake proves this.
 //! - The connection has encrypted nearly as many packets as its keys allow; see [`Mesh::replace`].
 //!
-//! **Large clusters.** There, this node dials only the near members, and those that an application
-//! asks for ([`Mesh::ask`]). An application does not wait for the other dials, nor for the lower id.
+//! **Large clusters.** In a large cluster, this node dials only the near members, and those that an
+//! application asks for ([`Mesh::ask`]). A dial for an application has slots of its own, so it does
+//! not wait for other dials. It also does not wait for the node with the lower id to dial first.
 
 use std::{
     net::SocketAddr,
@@ -50,8 +51,8 @@ pub(super) const SOON: Duration = Duration::from_millis(200);
 /// The maximum pause before the first dial of a peer that has died or left.
 const GONE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The maximum pause between dials of a dead member. After a network failure, all members that it
-/// separated are thus soon connected again.
+/// The maximum pause between dials of a dead member. So when a network failure ends, the members
+/// that were separated soon connect again.
 pub const DEAD_RETRY: Duration = Duration::from_secs(30);
 
 /// The maximum pause between dials of a member that left. Such a member may never come back, and a
@@ -70,11 +71,11 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// single failure does not count, because the peer may be starting.
 const FAILING: u32 = 2;
 
-/// While an application waits for a peer, this number of failures counts at most. The pauses between the
-/// dials are then below a second.
+/// While an application waits for a peer, the pause between dials stops growing after this number
+/// of failures. The pause then stays below a second.
 const FAILURES_WHILE_ASKED: u32 = 3;
 
-/// The maximum number of dials at the same time that applications have asked for. Each of them needs a
+/// The maximum number of dials for applications that run at the same time. Each dial needs a
 /// thread.
 const MAX_ASKED: usize = 256;
 
@@ -144,8 +145,8 @@ impl Peer {
         }
     }
 
-    /// Returns the maximum pause before the next dial of a peer that is gone. The pause is as long
-    /// as the absence so far.
+    /// Returns the maximum pause before the next dial of a peer that is gone. It equals the time
+    /// for which the peer has been gone, within a lower and an upper limit.
     pub(super) fn gone_pause(&self, now: Instant) -> Duration {
         let absence = self.gone_at.map(|at| now.saturating_duration_since(at));
         let most = if self.has_left {
@@ -170,8 +171,9 @@ impl Mesh {
         is_wanted && peer.dialing.is_none()
     }
 
-    /// Dials a living member now, because an application needs a connection to it. Goes on until this
-    /// succeeds, or until `until`. If an earlier dial has failed, its pause still counts.
+    /// Dials a living member now, because an application needs a connection to it. Repeats the dial
+    /// until it succeeds, or until the time `until`. If an earlier dial has failed, this node first
+    /// waits for the end of the pause after that failure.
     pub fn ask(&mut self, now: Instant, node: &NodeId, until: Instant) {
         let peer = self.peers.get_mut(node);
         let is_missed =
@@ -199,8 +201,8 @@ impl Mesh {
         if pace == Pace::Soon {
             peer.grace_until = None;
         }
-        // After its return, the peer may not know this node. So this node does not wait for a dial
-        // from the peer.
+        // A peer that is gone may not know this node when it comes back. So this node does not wait
+        // for a dial from such a peer.
         let grace_until = peer.grace_until.filter(|_| peer.kind != PeerKind::Gone);
         let rng = &mut self.rng;
         let delay = match pace {
@@ -218,7 +220,8 @@ impl Mesh {
                 backoff(rng, peer.failures.min(FAILURES_WHILE_ASKED))
             }
             Pace::Soon | Pace::Backoff => backoff(rng, peer.failures),
-            // Otherwise, nodes that started together would always dial at the same time.
+            // The pause is random. Otherwise, nodes that started together would always dial at the
+            // same time.
             Pace::Slow => rng.between(BACKOFF_MAX, BACKOFF_MAX + BACKOFF_MAX / 4),
         };
         let due = (now + delay).max(grace_until.unwrap_or(now));
@@ -252,7 +255,9 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // With more dials than room, each new connection would give way to the next ones before it is used.
+        // Limits the dials for applications to half of `max_connections`. With more dials than
+        // room, this node would end each new connection before its first use, to make room for the
+        // next ones.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,
@@ -264,13 +269,15 @@ impl Mesh {
         open.filter_map(|(index, _)| index.first())
     }
 
-    /// Returns true if this node has no room for another connection, and none can make room. Dials take
-    /// no room. Otherwise the dial of a crashed node could keep an application waiting.
+    /// Returns true if this node has no room for another connection, and can spare none of its
+    /// connections. Dials in progress do not count. Otherwise, a dial to a crashed node could take
+    /// the room for which an application waits.
     pub(super) fn is_full(&self) -> bool {
         self.is_too_many(self.up) && self.spare().next().is_none()
     }
 
-    /// Returns true if there would be no room for another connection if there were `count` now.
+    /// Returns true if `count` connections leave no room for another one. Peers that run an old
+    /// version (`clingy`) do not count towards the limit.
     pub(super) fn is_too_many(&self, count: usize) -> bool {
         let clingy = || {
             let clingy = self.clingy.iter();
@@ -289,7 +296,8 @@ impl Mesh {
             };
             self.set_due(&node, None);
             if !self.wants_dial(now, &node, &self.peers[&node]) {
-                // Another member is nearer now, or the application has stopped waiting.
+                // The dial is no longer wanted. For example, the peer is no longer a near member,
+                // or the application has stopped waiting.
                 self.drop_if_unneeded(&node);
             } else if self.is_addr_taken(&node) {
                 self.schedule(now, &node, Pace::Slow);

@@ -13,9 +13,10 @@
 //! other. A drained connection gets no new work, and the caller ends it when its work is done. A
 //! *link* is a connection that is up and not drained.
 //!
-//! If the cluster has at most [`Config::max_connections`] members, this node keeps a connection to each
-//! other one. In a larger cluster, it keeps connections only to a few members, which `near` chooses. It connects to another
-//! member when an application needs that, and drains the connection when others need the room.
+//! If the cluster has at most [`Config::max_connections`] members, this node keeps a connection to
+//! each other one. In a larger cluster, it keeps connections only to a few members, which the
+//! module `near` chooses. It connects to any other member only when an application needs that
+//! member. It drains such a connection when it needs room for a new one.
 
 mod choice;
 mod dialling;
@@ -72,12 +73,15 @@ pub struct Config {
     /// than most outages. The time counts only while this node runs.
     pub remember_for: Duration,
     /// The maximum number of open connections. If the cluster has more members, this node keeps
-    /// connections only to the near ones, and opens others when applications need them. Another
-    /// connection then makes room. If none can, this node refuses connections from new peers with
+    /// connections only to the near ones, and opens others when applications need them. At the
+    /// limit, this node ends the one that applications have not used for the longest time. If it
+    /// can spare no connection, this node refuses connections from new peers with
     /// `CloseCode::Overloaded`.
     pub max_connections: usize,
-    /// The maximum number of members, former members and hints that [`Mesh`] stores. This node does
-    /// not dial further ones. There is room for all members and for all that the roster remembers.
+    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node neither stores
+    /// nor dials further former members and hints (unverified addresses). It always stores living
+    /// members. The default has room for all members, and for all former members that the roster
+    /// remembers.
     pub max_peers: usize,
     /// The maximum number of hints. A hint is the address of a node that this node has heard about,
     /// but cannot verify yet. At this limit, this node ignores new hints, because it will hear them
@@ -213,7 +217,8 @@ pub enum Event {
 enum Phase {
     Dialing(Dial),
     Up(Link),
-    /// Another connection to this peer has replaced the connection, which finishes its work.
+    /// The connection to this peer only finishes its work. Another connection has replaced it, or
+    /// one of the two nodes has too many connections.
     Draining(NodeId),
     /// This node has closed the connection, but the connection has not ended yet.
     Ending,
@@ -257,14 +262,16 @@ pub struct Mesh {
     boot: BootId,
     rng: Rng,
     last_connection: ConnectionId,
-    /// The boxes keep the tree small, whose nodes are half empty.
+    /// The peers are boxed to save memory: about half of the slots in a `BTreeMap` are empty, and
+    /// each slot is as large as a value.
     peers: BTreeMap<NodeId, Box<Peer>>,
     /// The number of members that are alive, without this node.
     living: usize,
     near: Near,
-    /// The peers with an old version. They dial every member again and again. So connections to them do
-    /// not count towards the limit, and never end to make room. Each of them has a certificate of the
-    /// cluster, so there are not many.
+    /// The peers that run an old version of nodosum, which dials every member again and again. So
+    /// connections to them do not count towards `max_connections`, and this node never ends one to
+    /// make room. Strangers cannot fill this set, because each peer needs a certificate of the
+    /// cluster.
     clingy: BTreeSet<NodeId>,
     connections: BTreeMap<ConnectionId, Phase>,
     /// The number of links to all peers together. A link is an open connection that can get new
@@ -365,8 +372,9 @@ impl Mesh {
         if let Some(seed) = &seed
             && is_connected
         {
-            // This dial only had to find out who is there. The peer does not use the connection yet,
-            // because this node has not accepted it.
+            // The seed leads to a peer that is already connected, so the new connection is not
+            // needed. Closing it loses no data: a dialled peer uses a connection only after this
+            // node has accepted it.
             self.close(connection, CloseCode::Duplicate);
             self.seed_answered(now, seed, node, false);
         } else if let Err((code, reason)) = self.check(node, connection, boot) {
@@ -455,8 +463,8 @@ impl Mesh {
         dials.chain(self.next_seed()).min()
     }
 
-    /// Returns the boot id that the node had on its newest connection. A node gets a new boot id
-    /// when its process restarts.
+    /// Returns the boot id that `node` had on its newest connection. A node gets a new boot id when
+    /// its process restarts.
     pub fn life(&self, node: &NodeId) -> Option<BootId> {
         self.peers.get(node)?.boot
     }
@@ -482,12 +490,14 @@ impl Mesh {
 
     /// Returns the connected peers, each with the connection on which this node sends to the peer.
     pub fn connected(&self) -> impl Iterator<Item = (&NodeId, ConnectionId)> {
-        // Many callers never take an item, so the set is made only for the first one.
+        // Builds the set of peers only when the caller takes the first item, because many callers
+        // never take one.
         let linked = std::iter::once_with(|| self.linked()).flatten();
         linked.filter_map(|node| Some((node, self.connection_to(node)?)))
     }
 
-    /// Returns the peers that have a link. Looks at the connections, because a node can know thousands of peers.
+    /// Returns the peers that have a link. Searches the connections and not `peers`, which can have
+    /// thousands of entries.
     fn linked(&self) -> BTreeSet<&NodeId> {
         let links = self.connections.keys().filter_map(|id| self.link(*id));
         links.map(|link| &link.node).collect()

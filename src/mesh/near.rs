@@ -3,15 +3,16 @@
 //!
 //! All living members stand on several rings, in a different order on each. The place of a member
 //! follows from its name, so all nodes find the same order. On each ring, a node is near to the
-//! member before it and to the member after it. So two members agree whether they are near. One ring
-//! connects the whole cluster. The others keep the ways short, and the cluster connected when
-//! several members fail together.
+//! member before it and to the member after it. So two members agree on whether they are near to
+//! each other. One ring is enough to connect the whole cluster. The other rings shorten the paths
+//! between members, and keep the cluster connected when several members fail together.
 
 use crate::{names::NodeId, pure::Rng};
 
 /// The maximum number of rings. A node then has at most 8 near members. If half of all members fail
-/// at the same moment, one of 256 nodes loses all of them, and soon finds the next ones. With more
-/// rings, nodes that join a large cluster together would spend much of their time on handshakes.
+/// at the same moment, one node in 256 loses all its near members, and soon finds the next members
+/// on the rings. With more rings, nodes that join a large cluster together would spend much of
+/// their time on handshakes.
 const RINGS: usize = 4;
 
 /// The place of a node on each ring.
@@ -21,12 +22,14 @@ type Places = [u32; RINGS];
 #[derive(Debug)]
 pub(super) struct Near {
     own: Places,
-    /// For each ring: the distance to the next member in both directions, and its name.
+    /// For each ring, the nearest member in each of the two directions: its distance and its name.
     next: Vec<[Option<(u32, NodeId)>; 2]>,
 }
 
 impl Near {
-    /// Near members take up at most two thirds of `max_connections`. The others are for applications.
+    /// Chooses the number of rings so that near members take up at most two thirds of
+    /// `max_connections`. The remaining connections are for applications. There is always at least
+    /// one ring.
     pub(super) fn new(me: &NodeId, max_connections: usize) -> Self {
         let rings = (max_connections / 3).clamp(1, RINGS);
         Self {
@@ -41,13 +44,14 @@ impl Near {
         sides.any(|(next, there)| next.as_ref().is_none_or(|(nearest, _)| there <= *nearest))
     }
 
-    /// Returns the members next to this node, some of them several times.
+    /// Returns the members next to this node. A member can appear several times, once for each ring
+    /// and direction in which it is the nearest.
     pub(super) fn members(&self) -> impl Iterator<Item = &NodeId> {
         let next = self.next.iter().flatten().flatten();
         next.map(|(_, node)| node)
     }
 
-    /// Adds a living member. Returns the members whose place it takes.
+    /// Adds a living member. Returns the members that it displaces as the nearest on a ring.
     pub(super) fn add(&mut self, node: &NodeId) -> Vec<NodeId> {
         let distances = self.distances(node);
         let mut displaced = Vec::new();
@@ -78,7 +82,8 @@ impl Near {
     }
 }
 
-/// Returns the place of a node on each ring. All versions and all machines must calculate the same.
+/// Returns the place of a node on each ring. The result must be the same in all versions and on all
+/// machines, so that nodes agree on who is near.
 fn places(node: &NodeId) -> Places {
     // The hash FNV-1a of the name.
     let hash = node

@@ -74,11 +74,13 @@ pub(super) struct Peer {
     /// True if the peer has ended the last connection to make room. This node then dials the peer
     /// only for an application.
     pub(super) has_given_way: bool,
-    /// Most members of a large cluster are never dialled, so the first change allocates this part.
+    /// `None` until one of its fields is first changed. This saves memory, because most members of
+    /// a large cluster are never dialled.
     contact: Option<Box<Contact>>,
 }
 
-/// What this node knows of a peer from dials and connections. Its fields can be used like those of [`Peer`].
+/// What this node knows of a peer from dials and connections. [`Peer`] dereferences to this type,
+/// so `peer.links` reaches a field here.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
@@ -112,7 +114,8 @@ pub(super) struct Contact {
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
     pub(super) dials: u64,
     pub(super) last_error: Option<String>,
-    /// Until this time, an application needs a connection to the peer. `None` while there is one.
+    /// Until this time, an application needs a connection to the peer. A new connection resets the
+    /// field to `None`.
     pub(super) asked_until: Option<Instant>,
 }
 
@@ -161,7 +164,8 @@ impl Mesh {
         if *node == self.me {
             return;
         }
-        // The list of members has a limit of its own. So peers that are gone never keep out those that are alive.
+        // Adds the member regardless of `max_peers`, so that peers that are gone cannot keep out a
+        // living one. The list of members has a limit of its own.
         self.peers.entry(node.clone()).or_default();
         let grace = self.draw_grace(now, node);
         let mut links = self.links(node).iter();
@@ -204,9 +208,10 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Handles a member that died or left. This node soon dials the member, and then after growing
-    /// pauses. A farewell only means that nobody needs to wait for the member. If all nodes stop
-    /// together and start again, each of them has heard the farewells of the others.
+    /// Handles a member that died or left. This node dials the member soon, and then again after
+    /// growing pauses. It also dials a member that left, because leaving only means that nobody
+    /// needs to wait for the member. If all nodes stop together, each of them hears that the others
+    /// left. They must still find each other when they start again.
     pub fn member_gone(&mut self, now: Instant, node: &NodeId, has_left: bool) {
         let kind = self.kind_of(node);
         if !kind.is_member() {
@@ -224,8 +229,8 @@ impl Mesh {
         self.schedule(now, node, Pace::Backoff);
     }
 
-    /// Handles the change of a member to alive, or from alive to another kind. This can change to which
-    /// members this node keeps connections.
+    /// Handles a member that has become alive, or is no longer alive. The change can make other
+    /// members near or far, so this function plans their dials again.
     fn on_population(&mut self, now: Instant, node: &NodeId, is_alive: bool) {
         let was_small = self.is_small();
         let mut affected = Vec::new();
@@ -250,8 +255,9 @@ impl Mesh {
         }
     }
 
-    /// Returns true if this node can be connected to all living members, with room for one more node.
-    /// Without this room, two parts of a cluster could refuse each other after a partition.
+    /// Returns true if this node can be connected to all living members, with room for one more
+    /// node. Without this room, two parts of a cluster could refuse each other's connections when a
+    /// partition ends.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
     }

@@ -8,10 +8,10 @@
 //!
 //! **Pauses.** This node tries every seed again and again, for as long as it runs. A seed can lead
 //! to another node each time, for example through a load balancer. So parts of a cluster that have
-//! lost each other, or have never met, find each other. The pauses grow with the number of connected
-//! peers. All nodes together thus try a seed every [`SEED_INTERVAL`], however many they are.
-//! Without any peer, the pauses are short at first, and grow with every failure up to 10 s, or up to
-//! 2 s while the host name is unknown.
+//! lost each other, or have never met, find each other. The pauses grow with the number of
+//! connected peers. So a seed gets about one attempt in each [`SEED_INTERVAL`] from the whole
+//! cluster, whatever its size. Without any peer, the pauses are short at first, and grow with every
+//! failure up to 10 s, or up to 2 s while the host name is unknown.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,14 +31,16 @@ use crate::{
     wire::close::CloseReason,
 };
 
-/// The mean time between two attempts to reach a seed, if all connected nodes together are counted.
+/// The mean time between two attempts that one seed gets from the whole cluster. The more nodes
+/// there are, the longer each of them pauses.
 pub const SEED_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The time limit for the look-up of a seed's host name. After this time, the attempt to reach the
 /// seed has failed.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest pause of a node without peers before it looks up an unknown host name again.
+/// If the look-up of a seed's host name finds no address, a node without peers repeats it after at
+/// most this time.
 const UNKNOWN_RETRY: Duration = Duration::from_secs(2);
 
 /// The maximum number of addresses that this node considers in one attempt to reach a seed. Some
@@ -52,8 +54,9 @@ const MAX_ROUNDS: usize = 64;
 /// can try every seed several times.
 const ALONE_AFTER: Duration = Duration::from_secs(15);
 
-/// A node that ends a connection within this time is no peer, because it refuses this node. For
-/// example, a copy of this node may have taken its place.
+/// A connection that ends within this time counts as a refusal, so it does not delay
+/// [`Event::Alone`]. For example, the other node may refuse this one because a second process uses
+/// the same node id.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a node that stays without peers waits before it reports [`Event::Alone`] again.
@@ -78,7 +81,7 @@ struct Seed {
     state: SeedState,
     /// When `state` began.
     since: Option<Instant>,
-    /// A random number, which decides the length of the pause.
+    /// A random number, which decides the length of the pause before the next attempt.
     chance: u64,
     /// The addresses that this node has not dialled yet in the current attempt.
     untried: VecDeque<SocketAddr>,
@@ -90,8 +93,8 @@ struct Seed {
     error: Option<String>,
     node: Option<NodeId>,
     /// The number of failed attempts since a connection to `node` last proved stable. A connection
-    /// that soon ended also counts. Otherwise, this node would dial a node that closes every
-    /// connection many times a second.
+    /// that soon ended also counts. Otherwise, if a node closed every connection, this node would
+    /// dial it many times a second.
     failures: u32,
     last_error: Option<String>,
 }
@@ -246,7 +249,8 @@ impl Mesh {
             error = Some("the member there is not connected".to_owned());
         }
         if self.up > 0 {
-            // This node dials its members anyway, each at the right time.
+            // Skips the addresses of this node and of living members. The module `dialling` decides
+            // when to dial a member.
             addrs.retain(|addr| *addr != self.addr && !is_member(addr));
         }
         let seed = self.seeds.seed_mut(name);
@@ -272,8 +276,9 @@ impl Mesh {
             peer.is_some_and(|peer| self.is_reached(node, peer))
         };
         self.seeds.table.iter().map(move |(name, seed)| {
-            // The first nodes of a cluster refuse each other's dials while they start. Then one of
-            // them dials the other, and the seed is no trouble any more.
+            // A seed also counts as connected if a reached peer has its address. The dial of a seed
+            // can fail while the first nodes of a cluster start, and the seed's node can then dial
+            // this node. The earlier failure no longer matters.
             let there = || self.peer_at(name.parse().ok()?);
             let connected = seed.node.as_ref().filter(is_connected).cloned();
             let connected = connected.or_else(there);
@@ -296,8 +301,8 @@ impl Mesh {
         seeds.filter_map(|seed| self.seed_due(seed)).min()
     }
 
-    /// Returns when this node must look after the seed again. While this node waits, the result
-    /// changes with the number of connected peers.
+    /// Returns when the next attempt to reach the seed begins, or when the look-up of its name
+    /// times out. The pause between two attempts changes with the number of connected peers.
     fn seed_due(&self, seed: &Seed) -> Option<Instant> {
         let mut rng = Rng::new(seed.chance);
         let pause = match seed.state {
@@ -308,7 +313,8 @@ impl Mesh {
             SeedState::Resolving => RESOLVE_TIMEOUT,
             SeedState::Waiting if self.up == 0 && !self.has_prospects() => {
                 let pause = backoff(&mut rng, seed.failures.saturating_sub(1));
-                // A look-up costs the other nodes nothing, and a name can appear at any time.
+                // The pause stays short while the host name has no address. The name can get one at
+                // any time, and a look-up costs the other nodes nothing.
                 let longest = seed.is_unknown.then_some(UNKNOWN_RETRY);
                 pause.min(longest.unwrap_or(pause))
             }
@@ -320,8 +326,9 @@ impl Mesh {
         Some(seed.since? + pause)
     }
 
-    /// Returns true if this node may soon be connected without its seeds. In a large cluster, a seed ends the connection to a
-    /// new node as soon as it has told who the members are.
+    /// Returns true if this node may soon be connected without its seeds. In a large cluster, a
+    /// seed ends its connection to a new node as soon as it has sent the members. The new node then
+    /// has no peer for a moment, but is about to dial these members.
     fn has_prospects(&self) -> bool {
         let is_draining = |phase: &Phase| matches!(phase, Phase::Draining(_));
         let fresh = DialClass::Fresh as usize;
@@ -492,14 +499,16 @@ impl Mesh {
         }));
     }
 
-    /// Returns the reached peer that has this address, or `None` if there is no such peer.
+    /// Returns the peer that has this address, if [`is_reached`](Self::is_reached) is true for that
+    /// peer.
     pub(super) fn peer_at(&self, addr: SocketAddr) -> Option<NodeId> {
         let mut peers = self.peers.iter();
         let there = peers.find(|(node, it)| it.addr == Some(addr) && self.is_reached(node, it));
         there.map(|(node, _)| node.clone())
     }
 
-    /// Returns true if the peer is connected, or lives and needs no connection to this node.
+    /// Returns true if the peer is connected. A living member to which this node connects only on
+    /// demand also counts, as long as this node has a link to any peer.
     fn is_reached(&self, node: &NodeId, peer: &Peer) -> bool {
         let is_free = || peer.kind == PeerKind::Alive && self.up > 0 && !self.keeps(node, peer);
         !peer.links.is_empty() || is_free()

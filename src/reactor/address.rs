@@ -1,8 +1,9 @@
-//! Keeps the address right that this node tells others, if its settings do not fix it.
+//! Keeps this node's advertised address up to date, unless the settings contain a fixed address.
 //!
-//! If the node is bound to an unspecified address such as `0.0.0.0`, it first tells others a guess. The first peer
-//! settles the address: it is the one from which this node reaches that peer. If the host later loses this address, the
-//! next peer settles it again. If the settings name a host instead, the node looks up this name again and again.
+//! If the node is bound to an unspecified address such as `0.0.0.0`, it first tells others a guess. The first
+//! connection *settles* the address: this node takes the local address from which it reaches that peer. If the host
+//! later loses this address, the next connection settles it again. If the settings name a host instead, the node looks
+//! up this name again and again.
 
 use std::{
     net::SocketAddr,
@@ -11,13 +12,14 @@ use std::{
 
 use crate::{names::canonical, reactor::Reactor, sys::address};
 
-/// The time between two look-ups of this node's own name. Until the next one, others dial an address that has changed.
+/// The time between two look-ups of this node's own name. If the name gets a new address, other nodes dial the old
+/// address until the next look-up.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the address comes from that this node tells others.
+/// The origin of the address that this node advertises.
 #[derive(Debug, Default)]
 pub(crate) enum Source {
-    /// The settings contain it.
+    /// The settings contain the address.
     #[default]
     Settings,
     Routes {
@@ -41,7 +43,8 @@ pub(crate) struct Advertised {
 }
 
 impl Reactor {
-    /// Settles the address of this node after it has reached a peer at `peer`.
+    /// Advertises the local address from which this host reaches `peer`. Does so only if the current address is a
+    /// guess, or if the host has lost it.
     pub(super) fn settle_address(&mut self, now: Instant, peer: SocketAddr) {
         let own = self.cluster.swim.me().record.quic_addr;
         if let Source::Routes { is_settled } = &mut self.advertised.source
@@ -86,7 +89,8 @@ impl Reactor {
         match result {
             Ok(addrs) => {
                 let same = addrs.iter().find(|addr| addr.is_ipv4() == own.is_ipv4());
-                // The name can have several addresses, in a new order each time.
+                // Keeps the current address as long as the name has it. The name can have several addresses, in a new
+                // order each time.
                 if let Some(addr) = same.or_else(|| addrs.first())
                     && !addrs.contains(&own)
                 {

@@ -1,4 +1,4 @@
-//! Runs the calls of other threads, such as join, leave and shutdown, on the main thread of the node.
+//! Runs the calls of other threads, such as join, leave and shutdown, on the reactor thread.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +22,8 @@ use crate::{
     trust::Identity,
 };
 
-/// The maximum time in one turn of the main thread's loop for calls from other threads, and for reports from
-/// connections. Without this limit, many of them could delay gossip.
+/// The maximum time in one turn of the reactor's loop for calls from other threads, and for reports from connections.
+/// Without this limit, many of them could delay gossip.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 
 /// The maximum number of peers that get this node's new certificate immediately. Each of them also gets the whole
@@ -33,7 +33,7 @@ const MAX_RENEWAL_SYNCS: usize = 16;
 /// How long a shutdown waits at most until all connections have ended.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A call from another thread. The main thread runs all calls in the order in which they arrive.
+/// A call from another thread. The reactor runs all calls in the order in which they arrive.
 pub(crate) type Command = Box<dyn FnOnce(&mut Reactor, Instant) + Send>;
 
 /// The result of [`Node::leave`](crate::Node::leave).
@@ -78,8 +78,8 @@ impl Reactor {
         })
     }
 
-    /// Dials the members to which applications need a connection. In a large cluster, also publishes the names of this
-    /// node's applications for the members that are not connected.
+    /// Dials the members to which applications need a connection. In a large cluster, also puts the names of this
+    /// node's applications into its record, so that members without a connection learn them.
     pub(super) fn serve_far_members(&mut self, now: Instant) {
         for (node, until) in self.shared.snapshot.take_asked() {
             self.cluster.mesh.ask(now, &node, until);
@@ -156,7 +156,8 @@ impl Reactor {
         let mut tags = self.cluster.swim.me().record.tags.clone();
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
-        // The names of the applications may fit into the record now.
+        // Tags and the names of applications share the room in the record. Names that did not fit may fit now, so this
+        // makes `serve_far_members` set them again.
         self.told_apps = 0;
         // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
         self.carry_out_all(now);
@@ -223,14 +224,14 @@ impl Reactor {
         });
     }
 
-    /// Closes every connection and then ends the main thread. The reply contains the names of the connection threads
+    /// Closes every connection and then ends the reactor thread. The reply contains the names of the connection threads
     /// that have not ended in time. If `silently` is true, this node tells its peers nothing, like a process that was
     /// killed.
     pub(crate) fn shut_down(&mut self, now: Instant, silently: bool, reply: Sender<Vec<String>>) {
         log::debug!(target: "node", node:% = self.shared.node; "closing connections");
         self.endpoint.stop_accepting();
         self.cluster.mesh.stop();
-        // So the roster contains the members that died or left just now.
+        // Passes on the waiting events first, so that the saved roster contains the members that died or left just now.
         self.cluster.pass_on(now);
         self.shutdown = Some((now + CLOSE_PATIENCE, reply));
         if !silently && self.cluster.roster.is_changed() {

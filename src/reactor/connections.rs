@@ -1,5 +1,5 @@
-//! Opens and closes connections, and handles what they report to the main thread of the node. A report is a [`Notice`].
-//! It can contain a control frame ([`Control`]) from a peer.
+//! Opens and closes connections, and handles what they report to the reactor. A report is a [`Notice`]. It can contain
+//! a control frame ([`Control`]) from a peer.
 
 use std::{
     net::SocketAddr,
@@ -55,7 +55,7 @@ impl Reactor {
                 cluster.mesh.handle_version(&peer, is_old);
                 let is_kept =
                     cluster.handle_up(now, connection, &peer, boot, side, addr, rings_differ);
-                // These records have waited for the certificate.
+                // These records arrived earlier, and could not be verified without the peer's certificate.
                 for record in self.verifier.take_verified(&fingerprint.0) {
                     cluster.swim.handle_heard(now, &peer, record);
                 }
@@ -268,7 +268,8 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
-    /// Ends the connection that applications have not used for the longest time. A new connection counts as used.
+    /// Ends the spare connection that applications have not used for the longest time. A new connection counts as just
+    /// used.
     fn make_room(&mut self, now: Instant) {
         let unused_for = |id: &ConnectionId| {
             let link = self.endpoint.connection(*id);
@@ -289,7 +290,7 @@ impl Reactor {
                 };
                 let old = self.shared.snapshot.peer(&node).map(|old| old.past());
                 let name = full_name(&node, &self.shared.cluster);
-                // Connections on demand come and go all the time.
+                // Connections on demand get only the level DEBUG, because they come and go all the time.
                 let is_kept = self.cluster.mesh.peer(&node).is_some_and(|it| it.is_kept);
                 let level = match is_kept && old.is_none() {
                     true => log::Level::Info,

@@ -45,10 +45,10 @@ pub struct Moment {
     pub connection: ConnectionInfo,
 }
 
-/// The latest change of each member to each status.
+/// For each member and status, the state of the connection when the member last got this status.
 pub(super) type Moments = BTreeMap<(NodeId, MemberStatus), Moment>;
 
-/// Remembers the latest change of a member to this status.
+/// Remembers the state of the connection at the moment when a member got this status.
 fn note(moments: &mut Moments, node: &NodeId, status: MemberStatus, moment: Moment) {
     moments.insert((node.clone(), status), moment);
     if moments.len() > MAX_MOMENTS

@@ -18,24 +18,25 @@ use crate::{
     wire::record::{Signed, SignedRecord, VerifiedRecord},
 };
 
-/// The maximum number of gossip datagrams that the main thread reads in one turn of its loop.
+/// The maximum number of gossip datagrams that the reactor reads in one turn of its loop.
 const GOSSIP_BUDGET: usize = 256;
-/// The maximum number of datagrams that the main thread reads from the QUIC listener in one turn of its loop.
+/// The maximum number of datagrams that the reactor reads from the QUIC listener in one turn of its loop.
 const LISTENER_BUDGET: usize = 64;
 
 /// The maximum size of a gossip datagram that this node can read. Nodes of this version send at most 1,200 bytes.
 const MAX_GOSSIP_BYTES: usize = 2_048;
 
-/// The maximum time for gossip in one turn of the main thread's loop. Verifying a signature is slow. So without this
-/// limit, a member could block the main thread by sending many signatures.
+/// The maximum time for gossip in one turn of the reactor's loop. Verifying a signature is slow. So without this limit,
+/// a member could block the reactor by sending many signatures.
 const GOSSIP_TIME: Duration = Duration::from_millis(10);
 
 /// The maximum number of forced leaves that this node verifies from one datagram. A *forced leave* is a signed
 /// statement that removes a dead member. Normal datagrams have room for about eight.
 const MAX_FORCED_LEAVES: usize = 8;
 
-/// If this node does not know the key of a member's gossip, it asks this member for its keys at most once in 10 s. In
-/// this time, it asks at most eight members. A single answer is usually enough, because all members have the same keys.
+/// If a member's gossip is encrypted with an unknown key, this node starts a sync to get the key. It does so at most
+/// once in 10 s for each member, and for at most eight members in this time. A single answer is usually enough, because
+/// all members have the same keys.
 const KEY_SYNCS: Limit = ("key sync", Duration::from_secs(10), 8);
 
 impl Reactor {
@@ -203,8 +204,8 @@ impl Reactor {
     }
 
     pub(super) fn send_gossip(&mut self, transmit: &membership::Transmit) {
-        // Without a gossip key, this node cannot encrypt the datagram. The receiver may have left the cluster in the
-        // meantime.
+        // Drops the datagram if this node has no gossip key to encrypt it, or if the receiver is no longer in the list
+        // of members.
         let member = self.cluster.swim.member(&transmit.to);
         let Some((key, member)) = self.keyring.send_key().zip(member) else {
             self.shared.counts.lock().lost.gossip += 1;

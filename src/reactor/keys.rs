@@ -45,8 +45,8 @@ const RING_ANSWERS: Limit = ("ring answer", Duration::from_secs(1), 64);
 /// The maximum number of names in [`KeyInfo::missing`].
 const MAX_MISSING_NAMED: usize = 32;
 
-/// The maximum number of members with denied certificates that the main thread removes in one turn of its loop.
-/// Removing 256 members takes a few milliseconds.
+/// The maximum number of members with denied certificates that the reactor removes in one turn of its loop. Removing
+/// 256 members takes a few milliseconds.
 const MAX_EXPELLED: usize = 256;
 
 /// The plan to make a new gossip key, because this node has denied a certificate.
@@ -85,7 +85,7 @@ impl Reactor {
             return;
         }
         let merged = self.keyring.merge(&offer);
-        // The peer has all keys that it has sent.
+        // Notes that the peer has the keys that it has just sent.
         self.keyring.confirm_also(peer, &offer.ids());
         if merged.changed {
             log::debug!(target: "swim", peer:%, keys = self.keyring.keys().len();
@@ -225,7 +225,8 @@ impl Reactor {
 
     fn plan_rekey(&mut self, now: Instant) {
         let mut chance = [0];
-        // Ignores an error. The new key also needs random numbers. If there are none, `rekey_if_due` logs the error.
+        // Ignores a failure of the random generator. Making the new key then fails too, and `rekey_if_due` logs that
+        // error.
         let _ = SystemRandom::new().fill(&mut chance);
         self.rekey = Some(Rekey {
             at: now + REKEY_AFTER + REKEY_AFTER * u32::from(chance[0]) / 256,

@@ -16,8 +16,8 @@ use crate::{
     wire::record::Record,
 };
 
-/// The maximum number of saved members that the main thread verifies in one turn of its loop. Verifying 16 members
-/// takes a few milliseconds.
+/// The maximum number of saved members that the reactor verifies in one turn of its loop. Verifying 16 members takes a
+/// few milliseconds.
 const SAVED_BUDGET: usize = 16;
 
 impl Reactor {
@@ -49,7 +49,7 @@ impl Reactor {
             let Some(entry) = self.unverified.pop_front() else {
                 return false;
             };
-            // Members that were dead for long are saved without one.
+            // A member that has been dead for a long time is saved without a certificate.
             if entry.certificate.is_empty() {
                 continue;
             }
@@ -189,9 +189,9 @@ impl Reactor {
         }
     }
 
-    /// Sets the time between two pings on each connection. The time is longer if this node has many connections, or if
-    /// the host is short of processor time. Also tells the endpoint how busy the host is. On a busy host, the endpoint
-    /// accepts fewer handshakes at the same time.
+    /// Sets the time between two pings on each connection. The time is longer if the cluster has many living members,
+    /// or if the host is short of processor time. Also tells the endpoint how busy the host is. On a busy host, the
+    /// endpoint accepts fewer handshakes at the same time.
     pub(super) fn pass_on_strain(&mut self) {
         let context = &self.shared.context;
         // Pings keep an idle connection open. So the time between two pings must be shorter than the idle time-out.

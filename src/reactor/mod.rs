@@ -81,7 +81,8 @@ const REFUSAL_LINES: Limit = ("refusal", Duration::from_secs(60), 1_024);
 /// A node logs at most once in a minute that an earlier process of a node came back.
 const SUPERSEDED_LINES: Limit = ("superseded", Duration::from_secs(60), 1_024);
 
-/// What must not happen too often, the pause after it, and how many times it can happen within this pause.
+/// A rate limit for `Reactor::is_rare`: the name of the action, the pause before the action may be repeated for the
+/// same key, and the maximum number of keys within such a pause.
 type Limit = (&'static str, Duration, usize);
 
 pub(crate) struct Reactor {
@@ -105,11 +106,13 @@ pub(crate) struct Reactor {
     syncs: BTreeMap<SyncKey, Incoming>,
     /// The connections that this node is closing, because the peer has sent too many member lists at the same time.
     overloading: BTreeSet<ConnectionId>,
-    /// What this node has done lately, and until when this counts; see [`is_rare`](Self::is_rare).
+    /// The rate-limited actions that this node has done lately, by name and key, each with the end of its pause; see
+    /// [`is_rare`](Self::is_rare).
     lately: BTreeMap<(&'static str, String), Instant>,
-    /// The version of the list of applications in this node's record. 0 if it is not known.
+    /// The version of the list of applications that this node last put into its record. 0 if the list must be put there
+    /// again.
     told_apps: u64,
-    /// How many sets of gossip keys peers have sent.
+    /// How many sets of gossip keys peers have sent. The number gives each set its own key in `is_rare`.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
@@ -136,16 +139,16 @@ pub(crate) struct Reactor {
     listened: Box<[u8]>,
 }
 
-/// The name of the main thread.
+/// The name of the reactor thread.
 pub(crate) const THREAD: &str = "nd-reactor";
 
-/// Runs the main thread until the node stops. Then tells all waiting threads that the node has stopped, even after a
-/// panic.
+/// Runs the reactor until the node stops. Then tells all waiting threads that the node has stopped, even after a panic.
 pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>) {
     let shared = Arc::clone(&reactor.shared);
     let snapshot = &shared.snapshot;
     let commands = reactor.commands.clone();
-    // A logger on this thread must not wait for a connection, because this thread opens the connections.
+    // The application's logger runs on this thread too, and may call the node. `run_inline` keeps such a call from
+    // waiting for a connection, which only this thread could open.
     let drive = move || run_inline(|| reactor.drive(seeds, image));
     match catch(drive) {
         Ok(()) => snapshot.set_stage(Stage::Stopped),
@@ -218,7 +221,7 @@ impl Reactor {
             notices,
             commands,
         };
-        // So the list of members contains this node as soon as the node exists.
+        // Publishes now, so that the list of members contains this node as soon as the node exists.
         reactor.publish_changes();
         reactor
     }
@@ -318,7 +321,7 @@ impl Reactor {
                     cluster::Event::Member(event) => self.on_member(now, event),
                     cluster::Event::Peer(event) => self.on_peer(now, event),
                     cluster::Event::Met { node } => {
-                        // The node can be a seed that has refused this node before.
+                        // The peer can be a seed whose dial has failed before. That seed must now appear as connected.
                         self.publish_seeds();
                         self.emit(EventKind::Connected { node });
                     }
@@ -372,8 +375,8 @@ impl Reactor {
         }
     }
 
-    /// Returns true if the caller may now do something that concerns `key`. Returns false if it has done the same for this
-    /// key within the pause, or has reached the limit for all keys.
+    /// Applies a rate limit to the action `what`. Returns true, and notes the action, if the caller may do it now for
+    /// `key`. Returns false if it was done for this key within the last `pause`, or for `most` keys in that time.
     fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
         self.lately.retain(|_, until| now < *until);
         let key = (what, key.to_string());

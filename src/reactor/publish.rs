@@ -1,4 +1,4 @@
-//! Publishes the status and the counters of a node. So other threads can read them without waiting for the main thread.
+//! Publishes the status and the counters of a node. So other threads can read them without waiting for the reactor.
 
 use std::{
     collections::BTreeMap,
@@ -85,7 +85,8 @@ impl Reactor {
     }
 
     pub(super) fn on_started(&mut self, now: Instant) {
-        // Other nodes get their key from a seed. If each of many new nodes made one, their peers would have to merge all
+        // Makes the first gossip key only if this node has no seeds, or is itself the first seed by name. All other
+        // nodes get the key from a seed. If each of many new nodes made a key, their peers would have to merge all
         // these keys.
         let first_seed = self.cluster.mesh.seeds().next();
         if first_seed.is_none_or(|seed| seed.is_this_node()) {
@@ -103,7 +104,7 @@ impl Reactor {
 }
 
 impl Shared {
-    /// Asks the main thread why this node considers a member alive, suspect or dead.
+    /// Asks the reactor why this node considers a member alive, suspect or dead.
     pub(crate) fn explain(
         &self,
         node: &NodeId,

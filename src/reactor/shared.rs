@@ -1,4 +1,4 @@
-//! The data that all threads of a node share, and the functions with which they call the main thread (the reactor).
+//! The data that all threads of a node share, and the functions with which they call the reactor.
 
 use std::{
     net::SocketAddr,
@@ -24,7 +24,7 @@ use crate::{
     transport::{Context, holds_lock},
 };
 
-/// The counters of a node. Only the main thread changes them.
+/// The counters of a node. Only the reactor changes them.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) health_score: u32,
@@ -67,7 +67,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Sends `command` to the main thread, and does not wait for the result.
+    /// Sends `command` to the reactor, and does not wait for the result.
     pub(crate) fn send_command(
         &self,
         deadline: Instant,
@@ -84,7 +84,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs `command` on the main thread, and returns its result.
+    /// Runs `command` on the reactor thread, and returns its result.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -95,14 +95,16 @@ impl Shared {
         })
     }
 
-    /// Runs `command` on the main thread and waits for a reply. `command` can send the reply immediately or later, on
-    /// the channel that it gets.
+    /// Runs `command` on the reactor thread and waits for a reply. `command` can send the reply immediately or later,
+    /// on the channel that it gets.
     pub(crate) fn await_reply<T: Send + 'static>(
         &self,
         timeout: Duration,
         command: impl FnOnce(&mut Reactor, Instant, Sender<T>) + Send + 'static,
     ) -> Result<T, CommandError> {
-        // A logger gets no reply on the main thread, nor under a lock for which a logger on the main thread may wait.
+        // The application's logger may call this function where waiting would deadlock. On the reactor thread, nobody
+        // else can run the command. And if this thread holds the lock of a connection, a logger on the reactor thread
+        // may be waiting for that lock. So the time-out is zero in both cases.
         let is_here = thread::current().name() == Some(THREAD) || holds_lock();
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);

@@ -1,4 +1,5 @@
-//! Sends and receives syncs. In a *sync*, a node asks a peer for all members that it does not know.
+//! Sends and receives syncs. In a *sync*, a node asks a peer for all members that it does not know. The question and
+//! the answer are both called a *member list* here.
 
 use std::time::Instant;
 
@@ -15,8 +16,8 @@ use crate::{
     },
 };
 
-/// The maximum number of forced leaves that this node takes from one list. Verifying them takes some tens of milliseconds.
-/// The next list brings the others.
+/// The maximum number of forced leaves (signed statements that remove dead members) that this node takes from one
+/// question or answer of a sync. Verifying this many takes some tens of milliseconds. The next sync brings the others.
 const MAX_FORCED: usize = 256;
 
 /// The maximum number of member lists that this node receives at the same time. This limits the memory for the lists,
@@ -33,15 +34,15 @@ const MAX_SYNCS_PER_CONNECTION: usize = 2;
 /// The connection and the QUIC stream on which a member list arrives.
 pub(super) type SyncKey = (ConnectionId, u64);
 
-/// One half of a sync that is arriving. This node handles each entry immediately. If it handled thousands of entries
-/// together, it would delay gossip.
+/// A member list that is arriving: the question or the answer of a sync. This node handles each entry immediately. If
+/// it handled thousands of entries together, it would delay gossip.
 #[derive(Default)]
 pub(super) struct Incoming {
     /// True if this node ignores this list, because too many lists were arriving at the same time.
     is_untaken: bool,
     members: usize,
     /// The forced leaves that this node has not verified yet. A forced leave is a signed statement that removes a dead
-    /// member. A later entry can contain the certificate of its signer.
+    /// member. They wait for the end of the list, because a later entry can contain the certificate of the signer.
     forced: Vec<membership::ForcedLeave>,
     /// What the peer knows already, if it asks.
     known: Known,
@@ -57,7 +58,7 @@ impl Reactor {
         entries: Vec<membership::SyncEntry>,
     ) {
         if stream.is_some() {
-            // If neither node has a gossip key, the one that answers makes it.
+            // This node answers the sync. If neither node has a gossip key, the node that answers makes the first one.
             self.ensure_key(now);
         }
         let frames = self.sync_frames(known, entries);
@@ -126,8 +127,8 @@ impl Reactor {
             released = self.learn(&entry.certificate);
         }
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
-        // `released` contains records that arrived before `certificate` and had to wait for it. Drops those that are
-        // not newer than the record in this entry.
+        // `released` contains records that arrived before the certificate in this entry, and had to wait for it. Drops
+        // those that are not newer than the record in this entry.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
             released.retain(|it| {
                 it.record.node != record.node || it.record.incarnation > record.incarnation
