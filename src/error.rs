@@ -169,8 +169,9 @@ pub enum SendErrorKind {
         max: usize,
     },
     /// The connection ended before the peer had acknowledged the message, or before it had
-    /// acknowledged all messages that [`App::flush`](crate::App::flush) waits for. In a handler that
-    /// must not wait, this error also means that the node has not sent the message.
+    /// acknowledged all messages that [`App::flush`](crate::App::flush) waits for. An inline
+    /// handler cannot wait for the next connection. So it also gets this error if the connection
+    /// had already ended, and the node has not sent the message.
     #[error("connection to {peer} ended: {reason}")]
     Disconnected {
         /// The peer.
@@ -290,8 +291,9 @@ pub enum RequestError {
     /// has possibly carried out the request.
     #[error("waiting for {0} here would wait for ever: this thread reads what peers send")]
     WouldDeadlock(NodeId),
-    /// Too many requests to the peer are already waiting for a reply. In a handler that must not
-    /// wait, this error also means that there is no room now. The node did not send the request.
+    /// Too many requests to the peer are already waiting for a reply. An inline handler cannot
+    /// wait, so it also gets this error if the send queue has no room now. The node did not send
+    /// the request.
     #[error("too many requests to {0} are waiting")]
     Busy(NodeId),
     /// [`App::request_any`](crate::App::request_any) got an empty list of candidates.
@@ -515,7 +517,7 @@ pub enum LeaseError {
     /// their reasons.
     #[error("no majority of the voters votes: {0}")]
     NoMajority(String),
-    /// The name of a lease has 1 to 128 bytes.
+    /// The name of the lease is empty, or longer than 128 bytes.
     #[error("the name of a lease has 1 to 128 bytes")]
     InvalidName,
     /// The node is shut down.

@@ -5,7 +5,8 @@
 //!
 //! - finds the other nodes through *seeds*, which are the addresses of some nodes,
 //! - learns which nodes are alive ([`Node::members`]),
-//! - keeps an encrypted, mutually authenticated QUIC connection to every other node ([`Node::peers`]),
+//! - keeps an encrypted, mutually authenticated QUIC connection to every other node ([`Node::peers`]), or in a large
+//!   cluster to some of them ([`Builder::max_connections`]),
 //! - reports changes as [`Event`]s ([`Node::events`]).
 //!
 //! An [`App`] sends messages and requests to other nodes, and handles those that arrive.
@@ -81,8 +82,8 @@ pub use apps::{
     subscribers::Events,
 };
 pub use bytes::Bytes;
-/// Its channels deliver events, messages and streams. Use `nodosum::crossbeam_channel::select!` to wait for several of
-/// them at the same time.
+/// The crate whose channels deliver events, messages and streams. Use `nodosum::crossbeam_channel::select!` to wait for
+/// several channels at the same time.
 pub use crossbeam_channel;
 pub use delivery::{
     inbox::{Datagram, Message},

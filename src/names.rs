@@ -119,8 +119,8 @@ macro_rules! label_type {
             }
         }
 
-        // The reverse, a name on the left and text on the right, would be ambiguous for programs
-        // that compare a name with `text.parse().unwrap()`.
+        // Only `text == name` is implemented, not `name == text`. With the latter, the compiler
+        // could not infer the type in `name == text.parse().unwrap()`.
         impl PartialEq<$name> for str {
             fn eq(&self, name: &$name) -> bool {
                 *self == *name.0

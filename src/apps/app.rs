@@ -60,15 +60,15 @@ impl Delivery {
 /// application, so the senders must wait. A full inbox does not delay requests or other applications.
 ///
 /// **Missing connections.** If a member is alive but not connected, the node dials it again and again. A call with a
-/// time-out waits for the next connection, within its time-out. So it does not fail because an earlier connection was
-/// lost. In a large cluster, the node connects to most members only when you send something to them; see
-/// [`max_connections`](crate::Builder::max_connections). If the member is dead or has left, or if nobody knows it, the
-/// call fails at once.
+/// time-out waits for the next connection, within its time-out. So the loss of an earlier connection does not make the
+/// call fail. In a large cluster, the node connects to most members only when you send something to them; see
+/// [`max_connections`](crate::Builder::max_connections). If the member is dead or has left, or if this node does not
+/// know it, the call fails at once.
 ///
 /// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) do not wait for a lost connection, because one
-/// member must not hold up the others. An inline handler and a function from [`request_then`](Self::request_then) cannot wait
-/// for anything, because their thread may have to read from the peer. There, a call that would wait fails at once. To
-/// try again, pass the work to another thread.
+/// member must not hold up the others. An inline handler and a callback of [`request_then`](Self::request_then) cannot
+/// wait for anything, because their thread may have to read from the peer. In these functions, a call that would wait
+/// fails at once. To try again, pass the work to another thread.
 #[derive(Clone)]
 #[must_use = "the application and its handlers end when the last `App` is dropped"]
 pub struct App(pub(super) Arc<Registration>);
@@ -136,9 +136,9 @@ impl App {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// Peers of the first released version do not name their applications, and a new peer names them a moment after it
-    /// has connected. The result contains these peers, because they may have the application. If they do not, a request
-    /// returns [`RequestError::NoHandler`].
+    /// A peer that runs the first release of nodosum does not tell which applications it has. Other peers tell this
+    /// only a moment after they have connected. The result contains all peers whose applications are unknown, because
+    /// they may have this one. If such a peer does not have it, a request returns [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
         let name = self.name();
         let runs =
@@ -179,8 +179,8 @@ impl App {
             .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Sends a message. To a peer, sends it with `send`, a function of the connection. A message to this node itself is
-    /// in the inbox when this function returns.
+    /// Sends a message and counts it. A message to a peer goes through `send`, a method of the connection. A message to
+    /// this node itself is in the inbox when this function returns.
     fn send_bytes(
         &self,
         to: &NodeId,
@@ -233,8 +233,8 @@ impl App {
             .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Calls `act` with the current connection to a peer. If the connection ends or is replaced before it has taken
-    /// anything, calls `act` again with the next connection.
+    /// Calls `act` with the current connection to a peer. If the connection ends or is replaced before it has accepted
+    /// the data of `act`, calls `act` again with the next connection.
     ///
     /// If there is no connection, waits for one until `connect_by`. With `None`, does not wait for it.
     fn on_current<T, E: From<SendErrorKind>>(
@@ -260,11 +260,13 @@ impl App {
         }
     }
 
-    /// Sends a message to several nodes, one after the other, and returns the result for each node. The whole call takes at
-    /// most `timeout`, so one slow node can use up the time of the next ones. This call does not wait for a lost
-    /// connection. It does wait for members to which this node connects on demand, but they come last, in the order
-    /// in which they connect. To reach all nodes that run this application, including this one, pass
-    /// [`members`](Self::members).
+    /// Sends a message to several nodes, one after the other, and returns the result for each node. The whole call
+    /// takes at most `timeout`, so one slow node can use up the time of the next ones. To reach all nodes that run this
+    /// application, including this one, pass [`members`](Self::members).
+    ///
+    /// This call does not wait for a lost connection, except to a member that this node dials only
+    /// [on demand](MemberInfo::on_demand). If such members are not connected, they get the message last, in the order
+    /// in which they connect.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
@@ -272,8 +274,9 @@ impl App {
         let send = |node: &NodeId, connect_by| {
             self.send_bytes(node, payload, connect_by, deadline, Connection::send)
         };
-        // One member without a connection must not hold up the others. Only the attempt shows who has one, because a
-        // connection can give way at any moment, even to those that this call opens.
+        // One member without a connection must not hold up the others, so this loop waits for no connection. It tries
+        // to send instead of checking first who is connected. Such a check would soon be out of date: the node may
+        // close a connection at any moment to make room for a new one, even for one that this call asks for.
         let mut far = Vec::new();
         for node in to {
             match send(node, None) {
@@ -312,7 +315,7 @@ impl App {
     /// - [`SendErrorKind::NotConnected`] if there was no connection to the peer in time.
     /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name.
     /// - [`SendErrorKind::Disconnected`] if messages were lost because their connection ended.
-    /// - [`SendErrorKind::WouldDeadlock`] in a handler that must not wait, if messages are still under way.
+    /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still under way.
     ///
     /// If messages are lost while `flush` is waiting, this call returns `SendErrorKind::Disconnected`. If no call was
     /// waiting, the first call after the peer has reconnected returns this error. Later calls do not report the same
@@ -332,15 +335,13 @@ impl App {
     }
 
     /// Sends a request to the application with the same name on the node `to`, which can also be this node itself.
-    /// Waits for the reply. This call also waits for a connection; see [`App`]. But it never sends the request twice: if
-    /// the connection ends before the reply, it returns [`RequestError::Disconnected`].
+    /// Waits for the reply. This call also waits for a connection; see [`App`]. But it never sends the request twice:
+    /// if the connection ends before the reply, it returns [`RequestError::Disconnected`].
     ///
     /// # Errors
     ///
-    /// [`RequestError::NotConnected`] if there was no connection in time.
-    ///
-    /// [`RequestError`]. After some of these errors, the peer may have carried out the request; see
-    /// [`RequestError::may_have_run`].
+    /// [`RequestError`], for example [`RequestError::NotConnected`] if there was no connection in time. After some
+    /// errors, the peer may have carried out the request; see [`RequestError::may_have_run`].
     pub fn request(
         &self,
         to: &NodeId,
@@ -452,7 +453,7 @@ impl App {
     }
 
     /// Sends a request, but does not wait for the reply. To get the reply, call [`PendingReply::wait`] on the returned
-    /// value. This call can wait for room and for a lost connection; see [`App`].
+    /// value. This call can wait for room in the send queue, and for a lost connection; see [`App`].
     ///
     /// # Errors
     ///
@@ -482,7 +483,8 @@ impl App {
     }
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `then`
-    /// once, with the reply or with an error. This call can wait for room and for a lost connection; see [`App`].
+    /// once, with the reply or with an error. This call can wait for room in the send queue, and for a lost connection;
+    /// see [`App`].
     ///
     /// Normally, `then` runs on the thread that reads from the peer. While `then` is running, the node reads nothing
     /// else from this peer. So `then` must not block; see [`on_request_inline`](Self::on_request_inline).
@@ -514,8 +516,8 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Does the same as [`request_then`](Self::request_then) on this thread, also if it must wait for a connection.
-    /// After an error, `then` is still there.
+    /// Sends a request like [`request_then`](Self::request_then), but never leaves the wait for a connection to another
+    /// thread. If a request to a peer fails, `then` stays in its `Option`, so the caller can try again.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,
@@ -655,12 +657,13 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
     ///
-    /// For the requester, every error of a handler means that the request may have run. If your handler refuses a request
-    /// before it does anything, return a reply that says so.
-    ///
     /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`].
-    /// The node also logs and counts each panic. If the handler contains a clone of this `App`, the clone keeps the
-    /// application registered. In that case, call [`close`](Self::close) when you no longer need the application.
+    /// The node also logs and counts each panic. After this error, the requester must assume that the request may have
+    /// been carried out. So if your handler refuses a request before it does anything, return an `Ok` reply that says
+    /// so.
+    ///
+    /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
+    /// [`close`](Self::close) when you no longer need the application.
     ///
     /// # Errors
     ///
@@ -771,7 +774,8 @@ impl App {
             return Err(RegisterError::HasHandler(self.name().to_owned()));
         }
         let (workers, handle) = (workers.clamp(1, MAX_WORKERS), Arc::new(handle));
-        // The threads begin together. If one of them cannot start, the others end, because `begin` is dropped.
+        // Each thread waits for a signal from `begin`, which comes only after all threads have started. If one cannot
+        // start, this function returns and drops `begin`, so the others end.
         let (begin, begun) = crossbeam_channel::bounded(workers);
         for _ in 0..workers {
             let (inbox, handle) = (Arc::clone(&self.0.inbox), Arc::clone(&handle));
@@ -812,7 +816,7 @@ pub struct PendingReply(Pending);
 enum Pending {
     OfPeer(transport::SentRequest),
     OfSelf(loopback::OwnRequest),
-    /// The member to which a connection must be opened first, and its reply.
+    /// A request that had to wait for a connection on demand: the member, and the channel for the outcome.
     Far(NodeId, Receiver<Result<Vec<u8>, RequestError>>),
 }
 
@@ -837,7 +841,7 @@ impl PendingReply {
             Pending::Far(peer, reply) if must_not_wait() && reply.is_empty() => {
                 Err(RequestError::WouldDeadlock(peer))
             }
-            // Without an outcome, the node has stopped.
+            // The channel ends without an outcome only if the node has stopped.
             Pending::Far(_, reply) => reply.recv().unwrap_or(Err(RequestError::Stopped)),
         }
     }
@@ -852,7 +856,7 @@ impl PendingReply {
     }
 }
 
-/// Returns the reply for what [`contain`] has returned.
+/// Converts the result of [`contain`] to a reply. `None` means that the handler has panicked.
 fn reply_of(outcome: Option<Result<Vec<u8>, String>>) -> Result<Vec<u8>, String> {
     outcome.unwrap_or_else(|| Err("the handler panicked".to_owned()))
 }

@@ -24,8 +24,8 @@ pub struct Event {
 /// `MemberUp`.
 ///
 /// For each peer, `Connected` and `Disconnected` alternate. If a new connection to the peer replaces the old one, the
-/// node reports neither of these two events. This also happens if the peer restarts quickly. `MemberUpdated` then reports
-/// the restart, and the member has a new [`boot`](crate::MemberInfo::boot) id.
+/// node reports neither of these two events. A quick restart of the peer can be such a replacement. `MemberUpdated`
+/// then reports the restart, and the member has a new [`boot`](crate::MemberInfo::boot) id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {

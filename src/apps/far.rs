@@ -1,8 +1,8 @@
 //! Sends requests to members that are not connected yet, without holding up the caller.
 //!
-//! In a large cluster, a node connects to most members only when an application needs that. Then a request that
-//! nobody waits for stays in a list. One thread sends each request as soon as its connection is there. So a program can
-//! ask thousands of members at the same time.
+//! In a large cluster, a node connects to most members only when an application needs that. `request_async` and
+//! `request_then` do not wait for such a connection, but put the request into a list. One thread sends each request in
+//! the list as soon as its connection is there. So a program can ask thousands of members at the same time.
 
 use std::{
     collections::BTreeSet,
@@ -24,16 +24,16 @@ const MAX_BYTES: usize = 64 << 20;
 /// The memory that a waiting request needs beside its payload, rounded up.
 const OVERHEAD_BYTES: usize = 1_024;
 
-/// If the connection is there but takes no request yet, the thread tries again after this time. It cannot wait for one
-/// connection, because it serves all others, too.
+/// If a connection exists but does not accept a request yet, the sending thread tries again after this time. The thread
+/// cannot block on one connection, because it also sends the requests to all other members.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// The requests that wait for a connection.
 #[derive(Default)]
 pub(super) struct Far {
-    /// The requests that the thread has not taken yet.
+    /// The requests that the thread in [`serve`] has not taken yet.
     new: Vec<Waiting>,
-    /// The memory for all waiting requests. The thread runs while this is not 0.
+    /// The memory for all waiting requests. The thread in [`serve`] runs while this number is not 0.
     bytes: usize,
 }
 
@@ -47,12 +47,13 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// The members and applications that have taken no request in this pass. Their later requests are not tried, because a
-/// try copies the payload.
+/// The pairs of member and application for which a request was not accepted in the current pass over the list. The pass
+/// skips their later requests, because each attempt copies the payload.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
-    /// Returns true if a request to `to` would first have to wait for a connection on demand, and can do so in the list.
+    /// Returns true if a request to `to` should go into the list of waiting requests: `to` is a far member without a
+    /// connection, the caller is no inline handler, and the list has room. Also asks the reactor for the connection.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let deadline = deadline_after(now(), timeout);
         let home = &self.0.home;
@@ -124,7 +125,8 @@ impl Waiting {
         self.payload.len() + OVERHEAD_BYTES
     }
 
-    /// Sends the request or lets it fail, if it is time for that.
+    /// Sends the request if its connection is there. Lets it fail after its deadline, or after an error that another
+    /// attempt cannot fix. Otherwise, the request continues to wait.
     fn advance(&mut self, blocked: &mut Blocked) {
         let (snapshot, to) = (&self.app.0.home.snapshot, &self.to);
         if snapshot.is_coming(to, self.deadline, &mut self.ask_at) {
@@ -139,7 +141,7 @@ impl Waiting {
             match (self.app).request_then_on(to, &self.payload, left, &mut self.then) {
                 Ok(()) => return,
                 Err(error @ RequestError::Busy(_)) => (error, true),
-                // The connection has just ended, and has taken nothing.
+                // The connection has just ended. It did not accept the request, so another attempt is safe.
                 Err(RequestError::NotConnected(_) | RequestError::Disconnected { .. }) => (
                     RequestError::NotConnected(to.clone()),
                     snapshot.may_connect(to),

@@ -10,7 +10,8 @@ use crate::{
     wire::framing::is_app_name,
 };
 
-/// Exists before the node starts, so that applications can set their handlers before the first data arrives.
+/// The state that all applications of a node share. It exists before the node starts, so that applications can set
+/// their handlers before the first data arrives.
 pub(crate) struct Home {
     pub(crate) node: NodeId,
     pub(crate) snapshot: Arc<Snapshot>,
@@ -41,7 +42,7 @@ impl Home {
         matches!(self.snapshot.stage(), Stage::Stopped | Stage::Failed(_))
     }
 
-    /// Returns an error if no application of the user can have this name now.
+    /// Returns an error if the name is invalid or reserved for this library, or if the node has stopped.
     fn check_name(&self, name: &str) -> Result<(), RegisterError> {
         if !is_app_name(name) {
             return Err(RegisterError::Invalid(name.chars().take(80).collect()));

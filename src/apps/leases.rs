@@ -1,8 +1,8 @@
 //! Leases: one node at a time does a job. The module [`lease`](crate::lease) decides who holds a lease.
-//! This module gives it the clocks and the messages of other nodes, and lets threads wait.
+//! This module passes the time and the messages of other nodes to that module, and lets threads wait for a lease.
 //!
-//! The thread that has read a message answers it. One more thread only looks at the clocks. Nodes
-//! without a list of voters have neither.
+//! An inline handler answers the messages. One more thread handles the time-outs. A node without a list of voters has
+//! neither the handler nor the thread.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
 /// The name of the internal application that carries questions to the voters, and their answers.
 pub(crate) const APP: &str = "nodosum.lease";
 
-/// The voters have at least this time to say who holds a lease, even if the caller has no patience.
+/// A caller waits at least this long to learn from the voters who holds a lease, even if its `patience` is shorter.
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// Reads the clocks of this host.
@@ -66,7 +66,7 @@ impl Leases {
             while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(pause) {
                 pause = Duration::from_micros(timer.turn(Core::handle_timeout).0);
             }
-            // Other nodes get the leases of this node when their time is over.
+            // The node has stopped, so this forgets all its leases. Other nodes get them when the lease time is over.
             drop(timer.turn(|core, _| *core = Core::default()));
         })?;
         Ok(leases)
@@ -101,7 +101,7 @@ impl Leases {
         }
         let deadlines = [patience.max(MOMENT), patience].map(|it| deadline_after(now(), it));
         let (sender, lost) = crossbeam_channel::bounded(0);
-        // Gives the claim back if this function returns early.
+        // If this function returns an error, dropping `lease` withdraws the claim: the request for votes.
         let mut lease = Lease {
             leases: Arc::clone(self),
             fence: 0,
@@ -161,8 +161,9 @@ impl Lease {
     /// Returns true if this node still holds the lease. This function reads a clock and sends nothing, so
     /// call it before each step of the work. After the first `false`, the lease is lost for good.
     ///
-    /// While this function returns true, no other node holds the lease. There is one exception: somebody
-    /// has paused a virtual machine together with its clocks. The [`fence`](Self::fence) helps then.
+    /// While this function returns true, no other node holds the lease. There is one exception: if somebody pauses a
+    /// virtual machine together with its clocks, the node does not notice that its lease has expired. The
+    /// [`fence`](Self::fence) protects your data in this case.
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
     }

@@ -33,10 +33,11 @@ use crate::{
 /// The maximum size of a datagram from a node to itself. The usual network path between two nodes carries as much.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1_100;
 
-/// The maximum size of a message, a request or a reply. Those between two nodes have the same limit by default.
+/// The maximum size of a message, a request or a reply from a node to itself. By default, the same limit applies
+/// between two nodes.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// If the thread watches more requests than this, it forgets those that have ended.
+/// If [`serve`] watches the deadlines of more requests than this, it forgets the requests that have ended.
 const MANY_WATCHED: usize = 8_192;
 
 type Outcome = Result<Vec<u8>, RequestError>;
@@ -44,9 +45,10 @@ type Outcome = Result<Vec<u8>, RequestError>;
 /// Work for the thread that runs inline handlers.
 enum Job {
     Message(Arc<InlineMessages>, Message),
-    /// Keeps the inbox, because the handler needs it even if the application ends first.
+    /// A request for an inline handler. The handler has only a weak reference to the inbox. So the job keeps the inbox
+    /// alive, in case the application ends before the handler runs.
     Request(Arc<InlineRequests>, Arc<Inbox>, PendingRequest),
-    /// Ends the request at this time if it has no reply yet.
+    /// Makes the request fail at this deadline if it has no reply by then.
     Watch(Instant, Weak<Call>),
     /// Tells an application the outcome of its request. The thread that replies must not do this itself, because it may
     /// hold a lock that the application needs.
@@ -55,19 +57,20 @@ enum Job {
 
 #[derive(Default)]
 pub(super) struct Loopback {
-    /// The channel to the thread that runs inline handlers. The thread starts when it is first needed, and ends when the
-    /// second sender is dropped.
+    /// The two channels to the thread that runs inline handlers. The first one carries the jobs. The second one carries
+    /// nothing: dropping its sender ends the thread. The thread starts when it is first needed.
     jobs: Mutex<Option<(Sender<Job>, Sender<Infallible>)>>,
     streams: Mutex<Vec<Weak<Flows>>>,
-    /// Each request that is under way has a clone of the first `Started`. Each call of [`Home::await_idle`] puts another one
-    /// in its place, and keeps the old ones until their requests are over.
+    /// Lets [`Home::await_idle`] wait only for the requests that began before it was called. Each new request gets a
+    /// clone of the single `Started`. `await_idle` moves that value to the list and puts a new one in its place. A
+    /// value stays in the list until all requests with a clone of it are over.
     rounds: Mutex<(Started, Vec<Started>)>,
 }
 
-/// Belongs to one request until its requester knows the outcome. A shutdown waits until this value is dropped.
+/// A token that a request holds until its requester knows the outcome. A shutdown waits until the request drops it.
 type Started = Arc<()>;
 
-/// A shutdown looks at this interval whether the requests are over.
+/// The interval at which a shutdown checks whether the requests of this node to itself are over.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
 impl Loopback {
@@ -84,7 +87,7 @@ impl Loopback {
 
 impl Home {
     /// Waits until all requests of this node to itself are over, but not longer than `deadline`. Ignores requests that
-    /// begin after this call. Returns true if there was such a request.
+    /// begin after this call. Returns true if at least one request was under way when the call began.
     pub(crate) fn await_idle(&self, deadline: Instant) -> bool {
         let mut rounds = self.loopback.rounds.lock();
         let (current, earlier) = &mut *rounds;
@@ -113,7 +116,7 @@ impl Home {
         inbox.filter(|inbox| !inbox.is_gone())
     }
 
-    /// Waits for room in an inbox. An inline handler must not wait.
+    /// Waits for room in an inbox. In an inline handler, which must not wait, tries only once.
     fn await_room(
         inbox: &Inbox,
         budget: &Arc<Budget>,
@@ -295,7 +298,7 @@ fn send(jobs: &Sender<Job>, job: Job) {
 }
 
 impl Job {
-    /// Ends the job when the node has stopped. Every request gets an outcome.
+    /// Disposes of a job that is left over after the node has stopped. Every request still gets an outcome.
     fn refuse(self) {
         match self {
             Self::Request(.., pending) => pending.refuse(),
@@ -357,7 +360,7 @@ fn abandon(call: &Weak<Call>) {
 struct Call {
     node: NodeId,
     timeout: Duration,
-    /// `None` after the reply, or after the requester has stopped waiting.
+    /// Gives the outcome to the requester. `None` after the reply, or after the requester has stopped waiting.
     tell: Mutex<Option<Then>>,
 }
 
@@ -400,7 +403,7 @@ impl Replier for Call {
     }
 }
 
-/// The reply of this node to its own request.
+/// Lets a caller wait for the reply to a request that this node has sent to itself.
 pub(super) struct OwnRequest {
     call: Arc<Call>,
     outcome: Receiver<Outcome>,
@@ -426,7 +429,7 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));
         }
-        // Otherwise, the request counts as abandoned.
+        // Before the deadline, this drops `tell` without an outcome, so the statistics count the request as abandoned.
         let tell = self.call.tell.lock().take();
         drop(tell);
     }

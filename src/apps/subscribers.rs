@@ -1,9 +1,10 @@
 //! Sends the events of a node to its subscribers. Each subscriber has its own channel. If a
 //! subscriber reads too slowly, its channel becomes full, and the node drops further events for
-//! this subscriber. One more place in the channel is only for [`EventKind::Lagged`]. So a subscriber
-//! that has read its whole channel always knows whether events are missing.
+//! this subscriber. The channel has one extra place, which is reserved for [`EventKind::Lagged`].
+//! So a subscriber that has read its whole channel always knows whether events are missing.
 //!
-//! The node also remembers its last events, for the web page and for the commands that come later.
+//! The node also remembers its last events. So the web page and the commands of the program
+//! `nodosum` can show events from before they asked.
 
 use std::{
     collections::VecDeque,
@@ -17,7 +18,8 @@ use parking_lot::Mutex;
 
 use crate::apps::events::{Event, EventKind};
 
-/// The maximum number of events that wait for one subscriber, and of those that the node remembers.
+/// The maximum number of events that wait for one subscriber. The node also remembers this number
+/// of past events.
 pub(crate) const EVENT_CAPACITY: usize = 1_024;
 
 /// The maximum number of subscribers at the same time. Each subscriber needs a channel and a copy
@@ -72,8 +74,8 @@ impl Subscriber {
 pub(crate) struct Subscribers {
     /// `None` after the node has stopped.
     list: Mutex<Option<Vec<Subscriber>>>,
-    /// The last events, the oldest first. Whoever has this lock can take the other one, but not the
-    /// reverse.
+    /// The last events, the oldest first. A thread that needs both locks must take this one before
+    /// the lock of `list`.
     recent: Mutex<VecDeque<Arc<Event>>>,
 }
 

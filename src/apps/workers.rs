@@ -14,7 +14,8 @@ thread_local! {
     static OWNER: Cell<usize> = const { Cell::new(0) };
 }
 
-/// These threads end by themselves when the node stops, because it closes the channels from which they read.
+/// The `nd-work-N` threads of a node. They end by themselves when the node stops, because the node then closes the
+/// channels from which they read.
 #[derive(Default)]
 pub(crate) struct Workers(Mutex<Running>);
 

@@ -158,8 +158,8 @@ impl Budget {
         Permit { budget, bytes }
     }
 
-    /// Reserves room for an item of this node itself. If there is not enough room, waits until
-    /// `deadline`. Returns `None` at the deadline, and if the inbox is closed (`is_gone`).
+    /// Reserves room for an item that this node sends to itself. If there is not enough room, waits
+    /// until `deadline`. Returns `None` at the deadline, and if the inbox is closed (`is_gone`).
     pub(crate) fn await_room(
         self: &Arc<Self>,
         payload: usize,
@@ -169,7 +169,7 @@ impl Budget {
         let bytes = payload + ITEM_OVERHEAD_BYTES;
         let mut state = self.state.lock();
         if state.first().is_none() && state.fits(bytes) {
-            // Most items need no waker.
+            // Usually, there is room at once. This path avoids the cost of creating a waker.
             return Some(self.reserve(&mut state, bytes));
         }
         drop(state);
@@ -182,7 +182,8 @@ impl Budget {
             if now >= deadline || is_gone() {
                 return None;
             }
-            // Nobody wakes this thread when the inbox closes, so it looks again.
+            // Nobody wakes this thread when the inbox closes, so the thread checks `is_gone`
+            // regularly.
             let until = deadline.min(now + LOOK_AGAIN);
             waker::sleep(&[(waker.as_fd(), Interest::IN)], now, Some(until)).ok()?;
             waker.clear();
@@ -455,7 +456,8 @@ impl Registry {
     pub(crate) fn figures_of(&self, app: &str) -> Arc<SharedAppFigures> {
         match self.get(app) {
             Some(inbox) => Arc::clone(&inbox.figures),
-            // Peers send such names, and could fill the memory with invented ones.
+            // The name can come from a peer. With counters for each name, a peer could fill the
+            // memory by inventing names.
             None => self.figures.of(OTHERS),
         }
     }
@@ -550,7 +552,8 @@ impl Registry {
     }
 
     /// Closes the inbox and frees its name. If another application has registered the same name in
-    /// the meantime, that application stays registered. Returns false if this one was never registered.
+    /// the meantime, that application stays registered. Returns true if `inbox` was registered
+    /// until this call.
     pub(crate) fn unregister(&self, inbox: &Arc<Inbox>) -> bool {
         let mut apps = self.apps.write();
         let before = apps.len();

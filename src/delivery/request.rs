@@ -13,11 +13,12 @@ pub struct Request {
     /// The payload of the request.
     pub payload: Vec<u8>,
     expires_at: Instant,
-    /// `None` for an inline handler, which answers before anything else can happen.
+    /// `None` if an inline handler gets the request straight from the connection. That handler returns its reply, so it
+    /// needs no way back.
     way_back: Option<WayBack>,
 }
 
-/// The way back to the requester.
+/// Everything that is needed to send an answer to the requester.
 #[derive(Clone)]
 struct WayBack {
     replier: Arc<dyn Replier>,
@@ -40,8 +41,8 @@ impl fmt::Debug for WayBack {
 }
 
 impl Request {
-    /// Creates a request that only its caller can answer, as for an inline handler. `PendingRequest` adds a way back for
-    /// handlers with threads of their own.
+    /// Creates a request for an inline handler, whose caller sends the reply. If the request must wait for another
+    /// thread, [`PendingRequest::new`] adds the way back to the requester.
     pub(crate) fn inline(from: NodeId, payload: Vec<u8>, expires_at: Instant) -> Self {
         Self {
             from,
@@ -123,8 +124,8 @@ impl PendingRequest {
         }
     }
 
-    /// Separates the request from its reply, so that a handler can begin. Returns `None` if the requester
-    /// has stopped waiting.
+    /// Returns the request for a handler, and the responder for its reply. Returns `None` if the requester has stopped
+    /// waiting.
     pub(crate) fn begin(self) -> Option<(Request, Responder)> {
         if !self.way_back.replier.is_awaited(self.way_back.id) {
             return None;
@@ -172,7 +173,7 @@ impl Responder {
 
     pub(crate) fn answer(&mut self, answer: Answer) {
         if let Some(permit) = self.permit.take() {
-            // The reply may have to wait. Another request can already use the room in the inbox.
+            // Frees the room in the inbox first, so that another request can use it while this reply waits to be sent.
             drop(permit);
             self.way_back.answer(answer);
         }

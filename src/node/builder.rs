@@ -43,12 +43,12 @@ use crate::{
     wire::record::{MAX_TAG_BYTES, PROTOCOL_VERSIONS, Record, fitting_apps, tag_bytes},
 };
 
-/// The maximum number of calls from other threads that wait for the main thread of the node. A small number is enough,
-/// because each thread sends one call and then waits for the result.
+/// The maximum number of calls from other threads that wait for the reactor. A small number is enough, because each
+/// thread sends one call and then waits for the result.
 const COMMAND_CAPACITY: usize = 64;
 
-/// The maximum number of reports from connections that wait for the main thread. If there are more, the connections
-/// keep their reports, and read less from their peers.
+/// The maximum number of reports from connections that wait for the reactor. If there are more, the connections keep
+/// their reports, and read less from their peers.
 ///
 /// The channel allocates memory for all its slots at the start. So each slot contains only a `Box` with the report.
 const NOTICE_CAPACITY: usize = 4_096;
@@ -57,10 +57,10 @@ const NOTICE_CAPACITY: usize = 4_096;
 /// datagrams of this size (RFC 9000 §14).
 const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 
-/// In a shorter time, a busy host cannot renew a lease.
+/// The shortest lease time. A busy host could not renew a shorter lease before it expires.
 const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 
-/// Nobody would wait longer for the lease of a crashed node.
+/// The longest lease time. If a holder crashes, the other nodes must wait this long, and nobody would accept more.
 const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
@@ -110,7 +110,7 @@ pub struct Builder {
 #[derive(Debug)]
 struct Unstarted {
     home: Arc<Home>,
-    /// True if a running node now ends its applications itself.
+    /// True after the node has started. From then on, the node ends the applications, and `drop` does nothing.
     is_started: bool,
 }
 
@@ -155,7 +155,7 @@ impl Builder {
     }
 
     /// Like [`advertise`](Self::advertise), but with a host name, as `HOST:PORT`. The node looks up the name every ten
-    /// seconds, and tells others if it leads to another address.
+    /// seconds. If the address has changed, the node tells the other nodes.
     pub fn advertise_name(mut self, name: impl Into<String>) -> Self {
         self.advertise_name = Some(name.into());
         self
@@ -219,14 +219,16 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum number of peers that are connected at the same time. By default, each peer that applications use needs a thread; see
-    /// [`workers`](Self::workers). Each peer also needs up to four file descriptors. Many systems allow only 1,024 file
-    /// descriptors for each process by default.
+    /// Sets the maximum number of peers that are connected at the same time. By default, each peer that applications
+    /// use needs a thread; see [`workers`](Self::workers). Each peer also needs up to four file descriptors. Many
+    /// systems allow only 1,024 file descriptors for each process by default.
     ///
-    /// If the cluster has more members, the node keeps connections to at most 8 of them. It connects to any other member
-    /// when an application sends something there. Then it ends the connection that nobody has used for the longest time,
-    /// after the work on it is done. Connections to nodes of the first released version do not count. The minimum is 1,
-    /// and less than 24 leaves little room for applications. Default: 256.
+    /// If the cluster has more members than `count`, the node keeps permanent connections to at most 8 of them. It
+    /// connects to any other member when an application sends something there. To make room, it closes the connection
+    /// that has been unused for the longest time, after the work on that connection is done.
+    ///
+    /// Connections to nodes that run the first release of nodosum do not count. The minimum is 1, and a limit below 24
+    /// leaves few connections for applications. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
         self.mesh.max_connections = count.max(1);
         self
@@ -254,18 +256,20 @@ impl Builder {
         self
     }
 
-    /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A majority of them must be alive, so
-    /// name three or five. All nodes of the cluster need the same list. Default: none, and then there are no leases.
+    /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A majority of them must be
+    /// alive, so name three or five. All nodes of the cluster need the same list. Default: none, and then there are no
+    /// leases.
     ///
-    /// A voter that has just started does not vote for one [`lease_time`](Self::lease_time). To change the list, follow
-    /// the steps in `docs/OPERATING.md`.
+    /// After its start, a voter waits for one [`lease_time`](Self::lease_time) before it votes. To change the list,
+    /// follow the steps in `docs/OPERATING.md`.
     pub fn voters(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.voters = nodes.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait for this time. All
-    /// nodes of the cluster need the same time, from 0.5 s to 10 min. Default: 10 s, and 2 s with [`Profile::Local`].
+    /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait for this
+    /// time. All nodes of the cluster need the same time, from 0.5 s to 10 min. Default: 10 s, and 2 s with
+    /// [`Profile::Local`].
     pub fn lease_time(mut self, time: Duration) -> Self {
         self.lease_time = Some(time);
         self
@@ -315,8 +319,9 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// If a handler needs the [`Node`], give it a [`OnceLock`](std::sync::OnceLock) for a [`WeakNode`](crate::WeakNode),
-    /// and fill it after the start. If the node does not start, the handlers of the application stop.
+    /// If a handler needs the [`Node`], give the handler a [`OnceLock`](std::sync::OnceLock) for a
+    /// [`WeakNode`](crate::WeakNode), and fill the `OnceLock` after the start. If the node does not start, the handlers
+    /// of the application stop.
     ///
     /// # Errors
     ///
@@ -325,8 +330,8 @@ impl Builder {
         self.apps.home.register(name)
     }
 
-    /// Sets the number of threads that all connections share, up to 256. Default:
-    /// 0. With 0, each connection that applications use has its own thread, and all others share two.
+    /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
+    /// has its own thread, and all other connections share two threads. Default: 0.
     ///
     /// The default is best for up to about eight busy peers. For dozens of busy peers, shared
     /// threads are faster and need less memory. In that case, use one thread, or one thread for each processor. But a
@@ -386,7 +391,8 @@ impl Builder {
         let guess = || SocketAddr::new(address::guess(bound.ip(), &self.seeds), bound.port());
         let given = self.advertise.or_else(|| is_open.then(guess));
         let quic_addr = reachable(advertised(given, bound))?;
-        // Others reach the whole host at the same address.
+        // If the QUIC address is advertised explicitly, or the gossip socket listens on all addresses, the node
+        // advertises the same IP address for gossip as for QUIC. `gossip_advertise` overrides this.
         let gossip_is_open = gossip.addr.ip().is_unspecified();
         let is_same_host = self.advertise.is_some() || gossip_is_open;
         let host = is_same_host.then(|| with_port(quic_addr, 0));
@@ -607,8 +613,8 @@ impl Node {
     }
 }
 
-/// Checks that a node can use a certificate. `expected` contains the expected names of the node and of the cluster. If the
-/// certificate is denied, other nodes would refuse this node.
+/// Checks that a node can use a certificate. `expected` contains the expected names of the node and of the cluster. A
+/// denied certificate is an error too, because other nodes would refuse this node.
 pub(super) fn check_identity(
     identity: &Identity,
     expected: [Option<&str>; 2],

@@ -31,8 +31,7 @@ use crate::{
     wire::framing::is_app_name,
 };
 
-/// The maximum time that a call waits for the main thread of the node. Normally, the main thread answers within
-/// microseconds.
+/// The maximum time that a call waits for the reactor. Normally, the reactor answers within microseconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
@@ -56,8 +55,8 @@ impl Node {
 
     /// Registers an application. The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`.
     ///
-    /// The application ends when all clones of the returned [`App`] are dropped, and its handlers end with it. So keep the
-    /// [`App`] in a variable: `node.register("echo")?.on_request(…)?;` ends the application at the semicolon.
+    /// The application ends when all clones of the returned [`App`] are dropped, and its handlers end with it. So keep
+    /// the [`App`] in a variable: `node.register("echo")?.on_request(…)?;` ends the application at the semicolon.
     ///
     /// You can use the name again after [`App::close`], or after the end of the application.
     ///
@@ -133,8 +132,8 @@ impl Node {
         let quic = quic_config(&identity, &shared.context.config).map_err(RenewError::Tls)?;
         let renewed = self.ask(move |reactor, now| {
             reactor.not_left()?;
-            // Makes all changes together, on the main thread. Otherwise, two renewals at the same time could leave TLS
-            // and the main thread with different certificates.
+            // Makes all changes together, on the reactor's thread. Otherwise, two renewals at the same time could leave
+            // TLS and the reactor with different certificates.
             *shared.context.quic.lock() = quic;
             *shared.certificate.lock() = (identity.not_before(), identity.not_after());
             reactor.renew(now, identity);
@@ -283,7 +282,7 @@ impl Node {
     ) -> Result<(), EventError> {
         let name = name.to_owned();
         let emitted = self.ask(move |reactor, now| reactor.emit_event(now, &name, payload, query));
-        // The outer error means that the main thread has not answered.
+        // The outer error means that the reactor has not answered.
         emitted.map_err(|error| match error {
             CommandError::Timeout(timeout) => EventError::Timeout(timeout),
             _ => EventError::Stopped,
@@ -315,12 +314,12 @@ impl Node {
         self.handle.shared.queries.on_query(name, Arc::new(handler))
     }
 
-    /// Waits until this node holds the lease `name`, but not longer than `patience`. At most one node of the cluster holds
-    /// a lease, whatever the network, the hosts and the processes do. So use leases for jobs that only one node may do. With
-    /// a patience of zero, this function does not wait for another holder.
+    /// Waits until this node holds the lease `name`, but not longer than `patience`. At most one node of the cluster
+    /// holds a lease, whatever the network, the hosts and the processes do. So use leases for jobs that only one node
+    /// may do. With a `patience` of zero, this function fails as soon as it learns that another node holds the lease.
     ///
-    /// The node renews the lease until you drop the returned [`Lease`]. The next node then gets it at once. The node loses
-    /// the lease if it cannot reach a majority of the [voters](crate::Builder::voters), and when it stops.
+    /// The node renews the lease until you drop the returned [`Lease`]. The next node then gets it at once. The node
+    /// loses the lease if it cannot reach a majority of the [voters](crate::Builder::voters), and when it stops.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -339,7 +338,8 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// Threads of the same node also wait for each other. Do not call this function in an inline handler.
+    /// Two threads of the same node cannot hold the same lease either: the second one waits for the first. Do not call
+    /// this function in an inline handler.
     ///
     /// # Errors
     ///

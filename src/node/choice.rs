@@ -8,8 +8,8 @@ use crate::{error::NotReady, names::NodeId, node::Node, observe::rows::MemberInf
 
 impl Node {
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
-    /// members, ordered by name. A member counts if it is this node itself, or if it is alive and connected. In a
-    /// large cluster, it also counts if this node connects to it on demand.
+    /// members, ordered by name. This node can always reach itself. Another member must be alive or suspected, and it
+    /// must be connected. In a large cluster, it is enough that this node would connect to the member on demand.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -39,19 +39,19 @@ impl Node {
         snapshot.wait_for(count, is_wanted, timeout)
     }
 
-    /// Returns the members that are responsible for `key`: up to `count` of those for which `may_own` returns true. The
-    /// first one is the most responsible. Suspected members count as alive.
+    /// Returns the owners of `key`: the members that are responsible for it. Chooses up to `count` of the members for
+    /// which `may_own` returns true. The first one is the main owner. Suspected members count as alive.
     ///
-    /// With [`usize::MAX`] as `count`, the result contains all of them.
+    /// With [`usize::MAX`] as `count`, the result contains every living member for which `may_own` returns true.
     ///
     /// Every node that sees the same members returns the same result, whatever its version. If a member dies, only its
     /// own keys move. For some seconds after a change, two nodes can return different results.
     ///
     /// The owners change only when a member comes, dies or leaves
     /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
-    /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets such
-    /// an event, this function already returns the new owners. A node that has just started knows only itself, so first
-    /// wait for [`Ready::Started`](crate::Ready::Started) or with [`wait_for`](Self::wait_for).
+    /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
+    /// such an event, this function already returns the new owners. A node that has just started knows only itself, so
+    /// first wait for [`Ready::Started`](crate::Ready::Started) or with [`wait_for`](Self::wait_for).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -72,8 +72,8 @@ impl Node {
     /// Let `may_own` depend only on what all nodes see in the same way, for example on the tags or the name of the
     /// member. `connected` and [`apps`](MemberInfo::apps) are different on each node.
     ///
-    /// **Method** (rendezvous hashing): the value of a member is the SHA-256 hash of the key, a zero byte and the name of
-    /// the member. The members with the highest values are responsible. All versions of nodosum use this method.
+    /// **Method** (rendezvous hashing): the value of a member is the SHA-256 hash of the key, a zero byte and the name
+    /// of the member. The members with the highest values are responsible. All versions of nodosum use this method.
     pub fn owners(
         &self,
         key: impl AsRef<[u8]>,
@@ -85,19 +85,19 @@ impl Node {
         rank(key.as_ref(), count, members.map(|member| member.node))
     }
 
-    /// Returns true if more than half of all members are alive in the view of this node. A member that is gone also counts
-    /// as one of all members, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). If it
-    /// will not come back, call [`force_leave`](Self::force_leave) within a day of its death. A member that has left the
-    /// cluster does not count.
+    /// Returns true if more than half of all members are alive in the view of this node. A dead member still counts
+    /// towards the total, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). If
+    /// the member will not come back, call [`force_leave`](Self::force_leave) within a day of its death. A member that
+    /// has left the cluster does not count.
     ///
     /// After a network partition, at most one side has a majority, unless new members join meanwhile. So a program can
     /// stop its work on the other sides. But this is no consensus:
     ///
-    /// - A node notices a partition only after some seconds. During this time, both sides can have a majority in their own
-    ///   view. At other times, no side has one.
+    /// - A node notices a partition only after some seconds. During this time, both sides can have a majority in their
+    ///   own view. At other times, no side has one.
     /// - A node that starts during a partition knows the other members only from its
-    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it has a majority of one. While it still tries
-    ///   to join, the result is always false.
+    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it has a majority of one. While it still
+    ///   tries to join, the result is always false.
     pub fn majority(&self) -> bool {
         self.handle.shared.snapshot.has_majority()
     }

@@ -56,7 +56,8 @@ pub struct Node {
     handle: Arc<Handle>,
 }
 
-/// Refers to a node, but does not keep it running. [`Node::downgrade`] returns this value, for the handlers of the node.
+/// Refers to a node, but does not keep it running. [`Node::downgrade`] returns this value. Use it in the node's
+/// handlers, where a [`Node`] would keep the node from stopping.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -172,7 +173,8 @@ impl Node {
         peers.collect()
     }
 
-    /// Returns all connections. A member without a connection also has a row, unless the member has left the cluster.
+    /// Returns all connections. A member without a connection also has a row, unless it has left the cluster or this
+    /// node connects to it only on demand.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
         self.handle.shared.connections()
     }
@@ -197,8 +199,9 @@ impl Node {
         self.handle.shared.figures()
     }
 
-    /// Returns the round-trip times between all nodes. The first key is the node that has measured the time. The second
-    /// key is the peer of that node. If a node does not answer within `timeout`, its measurements are missing.
+    /// Returns the round-trip times that this node and its connected peers have measured. The first key is the node
+    /// that has measured the time. The second key is the peer of that node. If a node does not answer within `timeout`,
+    /// its measurements are missing.
     pub fn round_trip_times(
         &self,
         timeout: Duration,

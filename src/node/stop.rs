@@ -44,7 +44,7 @@ impl Node {
         let deadline = deadline_after(Instant::now(), timeout);
         let report = self.handle.say_goodbye(timeout)?;
         self.handle.await_idle(deadline);
-        // Closes the connections. Otherwise, they would stay open, because the main thread keeps running after `leave`.
+        // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
         let shared = &self.handle.shared;
         shared.send_command(deadline, |reactor, _| reactor.close_all(false))?;
@@ -53,11 +53,11 @@ impl Node {
 
     /// Leaves the cluster, waits until open requests are finished, closes all connections and ends all threads.
     ///
-    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. In a handler of this
-    /// node, a second call returns immediately, because the first one waits for the handler.
+    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. In a handler of
+    /// this node, a second call returns immediately, because the first one waits for the handler.
     ///
-    /// Messages that are under way have about a second to reach the inboxes of the peers. A finished stream can use the
-    /// whole time, if its reader is slow.
+    /// Messages that are under way have about a second to reach the inboxes of the peers. For a stream that you have
+    /// finished, the shutdown waits longer: if the peer reads slowly, the wait can take nearly the whole `timeout`.
     ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
     /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that
@@ -76,8 +76,8 @@ impl Node {
 impl Handle {
     fn say_goodbye(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
-        // If a peer does not confirm, the main thread replies only when the deadline is reached. So this function waits
-        // a moment longer.
+        // If a peer does not confirm, the reactor replies only when the deadline is reached. So this function waits a
+        // moment longer.
         let patience = timeout.saturating_add(DROP_TIMEOUT / 2);
         let leave = move |reactor: &mut Reactor, now, reply| reactor.leave(now, deadline, reply);
         let report = self.shared.await_reply(patience, leave)?;
@@ -90,7 +90,8 @@ impl Handle {
     fn shutdown(&self, timeout: Duration, silently: bool) -> ShutdownReport {
         let now = Instant::now();
         let deadline = deadline_after(now, timeout);
-        // The other call waits for the handlers of this node. So a handler must not wait for that call.
+        // A shutdown that is already running waits for the handlers of this node. So a handler must not wait for that
+        // shutdown.
         let is_handler = self.shared.home.workers.is_here();
         let until = if is_handler { now } else { deadline };
         let Some(mut ended) = self.ended.try_lock_until(until) else {
@@ -132,7 +133,7 @@ impl Handle {
         };
         connections(soon);
         if self.shared.home.await_idle(last) {
-            // The last handler may have sent something.
+            // A handler of a request from this node to itself may have sent something to a peer in the meantime.
             connections(Instant::now() + spare);
         }
     }
@@ -145,11 +146,11 @@ impl Handle {
         let patience = deadline.saturating_duration_since(Instant::now());
         let stop = move |reactor: &mut Reactor, now, reply| reactor.shut_down(now, silently, reply);
         let stopped = self.shared.await_reply(patience, stop);
-        // If the main thread did not answer, there is no list of connection threads.
+        // The reactor's answer names the connection threads that are stuck. Without an answer, they are unknown.
         let mut stuck = stopped.unwrap_or_default();
         let reactor = self.reactor.lock().take();
         stuck.extend(reactor.and_then(|reactor| threads::join_by(reactor, deadline)));
-        // The reactor does this too, unless it hangs.
+        // The reactor also ends the subscriptions when it stops. This call is for the case that the reactor hangs.
         self.shared.subscribers.close();
         stuck.extend(self.shared.home.workers.await_end(deadline));
         // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the

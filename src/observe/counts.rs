@@ -1,7 +1,8 @@
 //! The counters and measured times of a node.
 //!
 //! Only the first [`MAX_APPS_COUNTED`] application names have their own counters. All other names share the counters of
-//! the name [`OTHERS`]. Without this limit, a peer could fill the memory with invented names.
+//! the name [`OTHERS`]. So do names that a peer sends but that are not registered here. Otherwise, a peer could fill
+//! the memory with invented names.
 //!
 //! If an application is closed and registered again, its counters continue. So no counter ever decreases.
 
@@ -127,7 +128,8 @@ named! {
         InboxFull = "inbox_full",
         /// A peer sent data to an application that this node does not have.
         NoApplication = "no_application",
-        /// The connection ended before the peer had acknowledged the message. The peer has possibly received the message.
+        /// The connection ended before the peer had acknowledged the message. The peer has possibly received the
+        /// message.
         Unacknowledged = "unacknowledged",
         /// This node could not send its reply, because the requester read too slowly or the connection had ended.
         Reply = "reply",
@@ -263,7 +265,7 @@ pub struct GossipFigures {
 #[non_exhaustive]
 pub struct QueueFigures {
     /// The name of the queue. `notices` contains reports from connections, and `commands` contains calls from other
-    /// threads. The main thread of the node reads both queues.
+    /// threads. The node's thread `nd-reactor` reads both queues.
     pub name: &'static str,
     /// The number of items in the queue.
     pub length: usize,

@@ -29,8 +29,8 @@ named! {
     /// A sign on a connection that the peer may be dead.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Doubt {
-        /// The peer's host reported a closed port or sent a stateless reset. Normally, the peer's process has then ended.
-        /// But anybody can forge the report of a closed port.
+        /// The peer's host reported a closed port or sent a stateless reset. Normally, the peer's process has then
+        /// ended. But anybody can forge the report of a closed port.
         Refused = "refused",
         /// The connection, or an attempt to connect, ended because of a time-out or a fatal error.
         Lost = "lost",
@@ -52,8 +52,8 @@ named! {
     /// The state of a connection.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum ConnectionState {
-        /// The connection is not ready for applications yet. The two nodes are still proving their identity. Or they have
-        /// opened two connections, and are choosing which one to keep.
+        /// The connection is not ready for applications yet. The two nodes are still proving their identity. Or they
+        /// have opened two connections, and are choosing which one to keep.
         Handshaking = "handshaking",
         /// Both nodes have proved their identity, and applications can use the connection.
         Established = "established",
@@ -116,8 +116,9 @@ pub struct MemberInfo {
 impl MemberInfo {
     /// Returns the names of the applications on the member; see [`Node::register`](crate::Node::register).
     ///
-    /// Returns `None` if this node does not know them. Either the two nodes are not connected, or they have connected only
-    /// a moment ago, or the member runs the first released version, which does not name its applications.
+    /// Returns `None` if this node does not know them. That can happen if the two nodes are not connected, or have
+    /// connected only a moment ago. It also happens if the member runs the first release of nodosum, which does not
+    /// tell which applications it has.
     pub fn apps(&self) -> Option<&[String]> {
         self.apps.as_deref()
     }
@@ -178,11 +179,11 @@ pub struct ConnectionInfo {
     pub next_dial: Option<Duration>,
 }
 
-/// Returns one row for each peer: the one of the connection in use, if there is such a connection.
+/// Returns one row for each peer. If a peer has several rows, prefers the row of an established connection.
 #[cfg(feature = "http")]
 pub(crate) fn by_peer(rows: &[ConnectionInfo]) -> BTreeMap<&NodeId, &ConnectionInfo> {
     let (up, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_up());
-    // The map keeps the last row of each peer.
+    // A later row replaces an earlier one in the map. So `rev` puts the established connections last.
     let rows = up.into_iter().chain(others).rev();
     rows.filter_map(|row| Some((row.peer.as_ref()?, row)))
         .collect()
@@ -406,8 +407,8 @@ pub struct LostCounts {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransportCounts {
-    /// Bytes that are waiting to be sent, on all connections of this process. At 256 MiB, or a quarter of what the
-    /// container may use, applications must wait before they can send more.
+    /// Bytes that are waiting to be sent, on all connections of this process. The limit is 256 MiB, or a quarter of the
+    /// container's memory if that is less. At the limit, applications must wait before they can send more.
     pub buffered_bytes: u64,
     /// Requests that timed out, or that the application gave up, before this node had sent any part of them.
     pub requests_unsent: u64,
@@ -541,7 +542,7 @@ pub struct Status {
     pub roster_failures: u64,
     /// The address of the HTTP server, if the node has one.
     pub http_addr: Option<SocketAddr>,
-    /// The address at which others connect to this node, as this node tells them.
+    /// The address that this node advertises: other nodes connect to it there.
     pub quic_addr: SocketAddr,
     /// The time from which this node's certificate is valid.
     pub certificate_begins: SystemTime,
@@ -549,8 +550,8 @@ pub struct Status {
     pub certificate_ends: SystemTime,
 }
 
-/// Returns the time from which a certificate should be renewed. Two thirds of its life are then over, whether it lasts a
-/// day or a year.
+/// Returns the time from which a certificate should be renewed. Two thirds of its life are then over, whether it lasts
+/// a day or a year.
 pub(crate) fn renewal_due(begins: SystemTime, ends: SystemTime) -> SystemTime {
     ends - ends.duration_since(begins).unwrap_or_default() / 3
 }
