@@ -266,7 +266,7 @@ fn crypto(error: impl fmt::Display) -> CaError {
     CaError::Crypto(error.to_string())
 }
 
-/// Returns when a new certificate begins and ends, in whole seconds like in the certificate.
+/// Returns the start and the end of a new certificate's validity. Both are whole seconds, as in the certificate.
 fn validity(valid_for: Duration) -> Result<(SystemTime, SystemTime), CaError> {
     let invalid = |why: &str| CaError::Validity(why.to_owned());
     if valid_for.is_zero() {

@@ -8,8 +8,8 @@
 
 use std::net::SocketAddr;
 
-/// The maximum size of a head. Browsers send the cookies of all programs on `localhost` to each of them. All clients
-/// together then use at most 4 MiB.
+/// The maximum size of a request's head. The limit is generous, because a browser sends the cookies of all servers on
+/// `localhost` to each of these servers. The heads of all clients together still need at most 4 MiB.
 pub(crate) const MAX_HEAD_BYTES: usize = 32 * 1_024;
 
 /// The maximum number of headers. Browsers send about twenty.
@@ -42,7 +42,7 @@ impl Head {
 /// The status and the text with which the server refuses a request. Then it closes the connection.
 pub(crate) type Refusal = (&'static str, &'static str);
 
-/// For example, the request has two `Host` headers.
+/// The refusal of a request that is not valid HTTP/1, for example because it has two `Host` headers.
 const MALFORMED: Refusal = ("400 Bad Request", "not an HTTP/1 request with one Host\n");
 const HOST: Refusal = ("403 Forbidden", "this Host is not served here\n");
 const METHOD: Refusal = ("405 Method Not Allowed", "GET and HEAD only\n");
@@ -135,7 +135,8 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
     })
 }
 
-/// Replaces escaped characters: `%6C` means `l` (RFC 3986, 2.1). Keeps an escape that is no visible ASCII character.
+/// Decodes percent escapes: `%6C` becomes `l` (RFC 3986, 2.1). An escape stays unchanged unless it stands for a visible
+/// ASCII character.
 fn decoded(text: &str) -> String {
     let mut pieces = text.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();

@@ -34,7 +34,7 @@ const MUCH_LOSS: f64 = 0.05;
 /// The page warns about a peer if the peer has not answered this number of health pings in a row.
 const MANY_PINGS: u64 = 3;
 
-/// If a node works later than this, its host is short of processor time.
+/// If the strain of this node is at least this long, the page warns that the host is short of processor time.
 const STRAINED: Duration = Duration::from_millis(100);
 
 /// The page warns about this node if its health score is at least this number. The score goes from 0
@@ -52,7 +52,7 @@ pub(crate) enum Level {
     Good,
 }
 
-/// How bad it is, and what to tell about it.
+/// The severity and the text of one sentence on the page.
 type Sentence = (Level, String);
 
 impl Page<'_> {
@@ -144,7 +144,7 @@ impl Page<'_> {
         all
     }
 
-    /// Describes the problems of another member. `row` is the connection to it, or shows why there is none.
+    /// Describes the problems of another member. `row` describes the connection to the member, or why there is none.
     fn about(&self, member: &MemberInfo, row: Option<&ConnectionInfo>) -> Vec<Sentence> {
         let name = &member.node;
         let mut explained = self.memory.explained.iter();

@@ -95,7 +95,8 @@ fn step(median: Duration, rtt: Duration) -> u8 {
     }
 }
 
-/// Returns the style of a pair without a connection.
+/// Returns the CSS class for a pair of nodes without a connection. In a large cluster, most pairs need no connection,
+/// so their cells get the neutral style of the diagonal.
 fn no_link(matrix: &Matrix) -> &'static str {
     if matrix.is_sparse { "self" } else { "nolink" }
 }

@@ -1,7 +1,7 @@
 //! Returns the metrics of a node as text for Prometheus. The file `metrics.txt` describes each metric.
 //!
-//! Each request for metrics returns the current figures. The request never waits for a busy connection or for
-//! the main thread of the node.
+//! Each request for metrics returns the current figures. The request never waits for a busy connection or for the
+//! reactor.
 //!
 //! Other programs rely on the names and the units, so names and units never change. All names begin with
 //! `nodosum_` or `process_`. All units are base units, such as seconds and bytes. Counters never decrease,
@@ -127,14 +127,14 @@ fn decimal(value: impl ToString) -> String {
     if is_whole { value + ".0" } else { value }
 }
 
-/// Returns a label after a comma. So the labels of a value can follow each other.
+/// Returns one label as `,name="value"`. Because of the leading comma, the caller can simply concatenate labels.
 fn label(name: &str, value: impl ToString) -> String {
     let value = value.to_string().replace('\\', "\\\\");
     let value = value.replace('"', "\\\"").replace('\n', "\\n");
     format!(",{name}=\"{value}\"")
 }
 
-/// Converts the keys of `values` to labels with this name.
+/// Turns each key of `values` into the label `name="key"`, and keeps the value that belongs to the key.
 fn by<K: ToString, V>(
     name: &str,
     values: impl IntoIterator<Item = (K, V)>,
@@ -170,7 +170,7 @@ fn node(out: &mut Out, shared: &Shared) {
     out.values("nodosum_refused", by("what", fields(&status.refused)));
     out.values("nodosum_bounded", by("what", fields(&status.lost)));
     let mut connections = fields(&status.connections);
-    // A member without a connection has no connection that could be counted.
+    // `down` counts members that have no connection, so it does not belong in a count of connections.
     connections.remove("down");
     out.values("nodosum_quic_connections", by("state", connections));
     if let Some(leases) = &shared.leases {
@@ -296,8 +296,8 @@ fn queues(out: &mut Out, figures: &Figures) {
         ] {
             let queue = format!("{app}/{kind}");
             lengths.push((queue.clone(), length));
-            // The limit of these queues is in bytes. It also bounds their entries, because each counts some bytes more
-            // than its payload.
+            // These queues have a limit in bytes, and no separate limit for the number of entries. That number is still
+            // bounded, because each entry counts as its payload plus a fixed overhead.
             capacities.push((queue.clone(), "+Inf".to_owned()));
             bytes.push((queue.clone(), held));
             limits.push((queue, inbox.capacity_bytes));

@@ -5,9 +5,9 @@
 //!
 //! `server` manages the sockets and their limits. `head` reads requests, and `routes` creates the answers.
 //!
-//! The answers contain data that this node already has, so a dead peer cannot block the server. There is one
-//! exception. The page asks other nodes for round-trip times, every two seconds at most. This takes less than
-//! half a second.
+//! The answers contain data that this node already has, so a dead peer cannot block the server. There is one exception.
+//! The page asks other nodes for round-trip times and leases, every two seconds at most. It waits less than half a
+//! second for each of the two.
 //!
 //! The thread `nd-http` serves all sockets, creates the answers, and records the data of the last minute. More
 //! clients do not need more threads.

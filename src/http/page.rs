@@ -37,7 +37,7 @@ use crate::{
     sys::process,
 };
 
-/// The parts of the page that never change, with places such as `{{node}}` for the others.
+/// The HTML that never changes. It has placeholders such as `{{node}}` for the changing parts.
 const FRAME: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -72,7 +72,8 @@ pub(crate) struct Page<'a> {
     /// last minute.
     pub(super) before: &'a Figures,
     pub(super) memory: &'a Memory,
-    /// The words that the reader looks for, separated by `+`. They choose the rows of a table that is too long.
+    /// The words in the page's search filter, separated by `+`. If a table has too many rows, the page contains only
+    /// the rows with all these words.
     pub(super) wanted: &'a str,
 }
 
@@ -99,7 +100,8 @@ impl<'a> Page<'a> {
 
     /// Returns the complete HTML document.
     pub(crate) fn whole(&self) -> String {
-        // The parts contain text from other nodes. They come last, so that such text cannot name a place.
+        // `{{parts}}` is replaced last, because the parts contain text from other nodes. If that text contains a
+        // placeholder such as `{{script}}`, it must stay as it is.
         FRAME
             .replace("{{style}}", STYLE)
             .replace("{{script}}", SCRIPT)
@@ -225,7 +227,7 @@ impl<'a> Page<'a> {
     }
 }
 
-/// Returns how long all requests of these applications took, however they ended.
+/// Returns the durations of all requests of these applications, both successful and failed ones.
 pub(super) fn all_requests<'a>(apps: impl IntoIterator<Item = &'a AppFigures>) -> Durations {
     let mut all = Durations::default();
     let requests = apps.into_iter().flat_map(|of| of.requests.values());
@@ -233,14 +235,14 @@ pub(super) fn all_requests<'a>(apps: impl IntoIterator<Item = &'a AppFigures>) -
     all
 }
 
-/// Returns text such as `, 1 suspect, 2 dead`. Leaves out the words of which there are none.
+/// Returns text such as `, 1 suspect, 2 dead`. Leaves out each entry whose number is 0.
 pub(super) fn also(numbers: &[(usize, &str)]) -> String {
     let numbers = numbers.iter().filter(|(number, _)| *number > 0);
     let numbers = numbers.map(|(number, word)| format!(", {number} {word}"));
     numbers.collect()
 }
 
-/// Returns a part of the page with its heading.
+/// Returns a part of the page with its heading. `told` is a remark in small print beside the title.
 pub(super) fn section(id: &str, title: &str, told: &str, content: &Markup) -> Markup {
     let is_wide = matches!(id, "connections" | "applications" | "members" | "closed");
     html! {

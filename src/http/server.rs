@@ -141,7 +141,7 @@ impl Server {
 struct Client {
     stream: TcpStream,
     input: Vec<u8>,
-    /// What the client has not read yet of its answer.
+    /// The part of the answer that the server has not yet written to the socket.
     output: Bytes,
     /// False if the current answer is the last one.
     keep_alive: bool,
@@ -224,7 +224,8 @@ impl Sockets {
             Ok(Some((stream, _))) => self.admit(stream),
             Ok(None) => {}
             Err(error) => {
-                // Usually, no file descriptor is free. The next sleep then lasts a moment, although a client waits.
+                // Usually, no file descriptor is free. The client still waits, so the listener stays ready. If the
+                // error repeats, `rest_after` makes the thread pause, so that it does not spin.
                 log::debug!(target: "http", error:%; "cannot accept a client");
                 rest_after(&error);
             }
@@ -321,7 +322,8 @@ impl Client {
         }
         if self.keep_alive {
             self.deadline = waker::now() + PATIENCE;
-            // `input` may already contain the next request, so the server looks again before it sleeps.
+            // `input` may already contain the next request, which would not make the socket readable. So the waker ends
+            // the next sleep at once.
             waker.wake();
             return Ok(());
         }

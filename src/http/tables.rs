@@ -23,7 +23,7 @@ use crate::{
 /// limit does not hide them. The JSON object `/debug/quic` contains all connections.
 const MAX_ROWS: usize = 200;
 
-/// A search uses at most this many words, because each costs a pass over all rows.
+/// The page's search filter uses at most this many words, because each word costs a pass over all rows.
 const MAX_WORDS: usize = 8;
 
 const MAX_EVENTS: usize = 60;
@@ -355,7 +355,8 @@ impl Page<'_> {
             return html! { p class="none" { (none) } };
         }
         let is_long = rows.len() > MAX_ROWS;
-        // The script in the page hides the rows that match only in their markup.
+        // Searches the HTML of a row, so a word can also match a tag or an attribute. The script in the page searches
+        // the visible text, and hides the rows that matched only in this way.
         let is_wanted = |row: &Markup| {
             let row = row.0.to_lowercase();
             self.wanted
@@ -386,8 +387,8 @@ impl Page<'_> {
     }
 }
 
-/// Returns the place of a connection in its table, and the colour and the shape that show its state. Connections
-/// with problems come first.
+/// Returns the sort rank, the CSS class and the symbol for the state of a connection. Connections with problems have
+/// the lowest ranks, so they come first in the table.
 fn look_of_connection(state: ConnectionState) -> (u8, &'static str, &'static str) {
     match state {
         ConnectionState::Down => (0, "bad", "✕"),

@@ -7,9 +7,9 @@ use std::{
 
 use jiff::Timestamp;
 
-/// Makes characters that can deceive people visible as `\u{…}`. These are control characters, line and paragraph
-/// separators, and characters that change the text direction or have no width. See Unicode UAX #9 §2 and the
-/// "Trojan Source" list.
+/// Replaces each character that could deceive a reader with a visible escape, `\u{…}`. These are control characters,
+/// line and paragraph separators, and characters that change the text direction or have no width. See Unicode UAX #9 §2
+/// and the "Trojan Source" list.
 pub fn clean(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {
@@ -69,7 +69,7 @@ pub(crate) fn count(count: u64) -> String {
 }
 
 /// Returns a sort key that puts `n2` before `n10`. Each part of the key is a number or the text between numbers. Text
-/// has the highest number, so names that begin with a letter come after all names that begin with a digit.
+/// sorts after every number, so names that begin with a letter come after all names that begin with a digit.
 pub(crate) fn natural(name: &str) -> Vec<(u64, &[u8])> {
     let parts = name.as_bytes();
     let parts = parts.chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());

@@ -1,9 +1,9 @@
 //! Records data for the page `/debug/quic`. For each peer, this module always records the traffic and the
 //! round-trip times of the last minute.
 //!
-//! Other data is costly, because this node must ask its main thread or its peers for it. The costly data
-//! includes the round-trip times between all nodes, the reasons for suspicions, and the load of threads. This
-//! module collects the costly data only when somebody reads the page.
+//! Other data is costly, because this module must ask the reactor or the peers for it. The costly data includes the
+//! round-trip times between all nodes, the reasons for suspicions, and the load of threads. This module collects the
+//! costly data only when somebody reads the page.
 //!
 //! The thread `nd-http` takes one sample per second. All readers of the page share the data, so a hundred
 //! readers cost the cluster no more than one reader.
@@ -44,8 +44,8 @@ const MAX_EXPLAINED: usize = 16;
 /// The maximum number of nodes in the table of round-trip times. People could not read a larger table.
 pub(crate) const MAX_MATRIX: usize = 64;
 
-/// If nobody has read the page for this time, the page does not show the load of threads. An open page requests
-/// new data every second.
+/// The load of a thread is an average since the previous request for the page. If that request is at least this old,
+/// the average is not current, and the page shows no load. An open page sends a request every second.
 const ATTENTION: Duration = Duration::from_secs(5);
 
 /// The node asks its peers for their round-trip times at this interval. `MATRIX_BUDGET` is the time limit for
@@ -53,7 +53,7 @@ const ATTENTION: Duration = Duration::from_secs(5);
 const MATRIX_INTERVAL: Duration = Duration::from_secs(2);
 const MATRIX_BUDGET: Duration = Duration::from_millis(300);
 
-/// The time limit for all explanations together. The main thread of the node creates them.
+/// The time limit for all explanations together. The reactor creates them.
 const EXPLAIN_BUDGET: Duration = Duration::from_millis(100);
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -88,7 +88,7 @@ const MIN_PACKETS: u64 = 20;
 /// The round-trip times between all pairs of nodes.
 #[derive(Default)]
 pub(crate) struct Matrix {
-    /// The first nodes in the order of their names.
+    /// The nodes that the matrix shows, sorted by name. There are at most [`MAX_MATRIX`].
     pub(crate) nodes: Vec<NodeId>,
     /// For each node that answered, the round-trip times from that node to its peers.
     pub(crate) rows: BTreeMap<NodeId, Row>,
@@ -218,14 +218,15 @@ impl Watch {
         }
     }
 
-    /// Asks the main thread of the node why members are suspect or dead. Asks about suspect members first.
+    /// Asks the reactor why members are suspect or dead. Asks about suspect members first.
     fn explain(&self, members: &[MemberInfo]) -> Vec<Explanation> {
         let of = |status| members.iter().filter(move |m| m.status == status);
         let doubtful = of(MemberStatus::Suspect).chain(of(MemberStatus::Dead));
         let deadline = waker::now() + EXPLAIN_BUDGET;
         let explained = doubtful.take(MAX_EXPLAINED).map_while(|member| {
             let left = deadline.saturating_duration_since(waker::now());
-            // If the main thread does not answer in time, more questions would delay it even more.
+            // Stops at the first failure. If the reactor does not answer in time, more questions would delay it
+            // further.
             self.shared.explain(&member.node, left).ok()
         });
         explained.collect()
@@ -254,7 +255,8 @@ impl Watch {
         let here = members.iter();
         let here = here.filter(|member| member.status != MemberStatus::Left);
         let is_sparse = members.iter().any(|member| member.on_demand);
-        // A reader of the page must not make the node open connections.
+        // In a large cluster, the matrix contains only this node and the connected members. Asking other members would
+        // open connections, and reading the page must not cause that.
         let near = here.clone();
         let near = near.filter(|member| !is_sparse || member.connected || member.is_self);
         let mut nodes: Vec<NodeId> = near.map(|member| member.node.clone()).collect();

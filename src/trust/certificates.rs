@@ -40,7 +40,7 @@ const MAX_PER_NODE: usize = 2;
 /// contains 16 MiB of certificates, and never more than 64 MiB.
 const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 
-/// The certificates that any node of this process knows.
+/// The parsed certificates that the nodes of this process share, so that each node need not check them again.
 static KNOWN: Checked<Leaf> = Checked::new();
 
 /// The way in which a certificate has arrived. The variants are sorted from the least to the most important.
@@ -92,7 +92,8 @@ impl Certificates {
     ///
     /// Returns the reason if the table refuses the certificate. The table does not change in this case.
     pub fn insert_proven(&mut self, der: &[u8]) -> Result<[u8; 32], String> {
-        // While a cluster forms, this node has usually heard of the certificate before the handshake.
+        // While a cluster forms, a third node has usually passed on the certificate before the handshake. The table
+        // then only marks it as proven.
         let key = fingerprint(der);
         if let Some((_, origin)) = self.by_fingerprint.get_mut(&key) {
             *origin = Origin::Proven.max(*origin);

@@ -1,8 +1,8 @@
-//! Remembers what was checked, for all nodes of this process.
+//! A cache for the results of checks of signatures and certificates. All nodes of this process share it.
 //!
-//! A program can run many nodes, for example in its tests. All of them get the same records and certificates. To check
-//! a signature takes a tenth of a millisecond, and what is valid for one node is valid for the others. The nodes also
-//! share the memory.
+//! A program can run many nodes, for example in its tests. All of them get the same records and certificates. Checking
+//! a signature takes a tenth of a millisecond, so one node checks it and the others use the result. The nodes also
+//! share one copy of each result, which saves memory.
 
 use std::{
     collections::BTreeMap,
@@ -11,16 +11,18 @@ use std::{
 
 use super::sha256;
 
-/// While fewer results are stored, this module does not look for those that no node needs any more.
+/// The cache removes unused results only when it has at least this many entries.
 const MIN_CHECKED: usize = 1_024;
 
-/// The results of earlier checks, as long as a node still uses them. The lock is one of `std` for the same reason as the
-/// timer's in `transport`.
+/// The results of earlier checks. A result stays available as long as a node still uses it.
+///
+/// The lock comes from `std`, because all nodes of the process share it. `parking_lot` sometimes hands a lock to a
+/// sleeping thread. On a busy host, that thread blocks all others while it waits for a CPU.
 pub(super) struct Checked<T>(Mutex<Results<T>>);
 
 struct Results<T> {
     by_facts: BTreeMap<[u8; 32], Weak<T>>,
-    /// The number of results at which this module next drops the unused ones.
+    /// When `by_facts` has this many entries, the next insertion first removes the results that no node uses.
     limit: usize,
 }
 
@@ -36,14 +38,14 @@ impl<T> Checked<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the result of an earlier check of the same `facts`, or calls `check`. The facts must contain everything
-    /// on which the result depends.
+    /// Returns the cached result for `facts`, or calls `check` and caches its result if it succeeds. `facts` are the
+    /// inputs of the check. They must contain everything on which the result depends.
     pub(super) fn once<E>(
         &self,
         facts: &[&[u8]],
         check: impl FnOnce() -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
-        // The lengths come first, so that no two lists of facts give the same bytes.
+        // The hash also covers the lengths. Otherwise, `["ab", "c"]` and `["a", "bc"]` would have the same key.
         let lengths = facts.iter().flat_map(|fact| fact.len().to_be_bytes());
         let lengths: Vec<u8> = lengths.collect();
         let key = sha256(&[&[&*lengths], facts].concat());

@@ -308,9 +308,11 @@ impl Identity {
         verify(context, &self.0.authority, now)
     }
 
-    /// Returns everything on which the result of [`verify_chain`](Self::verify_chain) depends, besides the leaf:
-    /// the intermediate certificates, an empty entry, and those of the authority. Each has one more byte, which
-    /// says whether the certificate is valid at `now`.
+    /// Returns everything besides the leaf on which the result of [`verify_chain`](Self::verify_chain) depends. The
+    /// caller uses the list in the key under which it caches that result.
+    ///
+    /// The list contains the intermediate certificates, an empty entry as a separator, and the certificates of the
+    /// authority. Each certificate is in DER, followed by one byte that says whether it is valid at `now`.
     pub(super) fn issuers(&self, now: SystemTime) -> Vec<Vec<u8>> {
         let fact = |it: &X509| {
             let is_valid = validity_of(it).is_ok_and(|(from, until)| from <= now && now < until);
@@ -389,12 +391,14 @@ pub(crate) fn verify_chain(
     verified().unwrap_or_else(|failed: ErrorStack| Err(failed.to_string()))
 }
 
-/// Verifies the certificate in `context`. BoringSSL finds an issuer by name and key identifier, and tries only the first
-/// authority that fits. Without key identifiers, this can be the wrong one. So this function tries again without the
-/// authorities that have the name of an issuer, but another key.
+/// Verifies the certificate in `context`.
+///
+/// BoringSSL finds an issuer by name and key identifier, and tries only the first authority that fits. If several
+/// authorities have the same name and there are no key identifiers, BoringSSL can pick the wrong one. So this function
+/// tries again, and leaves out each authority that has the name of an issuer in the chain but another key.
 fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
-    // BoringSSL returns these errors only after it has checked all names and purposes.
+    // Tries again only after these two errors. BoringSSL returns them only after it has checked all names and purposes.
     use X509VerifyError as Error;
     let Err(Error::CERT_SIGNATURE_FAILURE | Error::CERT_HAS_EXPIRED) = context.verify_result()
     else {
@@ -411,7 +415,7 @@ fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime
     let rest: Vec<X509> = authority.iter().filter(is_no_namesake).cloned().collect();
     let is_valid =
         rest.len() < authority.len() && verify_chain(&rest, &chain[0], &chain[1..], now).is_ok();
-    // Otherwise, the TLS handshake would fail with the errors of the first try.
+    // Clears BoringSSL's error queue. Otherwise, the TLS handshake would fail with the errors of the first try.
     let _ = ErrorStack::get();
     is_valid
 }
@@ -495,7 +499,7 @@ fn unreadable(error: &ErrorStack) -> String {
     }
 }
 
-/// Reads a PEM file. If it has to be secret, refuses a file that other users can read.
+/// Reads a PEM file. If `is_key` is true, refuses a file that other users can read.
 ///
 /// # Errors
 ///

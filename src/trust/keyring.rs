@@ -159,9 +159,9 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// A merge accepts only keys whose generation is at most this value plus one. If the peer offers a
-    /// generation above this value, the merge raises this value by one. An empty keyring has another limit,
-    /// [`MAX_FIRST_GENERATION`].
+    /// Limits the generations that a merge accepts: a key's generation may be at most this value plus one. If the peer
+    /// offers a generation above this value, the merge raises this value by one. An empty keyring uses the limit
+    /// [`MAX_FIRST_GENERATION`] instead.
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -255,8 +255,8 @@ impl Keyring {
         })
     }
 
-    /// Returns true if a merge of this offered keyring can change `ring`. A merge can change the keys, and it can raise
-    /// the highest generation that `ring` accepts.
+    /// Returns true if merging `self`, the keyring that a peer has offered, into `ring` can change `ring`. A merge can
+    /// change the keys, and it can raise the highest generation that `ring` accepts.
     ///
     /// The caller must limit how many such offers it merges. Otherwise, a member could keep all nodes busy
     /// with new keyrings. The member could also raise the generation to its maximum, which would prevent all
@@ -286,8 +286,8 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // For an empty keyring, `limit` is very high. A peer can offer a key above this limit, but
-        // `seen_generation` must not rise to the limit then. So only the accepted keys count here.
+        // For an empty keyring, `limit` is very high, and an offered key above it must not raise `seen_generation` that
+        // far. So an empty keyring counts only the keys that it has accepted.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -335,7 +335,7 @@ impl Keyring {
         let current = self.send_key()?.rank();
         let higher = self.keys.iter().filter(|key| key.rank() > current);
         let mut candidates: Vec<KeyId> = higher.map(GroupKey::id).collect();
-        // Without a newer key, this function does not even look for connected members. It runs after each event.
+        // This function runs after each event, so it must be cheap. Without a newer key, it does not read `alive`.
         while !candidates.is_empty()
             && let Some(node) = alive.next()
         {

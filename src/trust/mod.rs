@@ -30,8 +30,8 @@ pub use verifier::{Refusal, Verdict, Verifier};
 /// has issued them.
 pub type DenyList = Arc<BTreeSet<Fingerprint>>;
 
-/// The maximum number of denied certificates. The limit is as high as the maximum number of
-/// members. The list stays short, because expired certificates need no entry.
+/// The maximum number of denied certificates, which equals the maximum number of members. In practice the deny-list
+/// stays short, because expired certificates need no entry.
 pub const MAX_DENIED: usize = MAX_MEMBERS;
 
 /// The maximum number of members in a cluster. Each table with an entry for every node has this limit.

@@ -147,8 +147,8 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Creates a sealer for the process `boot` of `node`. Both together must have only one sealer. Two sealers
-    /// would number their datagrams in the same way, which breaks the encryption.
+    /// Creates a sealer for the process `boot` of `node`. There must be only one sealer for each pair of `node` and
+    /// `boot`. Two sealers would use the same nonces with the same key, which breaks the encryption.
     pub fn new(cluster: &ClusterName, node: &NodeId, boot: BootId) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -258,7 +258,8 @@ impl Opener {
             window.mark(header.counter);
             return Ok(());
         }
-        // Deletes the windows of earlier processes and of removed keys, because they never return.
+        // Deletes the windows of the sender's earlier processes and of removed keys. This node never accepts their
+        // datagrams again.
         windows.retain(|((boot, key), _)| *boot == header.boot && ring.get(*key).is_some());
         let mut window = ReplayWindow::default();
         window.mark(header.counter);
@@ -269,8 +270,8 @@ impl Opener {
 
 const WORDS: usize = WINDOW as usize / 64;
 
-/// Remembers which of the last [`WINDOW`] datagrams have arrived. Each datagram has a counter, and each
-/// counter has one bit. Later counters use the same bits again (RFC 6479).
+/// Remembers which of the last [`WINDOW`] datagrams have arrived. The bits of `seen` form a ring: the datagram with the
+/// counter `n` uses the bit `n % WINDOW` (RFC 6479).
 #[derive(Debug, Default)]
 struct ReplayWindow {
     /// The highest counter that has arrived. 0 before the first datagram.

@@ -53,7 +53,7 @@ const MAX_WAITING: usize = 1_024;
 /// forged record could then push out the real one.
 const MAX_WAITING_PER_CERTIFICATE: usize = 4;
 
-/// The records that any node of this process knows.
+/// The verified records that the nodes of this process share, so that each node need not check the signatures again.
 static RECORDS: Checked<VerifiedRecord> = Checked::new();
 
 /// The result of verifying a record.

@@ -43,9 +43,8 @@ pub struct Hello {
     pub keyring_digest: Vec<u8>,
 }
 
-/// Tells a peer which events of applications this node created before the peer joined. The peer refuses those
-/// events. Two nodes send these clocks to each other at the start of a connection. They also send them whenever
-/// they exchange all their records.
+/// Tells a peer which application events this node created before the peer joined. The peer refuses those events. Two
+/// nodes send each other an `EventClock` at the start of a connection, and again in a sync.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventClock {
     /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
@@ -60,7 +59,7 @@ pub struct EventClock {
     pub number: u64,
 }
 
-/// A test whether the peer answers.
+/// Tests whether the peer answers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Ping {
     /// An id for this ping. The `Pong` contains the same id.
@@ -74,8 +73,8 @@ pub struct Pong {
     /// The id from the `Ping`.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// How long ago the main thread of the answering node last ran, in milliseconds. Another thread
-    /// answers the ping, so only this value shows whether the main thread is running.
+    /// How long ago the reactor of the answering node last ran, in milliseconds. Another thread answers the ping, so
+    /// only this value shows whether the reactor is running.
     #[prost(uint64, tag = "2")]
     pub reactor_age_ms: u64,
 }
@@ -99,8 +98,8 @@ pub struct Apps {
     pub names: Vec<String>,
 }
 
-/// One frame of the control stream. In the descriptions of the frames, the *sender* is the node that sends
-/// the frame. The frames that say nothing but their name contain `true`.
+/// One frame of the control stream. In the descriptions of the frames, the *sender* is the node that sends the frame. A
+/// frame without data contains a `bool` as a placeholder, which is always `true`.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub enum Control {
     /// The first frame that each node sends; see [`Hello`].
@@ -129,15 +128,15 @@ pub enum Control {
     /// The signed record in which a member describes itself. Usually, the sender is this member.
     #[prost(message, tag = "8")]
     Record(SignedRecord),
-    /// The sender has accepted the record with which the receiver of this frame leaves the cluster. Contains
-    /// the version number of that record.
+    /// The receiver of this frame is leaving the cluster, and has announced this in a record. The sender confirms that
+    /// it has accepted the record. Contains the incarnation of the record.
     #[prost(uint64, tag = "9")]
     LeaveAck(u64),
-    /// Tests whether the peer's main thread answers. The sender has already tested this with a gossip
-    /// datagram, but has received no answer. Contains a number for this test.
+    /// Tests whether the peer's reactor answers. The sender has already probed the peer with a gossip datagram, but has
+    /// received no answer. Contains the sequence number of the probe.
     #[prost(uint32, tag = "10")]
     Probe(u32),
-    /// The answer of the peer's main thread to a `Probe`. Contains the number from the `Probe`.
+    /// The answer of the peer's reactor to a `Probe`. Contains the number from the `Probe`.
     #[prost(uint32, tag = "11")]
     ProbeAck(u32),
     /// The keys that encrypt gossip. The module `trust` encodes them.
@@ -164,7 +163,7 @@ pub enum Control {
     /// established, and again after each change.
     #[prost(message, tag = "17")]
     Apps(Apps),
-    /// The sender has too many connections, and starts no new work on this one. The receiver does the same.
+    /// The sender has too many connections and wants to end this one. Both nodes start no new work on it.
     #[prost(bool, tag = "18")]
     GivesWay(bool),
     /// Tells the receiver which application events it must refuse; see [`EventClock`].
@@ -175,19 +174,21 @@ pub enum Control {
     UserEvent(Signed),
 }
 
-/// The maximum number of marks in one frame. A mark has 8 bytes, so the frame fits into
+/// The maximum length of [`Known::marks`] in one frame. A mark has 8 bytes, so the frame fits into
 /// [`MAX_CONTROL_BYTES`].
 const MAX_MARKS: usize = 1_000;
 
-/// What the node that asks for records has already. The other node answers with everything else.
+/// The request of a sync. It lists the records that the asking node already has. The other node answers with all other
+/// records.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Known {
-    /// One mark for each member. It stands for the member's record and for the status that the member has in
-    /// the view of the sender. The module `membership` makes the marks.
+    /// One *mark* for each member. A mark is a number that identifies the member's record and the status that the
+    /// member has in the view of the sender. The module `membership` computes the marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// True if the sender asks because the receiver has just asked, and had marks that the sender does not know.
-    /// The receiver then does not ask back. Otherwise, two nodes with different views would ask forever.
+    /// True if the sender starts this sync only in reaction to a sync from the receiver, which showed that the receiver
+    /// knows records that the sender lacks. The receiver must not react with yet another sync. Otherwise, two nodes
+    /// with different views would ask each other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }
@@ -215,7 +216,7 @@ pub enum SyncFrame {
     Keyring(Vec<u8>),
     /// A member of the cluster.
     Entry(Entry),
-    /// A part of what the node that asks has already; see [`Known`].
+    /// A part of the list of records that the asking node already has; see [`Known`].
     Known(Known),
     /// A frame that this version does not know. The peer has a newer version. The receiver ignores the frame.
     Unknown,
@@ -333,17 +334,17 @@ impl Hello {
         })
     }
 
-    /// Returns true if both nodes end each half of a raw stream with one more byte, which carries the FIN. The
+    /// Returns true if both nodes end each direction of a raw stream with an extra byte, which carries the FIN. The
     /// reader drops this byte.
     ///
-    /// quiche 0.30 counts only the acknowledged bytes of a stream. So it can forget a stream while a FIN without
-    /// bytes is still unsent or lost. A FIN with a byte arrives as surely as the byte.
+    /// quiche 0.30 considers a stream complete when all its bytes are acknowledged. So it can forget a stream while a
+    /// FIN without bytes is still unsent or lost. A FIN that travels with a byte is resent until that byte arrives.
     pub fn marks_ends(&self) -> bool {
         self.protocol.1 >= 2
     }
 
-    /// Returns true if the peer ends connections that nobody needs when it has too many, and understands that
-    /// this node does so. An older peer dials every member again and again.
+    /// Returns true if the peer knows [`Control::GivesWay`], with which a node that has too many connections ends an
+    /// unneeded one. A peer with protocol version 1 does not know the frame, and dials every member again and again.
     pub fn gives_way(&self) -> bool {
         self.protocol.1 >= 2
     }
@@ -355,7 +356,7 @@ impl Hello {
 }
 
 impl SyncFrame {
-    /// Returns the frames that tell what a node has already.
+    /// Splits `known`, the list of records that a node already has, into frames that fit the size limit.
     pub fn known(known: &Known) -> impl Iterator<Item = Self> + '_ {
         known.marks.chunks(MAX_MARKS).map(|marks| {
             Self::Known(Known {

@@ -9,9 +9,9 @@
 //! name: u8 len, len bytes    the name of the application; kinds 1 and 6 have no name
 //! ```
 //!
-//! Nodes use the kinds 1 and 6 for their own work. A stream of kind 5 carries the plain bytes of an
-//! application. All other streams carry *units*. A unit is one message, request or reply, or one
-//! piece of data for the nodes' own work.
+//! The kinds 1 and 6 carry the protocol between the nodes, and no data of applications. A stream of kind 5 carries the
+//! plain bytes of an application. All streams except kind 5 carry *units*. A unit is one message, request or reply, or
+//! one control frame or sync frame.
 //!
 //! The sender splits a large unit into several frames, and the receiver joins their bodies again.
 //! The body of a frame has at most 64 KiB:
@@ -44,7 +44,7 @@ const MORE: u8 = 1;
 /// The kind of data on a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StreamKind {
-    /// Data that nodes exchange for their own work, for example health pings.
+    /// The control stream, on which nodes send each other protocol messages such as health pings.
     Control = 1,
     /// Messages of an application. The receiver does not answer them.
     Messages = 2,
@@ -93,7 +93,7 @@ impl StreamKind {
 pub struct Preamble {
     /// The kind of data on the stream.
     pub kind: StreamKind,
-    /// The name of the application. The name is empty if nodes use the stream for their own work.
+    /// The name of the application. The name is empty for control streams and sync streams.
     pub app: String,
 }
 

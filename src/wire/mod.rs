@@ -13,7 +13,7 @@ pub mod record;
 pub struct DecodeError(pub(crate) String);
 
 impl DecodeError {
-    /// Says that a field of `what` is missing or has an invalid value.
+    /// Creates the error for a missing or invalid `field`. `what` names the message, for example `record`.
     pub(crate) fn field(what: &str, field: &str) -> Self {
         Self(format!(
             "{what} field {field:?} is missing or outside its limits"
@@ -21,8 +21,8 @@ impl DecodeError {
     }
 }
 
-/// Decodes the protobuf message `what`, which can have up to `max` bytes. The allocated memory is at most about fifty
-/// times as large as the input.
+/// Decodes a protobuf message of at most `max` bytes. `what` names the message in errors. Decoding allocates at most
+/// about fifty times the size of the input.
 pub(crate) fn decode<M: prost::Message + Default>(
     what: &str,
     bytes: &[u8],

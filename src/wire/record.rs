@@ -35,8 +35,8 @@ pub const MAX_RECORD_BYTES: usize = 900;
 /// most 72 bytes.
 pub const MAX_SIGNATURE_BYTES: usize = 128;
 
-/// The lowest and the highest protocol version that this build supports. Since version 2, each half of a raw
-/// stream ends with a byte of its own; see [`Hello::marks_ends`](super::control::Hello::marks_ends).
+/// The lowest and the highest protocol version that this build supports. In version 2, each direction of a raw stream
+/// ends with an extra byte; see [`Hello::marks_ends`](super::control::Hello::marks_ends).
 pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 2);
 
 /// The content of a record. With a record, a node describes itself.
@@ -66,18 +66,19 @@ pub struct Record {
     pub version: String,
     /// The SHA-256 hash of the node's own certificate in DER.
     pub certificate: [u8; 32],
-    /// The names of the node's applications, for nodes that are not connected to it. `None` if the names take
-    /// more than [`MAX_APPS_BYTES`], or if the node has an old version.
+    /// The names of the node's applications. Nodes that are not connected to the node learn the names from here. `None`
+    /// if the names do not fit (see [`fitting_apps`]), or if the node runs a version without this field.
     pub apps: Option<Vec<String>>,
 }
 
-/// The maximum size of the names of applications in a record. There is room for a certificate beside the
-/// record in the same datagram.
+/// The maximum size of the names of applications in a record, in bytes. The limit leaves room for a certificate in the
+/// datagram that carries the record.
 pub const MAX_APPS_BYTES: usize = 200;
 
-/// Returns the names if a record has room for them.
+/// Returns the names of applications if a record has room for them. The names must fit into [`MAX_APPS_BYTES`].
+/// Together with `tags`, they must also fit into [`MAX_TAG_BYTES`].
 pub fn fitting_apps(names: Vec<String>, tags: &BTreeMap<String, String>) -> Option<Vec<String>> {
-    // Each name takes two more bytes.
+    // Protobuf adds two bytes to each name: the field number and the length.
     let bytes: usize = names.iter().map(|name| name.len() + 2).sum();
     let is_fitting = bytes <= MAX_APPS_BYTES && bytes + tag_bytes(tags) <= MAX_TAG_BYTES;
     is_fitting.then_some(names)
