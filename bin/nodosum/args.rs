@@ -21,14 +21,16 @@ use crate::{
     values::{addr, leave_timeout, profiles, seed, tag, timeout, validity, watch_interval},
 };
 
-/// Returns the text below the line `== NAME` of `help.txt`. That of a command is the end of its help.
+/// Returns the section of `help.txt` that begins with the line `== NAME`. If `name` is a command, its section becomes
+/// the end of that command's help.
 pub(crate) fn help(name: &str) -> &'static str {
     let mut texts = include_str!("help.txt").split("== ");
     let text = texts.find_map(|text| text.strip_prefix(name)?.strip_prefix('\n'));
     text.unwrap_or_default().trim_end()
 }
 
-/// The usual template without the empty line after the first one. So the list of all commands fits one screen.
+/// The help template of clap, but without the empty line after the description. With one line less, the list of all
+/// commands fits on one screen.
 const TEMPLATE: &str = "\
 {about-with-newline}{usage-heading} {usage}
 
@@ -56,7 +58,7 @@ pub(crate) struct Cli {
     pub(crate) color: ColorChoice,
 }
 
-/// The variable of a flag: `NODOSUM_BIND` for `--bind`.
+/// Returns the name of the environment variable for a flag, such as `NODOSUM_BIND` for `--bind`.
 pub(crate) fn variable(long: &str) -> String {
     format!("NODOSUM_{}", long.to_uppercase().replace('-', "_"))
 }
@@ -78,8 +80,8 @@ pub(crate) fn command() -> clap::Command {
     complete(Cli::command(), "nodosum")
 }
 
-/// Adds its examples to a command and refines its flags. Does the same for all commands below it. `name` is the whole
-/// name, such as `nodosum tls ca`.
+/// Adds the section of `help.txt` to the help of `command`, and applies [`refine`] to its flags. Does the same for all
+/// its subcommands. `name` is the full name of the command, such as `nodosum tls ca`.
 fn complete(mut command: clap::Command, name: &str) -> clap::Command {
     let text = help(name);
     if !text.is_empty() {
@@ -92,8 +94,9 @@ fn complete(mut command: clap::Command, name: &str) -> clap::Command {
     command.mut_args(refine).mut_subcommands(below)
 }
 
-/// Keeps clap from listing values and a default that the help of the flag names. An empty variable counts as not set,
-/// although clap would take it for a value.
+/// Adjusts how clap treats a flag. If the help text of the flag already names the possible values or the default, clap
+/// does not list them again. If the environment variable of the flag is empty, clap ignores it instead of using it as
+/// the value.
 fn refine(mut arg: Arg) -> Arg {
     let help = arg.get_help().map(ToString::to_string);
     let help = format!("{:?} {}", arg.get_value_names(), help.unwrap_or_default());

@@ -71,7 +71,8 @@ fn tell(failure: &Failure) {
         LogFormat::Text => failure.painted(Paint::stderr()),
         LogFormat::Json | LogFormat::Container => failure.to_string(),
     };
-    // If there is no message, the reader of the output has gone away. That is no error.
+    // An empty message means that the reader of standard output has closed the pipe, as `head` does. That is not an
+    // error, so nothing is printed.
     if !told.is_empty() {
         let told = logging::between_lines(log::Level::Error, &told);
         // Ignores an error of `write!`, because the exit code also reports the failure.

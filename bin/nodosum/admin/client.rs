@@ -97,27 +97,28 @@ impl Client {
     pub(crate) fn object(&mut self) -> Result<Json, Failure> {
         let mut reply = self.reply()?;
         if reply.kind == "status" {
-            // The first released version does not send this key.
+            // The first released version of nodosum does not send this key, so the client adds a default value.
             let missing = Json::object().with("certificate_renewal_due", false);
             reply.object.complete(missing);
         }
         Ok(reply.object)
     }
 
-    /// Returns the JSON object of the next reply if the reply is already here.
+    /// Returns the JSON object of the next reply. Returns `None` if no reply arrives within a millisecond, or after an
+    /// error.
     pub(crate) fn newer(&mut self) -> Option<Json> {
         let briefly = Some(Duration::from_millis(1));
         self.reader.get_ref().set_read_timeout(briefly).ok()?;
         self.object().ok()
     }
 
-    /// Lets the processes that this process starts keep the connection open.
+    /// Lets child processes inherit the connection. It then stays open until they have ended too.
     pub(crate) fn bequeath(&self) -> io::Result<()> {
         Ok(fcntl_setfd(self.reader.get_ref(), FdFlags::empty())?)
     }
 
-    /// Reads replies until a reply has another kind than `kind`. Returns the JSON objects of the replies before, and
-    /// that last reply.
+    /// Reads replies until one is not of the kind `kind`. Returns the JSON objects of all replies of that kind, and the
+    /// one reply of another kind.
     pub(crate) fn all(&mut self, kind: &str) -> Result<(Vec<Json>, Reply), Failure> {
         let mut objects = Vec::new();
         loop {
@@ -176,7 +177,7 @@ pub(crate) fn unexpected() -> Failure {
 fn lost(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::UnexpectedEof => Failure::unreachable("the node ended before it answered"),
-        // A read that times out ends like one that would block.
+        // A read from a socket reports its time-out as `WouldBlock`.
         ErrorKind::WouldBlock => Failure::unreachable("the node did not answer in time")
             .hint("its process is there, but stopped, hung, or without a processor"),
         ErrorKind::InvalidData => cannot("understand the node's answer")(error),

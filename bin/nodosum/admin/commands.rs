@@ -32,8 +32,8 @@ const LEASE_PATIENCE: Duration = Duration::from_secs(10);
 /// The maximum time that the node waits for the voters when a client asks who holds which lease.
 const LEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Carries out the command of `request`, and writes the answer to `client`. Returns a [`Failure`] if the command failed.
-/// Returns the error of a write if the client has disconnected or reads too slowly.
+/// Carries out the command of `request`, and writes the answer to `client`. The outer error means that the command has
+/// failed. The inner error means that a write has failed, because the client has disconnected or reads too slowly.
 pub(crate) fn carry_out(
     node: &Arc<Node>,
     client: &UnixStream,
@@ -159,7 +159,7 @@ fn wait(
             return Err(Failure::new(Exit::Unmet, why));
         }
         thread::sleep(RETRY.min(deadline.remaining()));
-        // If the client is gone, nobody reads this answer.
+        // The message is wrong if only the client is gone, but then nobody reads it.
         if has_ended(node) || is_gone(client) {
             return Err(Failure::unreachable("the node has ended"));
         }
@@ -197,7 +197,7 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
     Failure::failed(format!("no connection to {peer}, which is {status}{why}"))
 }
 
-/// Returns an application that can send to those with the same name on other nodes.
+/// Returns an [`App`] that only sends. Its messages and requests go to the application `name` on other nodes.
 fn register(node: &Node, name: &str) -> Result<App, Failure> {
     node.register_sender(name).map_err(|error| match error {
         RegisterError::Invalid(_) => Failure::usage(error),

@@ -1,7 +1,7 @@
 //! The admin socket of a running node. Commands such as `nodosum members` send their requests to this socket.
 //!
-//! The admin socket is a Unix socket with the file mode 0600. Therefore only the owner of the socket and root can
-//! connect.
+//! The admin socket is a Unix socket, normally with the file mode 0600. Then only the owner of the socket and root can
+//! connect. [`socket`] explains when the group of the socket can connect too.
 //!
 //! - [`protocol`] defines the requests and the replies.
 //! - [`client`] sends requests to a node.

@@ -81,7 +81,7 @@ pub(crate) enum Command {
     Settings,
 }
 
-/// Asks all nodes, or only those in `nodes` that have all `tags`.
+/// A query to other nodes. If `nodes` is not empty, only these nodes are asked. A node must also have all `tags`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(crate) name: String,
@@ -96,7 +96,8 @@ pub(crate) struct Owners {
     pub(crate) tags: BTreeMap<String, String>,
 }
 
-/// Changes tags of the node and returns all tags of the node. If `set` and `delete` are empty, the node changes nothing.
+/// Changes tags of the node and returns all tags of the node. If `set` and `delete` are empty, the node changes
+/// nothing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TagChange {
     pub(crate) set: BTreeMap<String, String>,

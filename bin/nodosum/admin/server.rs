@@ -71,9 +71,10 @@ const GRACE: Duration = Duration::from_secs(1);
 const GRACE_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Server {
-    /// The thread `nd-admin` and the thread of each client own this handle. So it tells how many of them are left.
+    /// The thread `nd-admin` and the thread of each client hold one `Arc` of the node each. So the strong count is the
+    /// number of these threads that still run.
     users: Weak<Node>,
-    /// Dropping this socket ends the thread `nd-admin`.
+    /// One end of a socket pair. The thread `nd-admin` watches the other end, and ends when this end is dropped.
     running: UnixStream,
     accepting: JoinHandle<()>,
 }
@@ -157,7 +158,8 @@ fn admit(node: &Arc<Node>, stream: UnixStream) -> io::Result<()> {
     spawn_for_app("nd-admin-client", move || serve(&node, &stream)).map(drop)
 }
 
-/// Returns the number of clients. Besides their threads, only `nd-admin` owns the handle.
+/// Returns the number of clients. The thread of each client holds one clone of `node`, and the thread `nd-admin` holds
+/// one more.
 fn clients(node: &Arc<Node>) -> usize {
     Arc::strong_count(node) - 1
 }
@@ -206,8 +208,8 @@ pub(super) fn write_payload(mut stream: &UnixStream, payload: &[u8]) -> io::Resu
     stream.write_all(payload)
 }
 
-/// Writes the events that the node remembers. If `follow` is true, also writes all later ones, until the node stops or the
-/// client disconnects. Each client has its own event numbers, which start at 1 and have no gaps.
+/// Writes the events that the node remembers. If `follow` is true, also writes all later ones, until the node stops or
+/// the client disconnects. Each client has its own event numbers, which start at 1 and have no gaps.
 pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) -> io::Result<()> {
     if follow {
         let clients = clients(node);
@@ -240,14 +242,18 @@ pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) 
     write_reply(stream, "end", Json::object())
 }
 
-/// Keeps a lease until no process of `nodosum lock` and its command is left. All these processes have the other end of the
-/// connection. Tells them all the time how long the lease lasts.
+/// Tells the client regularly how long the lease still lasts. Returns when the lease is lost or the connection is
+/// closed. The caller then gives the lease back.
+///
+/// `nodosum lock` and all processes of its command share the other end of the connection. So the connection closes only
+/// when all of them have ended.
 pub(super) fn write_lease(mut stream: &UnixStream, lease: &Lease) -> io::Result<()> {
     stream.set_read_timeout(Some(LEASE_INTERVAL))?;
     while lease.is_held() {
         let until = uptime() + lease.remaining();
         let answer = Json::object().with("fence", lease.fence());
-        // This fails if somebody has stopped the client. But its command may still run.
+        // The write can time out if somebody has suspended `nodosum lock`, which then reads nothing. Its command may
+        // still run, so the node ignores the error and keeps the lease.
         let _ = write_reply(stream, "lease", answer.with("until_seconds", until));
         if stream.read(&mut [0]).is_ok() {
             break;

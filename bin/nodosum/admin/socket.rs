@@ -13,8 +13,9 @@
 //! final path and never renames the file.
 //!
 //! Only the file mode protects the socket. The node does not check who connects. Therefore clients in other containers
-//! can connect too, if these containers share the directory of the socket. The mode is 0600. It is 0660 in the default
-//! directory if somebody has opened this directory to its group, as the packaged unit does.
+//! can connect too, if these containers share the directory of the socket. The mode is normally 0600. It is 0660 if the
+//! socket is in the default directory and the group of that directory can read and enter it. The systemd unit of the
+//! package gives the group this access.
 //!
 //! If nobody listens on a socket, the node that created the socket has crashed. In this case, a new node replaces the
 //! socket. If another program deletes the socket file of a running node, the node creates the socket again.
@@ -135,8 +136,8 @@ fn unusable(why: String) -> Failure {
 
 /// Returns an error if another user owns the directory or has write access to the directory.
 ///
-/// If `foreign` is true, the owner can be any user. With this exception, root can send commands to a node that another
-/// user runs.
+/// If `foreign` is true, the owner can be any user. Commands need this exception for `/run/nodosum`, which can belong
+/// to the user of the packaged service.
 fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
     let refused = |why: &str| unusable(format!("the directory {} {why}", dir.display()));
     let found =
@@ -179,8 +180,9 @@ pub(crate) fn bind(path: &Path) -> Result<Bound, Failure> {
     })
 }
 
-/// Returns the mode for a socket in `dir`. nodosum makes its default directory for one user. So if the group can enter
-/// it, an administrator wants that.
+/// Returns the file mode for a socket in `dir`. The group may use the socket only if `dir` is the default directory and
+/// the group can read and enter it. nodosum itself creates that directory with the mode 0700, so an administrator must
+/// have given the group this access on purpose.
 fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
     let found = dir.filter(|dir| *dir == default_dir).map(fs::metadata);
     let is_for_group =
@@ -188,8 +190,8 @@ fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
     if is_for_group { 0o660 } else { 0o600 }
 }
 
-/// Creates a listening socket. Sets the file mode first and calls `listen` second, so that other users can never
-/// connect.
+/// Creates a listening socket. Sets the file mode before it calls `listen`, so that nobody can connect while the file
+/// still has its default mode.
 fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
@@ -258,7 +260,8 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
         let Ok(entries) = entries else {
             continue;
         };
-        // Only root can make a directory in `/run`. So its owner can be another user.
+        // The second directory is `/run/nodosum`. It may belong to another user, because only root can have created a
+        // directory in `/run`.
         private(dir, dir == dirs[1])?;
         let paths = entries.take(MAX_FOUND).flatten().map(|entry| entry.path());
         let mut live = Vec::new();

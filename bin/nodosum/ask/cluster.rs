@@ -105,8 +105,8 @@ const KEY_COLUMNS: [Column; 5] = [
     Column::text("MISSING", "missing").wide(),
 ];
 
-/// Lists, rotates and removes the gossip keys. Nodes encrypt their gossip datagrams with these keys. The output shows the
-/// id of each key, but never the secret key itself.
+/// Lists, rotates and removes the gossip keys. Nodes encrypt their gossip datagrams with these keys. The output shows
+/// the id of each key, but never the secret key itself.
 pub(crate) fn keys(args: &Keys) -> Result<Exit, Failure> {
     match args {
         Keys::List(read) => {

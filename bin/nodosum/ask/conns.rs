@@ -33,7 +33,8 @@ const COLUMNS: [Column; 21] = [
     Column::text("LAST-ERROR", "last_error"),
 ];
 
-/// Shows the largest traffic and the largest losses first, because people look for the largest numbers.
+/// The values of `--sort`. Traffic and losses are sorted with the largest number first, because people look for the
+/// largest numbers.
 pub(crate) const ORDERS: [Order; 7] = [
     ("peer", "peer"),
     ("state", "state"),

@@ -64,7 +64,8 @@ const UNWELL: u64 = 3;
 /// processor time.
 const STRAINED_SECONDS: f64 = 0.1;
 
-/// The doctor warns if the control group was throttled in this part of its time. A start alone takes some.
+/// The doctor warns if Linux has throttled the control group in at least this percentage of its scheduling periods. The
+/// limit is above zero, because even the start of a process causes some throttling.
 const THROTTLED_PERCENT: u64 = 10;
 
 const GOSSIP_PORT: &str = "let UDP through to the port for gossip of every host and back (--gossip-bind, by \
@@ -111,7 +112,8 @@ struct Finding {
     mend: Option<String>,
 }
 
-/// Returns a finding. With the level `ok`, there is nothing to mend.
+/// Returns a finding. `told` describes the result, and `mend` explains how to fix the problem. With the level `ok`,
+/// `mend` is ignored.
 fn finding(
     level: &'static str,
     subject: &str,
@@ -232,7 +234,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let mut of_node = node(&args.admin);
     let is_certificate = |found: &Finding| found.subject == CERTIFICATE;
     if tls_dir.is_some() {
-        // The node can still use an earlier certificate than the one in the files.
+        // The doctor has already checked the certificate in the files. But the running node can still use an older one,
+        // so the finding about the node's certificate stays if it reports a problem.
         of_node.retain(|found| !is_certificate(found) || found.level != "ok");
     } else if !of_node.iter().any(is_certificate) {
         let told = "not looked at";
@@ -287,8 +290,8 @@ fn machine() -> Vec<Finding> {
     ]
 }
 
-/// Checks whether Linux has stopped the processes of this control group, because they have used up their share of the
-/// processors.
+/// Checks how often Linux has throttled the processes of this control group, because they had used up their quota of
+/// processor time.
 fn processors() -> Finding {
     let stat = group::read("cpu", "cpu.stat").unwrap_or_default();
     let count = |key| {
@@ -447,8 +450,9 @@ fn ask(socket: &UdpSocket, size: usize, patience: Duration) -> Option<Duration> 
     None
 }
 
-/// Returns a QUIC datagram with a long header (RFC 8999 §5.1) and the version [`NO_VERSION`]. The rest of the datagram
-/// contains zeros. Both connection ids are the size. So the doctor can ignore late answers to datagrams of other sizes.
+/// Returns a QUIC datagram of `size` bytes with a long header (RFC 8999 §5.1) and the version [`NO_VERSION`]. The rest
+/// of the datagram contains zeros. Both connection ids contain `size`, and the answer repeats them. So the doctor can
+/// ignore late answers to datagrams of other sizes.
 fn probe(size: usize) -> Vec<u8> {
     let id = (size as u64).to_be_bytes();
     let mut datagram = [&[0xc0][..], &NO_VERSION, &[8], &id, &[8], &id].concat();
@@ -476,7 +480,7 @@ fn node(admin: &Admin) -> Vec<Finding> {
             return vec![warn("node", failure.message, mend)];
         }
     };
-    // The file can already contain another certificate than the one that the node uses.
+    // Checks the certificate that the node uses. The files can already contain a different one.
     let is_due = status.holds("certificate_renewal_due");
     let certificate = lasts(status.text("node"), certificate_remaining(&status), is_due);
     let mut findings = vec![lives(&status), certificate];
@@ -484,8 +488,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // If the node has no connection at all, an unreachable seed is a failure. Otherwise, an unreachable seed is only a
-    // warning. So is a node whose only seed is the node itself, because the first node of a cluster can be like that.
+    // An unreachable seed is a failure if the node has no connection at all. Otherwise it is only a warning. It is also
+    // only a warning if all seeds lead to the node itself, which is normal for the first node of a cluster.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());
@@ -584,7 +588,7 @@ fn connections(admin: &Admin) -> Result<Vec<Finding>, Failure> {
 
 const ADDRESS: &str = "address";
 
-/// Returns a failure if other hosts cannot reach the running node at the addresses that it tells them.
+/// Checks the addresses that the running node advertises. Returns a finding if other hosts may be unable to reach them.
 fn address(admin: &Admin) -> Result<Option<Finding>, Failure> {
     let settings = settings_in_use(admin)?;
     let bind = settings.iter().find(|row| row.key == "bind");
@@ -603,7 +607,9 @@ fn address(admin: &Admin) -> Result<Option<Finding>, Failure> {
     Ok(wrong.or_else(|| own.and_then(|[quic, _]| translated(quic))))
 }
 
-/// Checks an address that a router or a container engine must translate. Some routers do not translate for this host.
+/// Checks the advertised address `told`. If this host does not have that address, a router or a container engine must
+/// forward it to the node (NAT), so the doctor sends a test datagram there. A missing answer is only a warning, because
+/// some routers do not forward datagrams that come from the inside.
 fn translated(told: SocketAddr) -> Option<Finding> {
     let is_reached = is_here(told.ip())
         || socket_to(told).is_ok_and(|it| ask(&it, SIZES[0], CLOCK_PATIENCE).is_some());
@@ -613,13 +619,14 @@ fn translated(told: SocketAddr) -> Option<Finding> {
     (!is_reached).then(|| warn(ADDRESS, why, mend))
 }
 
-/// Returns a finding for each voter that does not vote about leases.
+/// Returns a finding for each voter that has a problem and therefore cannot vote about leases.
 fn leases(admin: &Admin) -> Vec<Finding> {
     let view = call(admin, Command::Leases).unwrap_or_default();
     let mut voters = view.list("voters").to_vec();
     let all = voters.len();
     voters.retain(|voter| !voter["problem"].is_null());
-    // Without most of the voters, nobody gets a lease.
+    // `voters` now contains only those with a problem. If they are half of all voters or more, there is no majority,
+    // and nobody gets a lease.
     let finding = if 2 * voters.len() < all { warn } else { fail };
     let told = |voter: &Json| format!("voter {}: {}", voter.text("node"), voter.text("problem"));
     let mend = "start it with the same 'voters' and 'lease_time' as all nodes";

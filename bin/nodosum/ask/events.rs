@@ -10,8 +10,8 @@ use crate::{
     print::{Column, Exit, Failure, Format, plain_cell, plural, print, render},
 };
 
-/// The titles contain spaces, because the command prints each event before it knows the later events. In tables, the
-/// column `REASON` also tells what the columns after it contain.
+/// The command prints each event at once, so it cannot fit the columns to later events. Spaces in the titles reserve
+/// the width instead. Tables do not show the columns after `REASON`, because `REASON` includes their values.
 pub(super) const COLUMNS: [Column; 9] = [
     Column::text("SEQ ", "seq"),
     Column::text("AT                         ", "at"),
@@ -31,9 +31,10 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     let mut client = Client::ask(&args.read.admin, command, &[], None)?;
     let (mut layout, mut columns) = (args.read.layout, &COLUMNS[..]);
     match layout.output {
-        // The reasons have different lengths, so columns after them would not be aligned.
+        // `-o wide` prints the normal table. The reasons have different lengths, so columns after them would not be
+        // aligned.
         Format::Wide => layout.output = Format::Table,
-        // An event goes by its kind.
+        // `-o name` prints the first column. The name of an event is its kind, so `EVENT` must be the first column.
         Format::Name => columns = &COLUMNS[2..],
         _ => {}
     }

@@ -1,11 +1,13 @@
 //! `nodosum lock` runs a command while the node holds a lease.
 //!
-//! The node tells this process all the time how long the lease lasts. When two thirds of this time are over, the command
-//! gets TERM, and KILL before another node can have the lease.
+//! The node regularly tells this process how long the lease still lasts. Normally the node renews the lease in time. If
+//! less than a third of the initial time is left, the command gets the signal TERM. If less than an eighth is left, the
+//! command gets KILL. So it ends before another node can get the lease.
 //!
-//! A second process, the *guard*, runs the command. If somebody kills this process, the guard kills the command. If
-//! somebody kills the guard, this process does so. Both are *subreapers*: the system makes them the parents of all
-//! processes below them that lose their own parent. So no process of the command can escape.
+//! This process starts a second process, the *guard*, and the guard starts the command. If somebody kills this process,
+//! the guard kills the command. If somebody kills the guard, this process kills the command. Both are *subreapers*: if
+//! one of their descendants loses its parent, Linux makes the nearest subreaper its new parent. So no process of the
+//! command can escape.
 
 use std::{
     fs,
@@ -32,7 +34,7 @@ use crate::{
     print::{Exit, Failure, clock::uptime},
 };
 
-/// The processes that have this process as their parent.
+/// The file that lists the ids of this process's children.
 const CHILDREN: &str = "/proc/thread-self/children";
 
 /// The time between two looks at the lease and at the processes.
@@ -43,8 +45,9 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
         let mut command = Command::new(&args.command[0]);
         let mut still = 0;
         let danger = |_| {
-            // A parent that stands still does not watch the lease. Two looks are necessary, because a terminal lets the
-            // processes of a job go on one after the other.
+            // A suspended parent cannot watch the lease, so the guard then kills the command. The parent must be
+            // suspended in two checks in a row. When a shell resumes a whole job, the guard can wake up a moment before
+            // its parent.
             still = if stands_still(parent) { still + 1 } else { 0 };
             let is_guarded = getppid() == Pid::from_raw(parent) && still < 2;
             (!is_guarded).then_some(Signal::KILL)
@@ -59,7 +62,8 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
     let lease = client.object()?;
     let mut until = lease["until_seconds"].as_f64().unwrap_or(0.0);
     let longest = until - uptime().as_secs_f64();
-    // The node gives the lease back when all processes that have this connection have ended.
+    // The guard and the command inherit the connection to the node. The node gives the lease back only when all
+    // processes that hold the connection have ended.
     client.bequeath().map_err(refused)?;
     let mut guard = Command::new("/proc/self/exe");
     guard.args(["lock", &args.name, "--guard", &getpid().to_string(), "--"]);
@@ -79,7 +83,7 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
     if is_lost { Err(lost) } else { Ok(exit) }
 }
 
-/// Returns true if somebody has stopped the process.
+/// Returns true if a signal such as STOP has suspended the process `pid`.
 fn stands_still(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name of the program, which stands in parentheses.
@@ -87,13 +91,17 @@ fn stands_still(pid: i32) -> bool {
         .is_some_and(|(_, rest)| rest.starts_with('T'))
 }
 
-/// Runs a command until no process is left below this one. If this process gets the signal TERM, sends it to the command.
-/// Also sends the signals that `danger` returns. The argument of `danger` tells whether the command has ended.
+/// Runs `command`, and waits until this process has no descendants left. Passes the signal TERM on to the children of
+/// this process.
+///
+/// Calls `danger` regularly. If it returns a signal, the children get that signal. The argument of `danger` is true if
+/// the process of `command` itself has ended.
 fn supervise(
     command: &mut Command,
     mut danger: impl FnMut(bool) -> Option<Signal>,
 ) -> Result<Exit, Failure> {
-    // A terminal sends most of these signals to the command as well, which decides what they mean.
+    // Catches these signals, so that they do not end this process. A terminal sends INT, QUIT and HUP to the command
+    // too, and the command decides how to react. CHLD only interrupts the pause in the loop below.
     for signal in [SIGINT, SIGQUIT, SIGHUP, SIGCHLD] {
         flag::register(signal, Arc::default()).map_err(refused)?;
     }
@@ -103,7 +111,7 @@ fn supervise(
     fs::read(CHILDREN).map_err(refused)?;
     let child = Pid::from_child(&command.spawn().map_err(refused)?);
     let (mut code, mut told) = (None, Vec::new());
-    // `wait` fails when no process is left.
+    // `wait` fails when this process has no child left.
     while let Ok(process) = wait(WaitOptions::NOHANG) {
         if let Some((pid, status)) = process {
             if pid == child {
@@ -114,7 +122,8 @@ fn supervise(
         }
         let asked = must_end.load(Relaxed).then_some(Signal::TERM);
         let signal = danger(code.is_some()).or(asked);
-        // When a process has ended, its children become children of this process, and are the next.
+        // Signals only the direct children. When a child ends, its own children become children of this process, and
+        // get the signal in a later round.
         let children = fs::read_to_string(CHILDREN).unwrap_or_default();
         for child in children.split_whitespace() {
             let order = Pid::from_raw(child.parse().unwrap_or(0)).zip(signal);
@@ -123,7 +132,7 @@ fn supervise(
                 let _ = kill_process(child, signal);
             }
         }
-        // The end of a process interrupts this pause.
+        // If a child ends, the signal CHLD interrupts this pause.
         let _ = poll(&mut [], Timespec::try_from(TICK).ok().as_ref());
     }
     let code = u8::try_from(code.unwrap_or(1));

@@ -20,7 +20,7 @@ use nodosum::unversioned::json::Json;
 
 use crate::args::MEMBER_STATUSES;
 
-/// A value of `--sort`, and the key for [`order`].
+/// One way to sort rows: the value of `--sort` that selects it, and the JSON key that [`order`] then compares.
 pub(crate) type Order = (&'static str, &'static str);
 
 /// Returns the values of `--sort`.
@@ -34,14 +34,15 @@ fn key_of(orders: &[Order], name: &str) -> &'static str {
     order.map_or("", |(_, key)| key)
 }
 
-/// Compares two rows by the values under these keys. The first difference decides. The smallest number comes first, or the
-/// largest number if `-` precedes the key. Rows without a number come last, by their texts.
+/// Compares two rows by the values under `keys`. The first key with different values decides. Smaller numbers come
+/// first, or larger numbers if the key begins with `-`. Values that are not numbers come after all numbers, and are
+/// compared as text.
 fn order(a: &Json, b: &Json, keys: &[&str]) -> Ordering {
     let compare = |key: &&str| {
         let largest = key.strip_prefix('-');
         let key = largest.unwrap_or(key);
         let number = |row: &Json| {
-            // The states of a member come in the order of its life.
+            // The status of a member counts as a number, which gives the order alive, suspect, dead, left.
             let is_state = |state: &&str| key == "status" && *state == row.text(key);
             let place = MEMBER_STATUSES.iter().position(is_state);
             row[key].as_f64().or_else(|| Some(place? as f64))

@@ -38,10 +38,10 @@ const SLOWEST: Duration = Duration::from_secs(60);
 /// The maximum length of a filter that the user types, in characters.
 const MAX_FILTER: usize = 80;
 
-/// The state of a member of a large cluster to which the node needs no connection.
+/// The connection state that `top` shows for a far member. The node connects to a far member only on demand.
 const FAR: &str = "on demand";
 
-/// Shows the largest numbers first, because people look for the largest numbers.
+/// The values of `--sort`. Numbers are sorted with the largest first, because people look for the largest numbers.
 pub(crate) const ORDERS: [Order; 8] = [
     ("peer", "peer_name"),
     ("state", "state"),
@@ -120,8 +120,9 @@ fn with_rates(conn: &Json, before: &[Json]) -> Json {
         .with("out_rate", rate("out_rate", "sent_bytes"))
 }
 
-/// Returns how much the value under `key` has grown in each second since `before`. The time is under the key `clock`. If no
-/// time has passed, returns the previous result, which is under the key `rate`.
+/// Returns by how much the value under `key` has grown per second between `before` and `now`. `rate`, `key` and `clock`
+/// are JSON keys. The value under `clock` is the time in seconds. If no time has passed, this function returns its
+/// previous result, which `before` has under `rate`.
 fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
     let before = before?;
     let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);
@@ -131,8 +132,8 @@ fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> O
     }
 }
 
-/// Returns `status` with two additional values: the processor time that the node has used since its start, and the share
-/// of one processor that it has used since `before`. The values are null if they are unknown.
+/// Returns `status` with two additional values: the processor time that the node has used since its start, and the
+/// share of one processor that it has used since `before`. The values are null if they are unknown.
 fn with_cpu(status: Json, before: Option<&Look>) -> Json {
     let used = cpu_time(&status.number("pid").to_string());
     let status = status.with("cpu_seconds", used);
@@ -148,7 +149,7 @@ fn with_cpu(status: Json, before: Option<&Look>) -> Json {
 /// The settings of the screen. The user can change most of these settings by pressing keys.
 #[derive(Default)]
 struct View {
-    /// The place in [`ORDERS`].
+    /// The index of the selected order in [`ORDERS`].
     order: usize,
     reverse: bool,
     filter: Option<Regex>,
@@ -163,7 +164,7 @@ struct View {
 }
 
 pub(crate) fn run(args: &Top) -> Result<Exit, Failure> {
-    // Such a terminal knows no control sequences.
+    // A terminal with `TERM=dumb` does not understand control sequences.
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     let live = is_terminal() && !is_dumb && !args.batch;
     let order = ORDERS.iter().position(|order| order.0 == args.sort);
@@ -207,7 +208,8 @@ fn watch(args: &Top, mut view: View, mut now: Look) -> Result<Exit, Failure> {
         if is_over && args.rounds == Some(round) && !view.paused {
             return Ok(Exit::Done);
         }
-        // When the user has just asked for the events, they are not here yet.
+        // An update fetches the events only while the screen shows them. So if the user has just switched to the
+        // events, an update is necessary at once.
         let lacks_events = view.events && now.events.is_empty();
         if lacks_events || is_over && !view.paused {
             let next = look(&args.admin, view.events, Some(&now)).map(|next| now = next);
@@ -258,8 +260,8 @@ impl View {
     }
 }
 
-/// Returns the peers that match the filter, in the selected order. In a large cluster, suspect and dead members
-/// come first, and only a filter shows the others that have no connection.
+/// Returns the peers that match the filter, in the selected order. In a large cluster, suspect and dead members come
+/// first. Far members that are alive have no connection, and appear only if the user has set a filter.
 fn rows<'a>(view: &View, now: &'a Look) -> Vec<&'a Json> {
     let filter = view.filter.as_ref();
     let is_far = |row: &Json| row.text("state") == FAR;
@@ -375,8 +377,8 @@ fn rate(rate: Option<f64>) -> String {
     )
 }
 
-/// The columns of the peers, the most useful first. If the terminal is only 80 characters wide, the last two columns are
-/// not visible. The titles contain spaces, so that the columns do not move when the numbers change.
+/// The columns of the peers, the most useful first. If the terminal is only 80 characters wide, the last two columns
+/// are not visible. The titles contain spaces, so that the columns do not move when the numbers change.
 const COLUMNS: [Column; 10] = [
     Column::text("PEER", "peer_name"),
     Column::text("STATUS ", "member_status"),
@@ -390,8 +392,8 @@ const COLUMNS: [Column; 10] = [
     Column::number("STREAMS", "streams").shown(|conn| if_up(conn, "streams")),
 ];
 
-/// The number of columns that contain words. The other columns contain numbers about the connection. If there is a note
-/// about a missing connection, it stands in their place.
+/// The first `WORDS` of the `COLUMNS` contain words. The other columns contain numbers about the connection. If a row
+/// has a note about a missing connection, the note replaces these numbers.
 const WORDS: usize = 3;
 
 /// Returns the text of a number that only an established connection has.

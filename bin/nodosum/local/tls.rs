@@ -118,7 +118,7 @@ pub(crate) fn write(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
     written.map_err(unwritable(path))
 }
 
-/// Returns a function that turns an error into the failure to write a file.
+/// Returns a function that converts an I/O error to the failure `cannot write PATH: ERROR`.
 pub(crate) fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| {
         let kind = error.kind();

@@ -14,7 +14,7 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Reads the clock of this host that also counts while the host sleeps.
+/// Returns the time since this host booted, including the time in which it was suspended.
 pub(crate) fn uptime() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
@@ -24,8 +24,8 @@ pub(crate) fn until(then: SystemTime) -> Duration {
     then.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// Returns a function that tells the date and the time of an instant in UTC, such as `1970-01-01T00:02:00.000Z`. The
-/// function reads the clock only once, so equal instants have equal texts.
+/// Returns a function that formats an `Instant` as a date and time in UTC, such as `1970-01-01T00:02:00.000Z`. The
+/// clock is read only once, in this call, so equal instants get equal texts.
 pub(crate) fn dates() -> impl Fn(Instant) -> String {
     let (now, today) = (Instant::now(), Timestamp::now());
     move |at| {

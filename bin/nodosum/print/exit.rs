@@ -21,13 +21,14 @@ pub(crate) enum Exit {
     Unmet,
     /// 5: something in the configuration is wrong, such as a certificate, a name, an address or a permission.
     Configuration,
-    /// The exit code of the command that `nodosum lock` has run. Or 75 if another node has the lease, and 69 if no majority
-    /// of the voters votes. Or 128 + n if the signal n has ended the demo.
+    /// Any other exit code. `nodosum lock` returns the code of the command that it has run. It returns 75 if another
+    /// node has the lease, 69 if no majority of the voters votes or the lease is lost, and 127 if it cannot run the
+    /// command. `nodosum demo` returns 128 + n if the signal n has interrupted it.
     Command(u8),
 }
 
 impl Exit {
-    /// Returns the exit code of a command that searched for these rows.
+    /// Returns the exit code of a search that has found `rows`: `Unmet` if there are none, otherwise `Done`.
     pub(crate) fn found<T>(rows: &[T]) -> Self {
         match rows {
             [] => Self::Unmet,
@@ -99,7 +100,7 @@ impl Failure {
     }
 }
 
-/// Returns a function that turns an error into the failure `cannot DO: ERROR`.
+/// Returns a function that converts an error to a failure with the message `cannot {what}: {error}`.
 pub(crate) fn cannot<E: fmt::Display>(what: impl fmt::Display) -> impl Fn(E) -> Failure {
     move |error| Failure::failed(format!("cannot {what}: {error}"))
 }

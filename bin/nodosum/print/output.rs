@@ -45,8 +45,8 @@ pub(crate) enum Format {
 
 /// One column of a table. Each cell shows one value from the JSON object of the row.
 pub(crate) struct Column {
-    /// Spaces at the start or the end of the title make the column wider. They keep lines aligned that a command prints
-    /// one at a time.
+    /// Spaces at the start or the end of the title make the column wider. A command that prints its rows one at a time
+    /// uses them to keep the rows aligned.
     title: &'static str,
     /// In the JSON object of a row, this key has the value for this column. TSV also uses the key as the title of the
     /// column. A key such as `members_alive` means the value of `alive` in the inner object `members`.
@@ -285,8 +285,8 @@ pub(crate) fn watch(
     }
 }
 
-/// Writes text or bytes to standard output and flushes the output. Most commands are done then, so this function returns
-/// their exit code.
+/// Writes text or bytes to standard output and flushes the output. Returns [`Exit::Done`] on success, because this call
+/// is the last step of most commands.
 pub(crate) fn print(output: &(impl AsRef<[u8]> + ?Sized)) -> Result<Exit, Failure> {
     write(output).map(|()| Exit::Done).map_err(Failure::output)
 }
@@ -315,7 +315,7 @@ pub(crate) fn set_colour(colour: ColorChoice) {
     let _ = COLOUR.set(colour);
 }
 
-/// Adds colours to text. If the output must not have colours, as by default, the text does not change.
+/// Adds colours to text. If colours are off, the text does not change. They are off in `Paint::default()`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Paint {
     colour: bool,

@@ -74,8 +74,9 @@ pub(crate) fn check_combination(args: &Run) -> Result<(), Failure> {
     check_tags(&args.tags)
 }
 
-/// Returns what is wrong with the addresses of a node, and how to mend it. The node is bound to `bind` and tells others the
-/// addresses in `told`.
+/// Returns what is wrong with the addresses of a node, and how to fix it. The node is bound to `bind` and advertises
+/// the addresses in `told`. `others` are addresses of other nodes. A loopback address in `told` is wrong if one of
+/// `others` is on another host.
 pub(crate) fn wrong_address(
     bind: SocketAddr,
     told: [SocketAddr; 2],

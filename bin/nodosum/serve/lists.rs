@@ -2,13 +2,13 @@
 //!
 //! A seed is the address of another node in the cluster. Each line contains one seed.
 //! [`upkeep`](crate::serve::upkeep) reads the seeds every second and compares them with the previous seeds. So the node
-//! notices new seeds even if the path is a symbolic link that now points to another file. Kubernetes updates a ConfigMap
-//! in this way.
+//! notices new seeds even if the path is a symbolic link that now points to another file. Kubernetes updates a
+//! ConfigMap in this way.
 //!
 //! The deny-list contains certificates that this node refuses, for example because somebody has stolen them. Each line
-//! contains the SHA-256 fingerprint of one certificate. The node reads the deny-list when the node starts and when a HUP
-//! signal arrives. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line, it would
-//! accept a certificate that the user wants to deny.
+//! contains the SHA-256 fingerprint of one certificate. The node reads the deny-list when the node starts and when a
+//! HUP signal arrives. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
+//! it would accept a certificate that the user wants to deny.
 
 use std::{collections::BTreeSet, path::Path};
 

@@ -25,8 +25,8 @@ const MAX_WAITING_BYTES: usize = 1 << 20;
 
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
 
-/// Starts the thread `nd-log`. `report` returns the log line that reports the number of lost lines. If `is_split` is true,
-/// the marks of the lines decide where each goes.
+/// Starts the thread `nd-log`. `report` returns the log line that reports the number of lost lines. If `is_split` is
+/// true, [`write_by_mark`] divides the lines between standard output and standard error by their level.
 pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'static) {
     let write = move |text: &[u8]| match is_split {
         true => write_by_mark(text, io::stdout(), io::stderr()),
@@ -37,7 +37,8 @@ pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'sta
     }
 }
 
-/// Writes lines with a mark from `<5>` on to `out`, and all others to `err`. Removes the marks.
+/// Writes warnings, errors and lines without a mark to `err`, and all other lines to `out`. A mark is the syslog level
+/// at the start of a line, such as `<4>` for a warning or `<6>` for information. The marks are not written.
 fn write_by_mark(text: &[u8], mut out: impl Write, mut err: impl Write) -> io::Result<()> {
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         match line {

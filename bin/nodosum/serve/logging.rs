@@ -77,7 +77,7 @@ struct ProcessLog {
 
 struct Filters {
     base: String,
-    /// The filter that [`set_other`] has set, and the end of its time.
+    /// The filter that [`set_other`] has set in place of `base`, and the time at which it expires, if any.
     other: Option<(String, Option<Instant>)>,
     /// The parsed form of the current filter. The current filter is `other` if `other` exists. Otherwise the current
     /// filter is `base`.
@@ -103,8 +103,8 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
     }
 }
 
-/// Returns the format of the log. Before `nodosum run` has read its settings, only a flag and a variable can tell it.
-/// Other commands talk to people, whatever the variable says.
+/// Returns the format of the log. Until `nodosum run` has read its settings, the format comes from `--log-format` or
+/// `NODOSUM_LOG_FORMAT` alone. All other commands ignore that variable and use text, because people read their errors.
 pub(crate) fn format() -> LogFormat {
     let early = || {
         env::args_os().find(|word| word == "run")?;
@@ -115,8 +115,9 @@ pub(crate) fn format() -> LogFormat {
     known.or_else(early).unwrap_or_default()
 }
 
-/// Parses a filter. Warnings and errors stay visible unless the filter names a level for them. `RUST_LOG` can be meant
-/// for another program, and this node must not be silent then.
+/// Parses a filter. Warnings and errors stay visible unless the filter sets another level for their target or for all
+/// targets. The reason is that `RUST_LOG` can be meant for another program and name only that program's targets. The
+/// node must not be silent then.
 fn parse(filter: &str) -> Logger {
     let (directives, rest) = filter.split_at(filter.find('/').unwrap_or(filter.len()));
     let directives = directives.split(',').map(|directive| {
@@ -178,8 +179,8 @@ pub(crate) fn set_base(filter: &str) {
     change(|filters| filter.clone_into(&mut filters.base));
 }
 
-/// Uses `filter` instead of the filter of the configuration, until `duration` is over, or until the next call. If `filter`
-/// is `None`, the process uses the filter of the configuration again.
+/// Uses `filter` instead of the filter of the configuration, until `duration` is over, or until the next call. If
+/// `filter` is `None`, the process uses the filter of the configuration again.
 pub(crate) fn set_other(filter: Option<String>, duration: Option<Duration>) {
     let until = duration.and_then(|duration| clock::now().checked_add(duration));
     change(|filters| filters.other = filter.map(|filter| (filter, until)));
@@ -244,7 +245,7 @@ impl ProcessLog {
         marked(record.level(), line)
     }
 
-    /// Writes a panic message. The text is that of the default panic hook of Rust.
+    /// Writes a panic message, in the same form as Rust's default panic hook.
     fn write_panic(&self, info: &PanicHookInfo<'_>) {
         let trace = Backtrace::capture();
         let trace = match trace.status() {
@@ -268,8 +269,8 @@ impl ProcessLog {
     }
 }
 
-/// Returns `text` as it belongs between log lines. The text is no log record, but the reason of a failed start or a panic.
-/// In the JSON format, the whole text is one message.
+/// Formats a text that is not a log record, so that it fits between the log lines. Examples are a panic message and the
+/// reason for a failed start. In the JSON format, the whole text becomes the message of one line.
 pub(crate) fn between_lines(level: Level, text: &str) -> String {
     if format() == LogFormat::Text {
         return marked(level, text.to_owned());
@@ -281,7 +282,7 @@ pub(crate) fn between_lines(level: Level, text: &str) -> String {
     marked(level, line)
 }
 
-/// Puts the mark of `level` before each line, if the journal reads standard error.
+/// If systemd's journal reads standard error, puts a mark for `level` before each line, such as `<4>` for a warning.
 fn marked(level: Level, lines: String) -> String {
     static IS_READ_BY_JOURNAL: LazyLock<bool> = LazyLock::new(is_read_by_journal);
     match *IS_READ_BY_JOURNAL {

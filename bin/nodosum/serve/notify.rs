@@ -53,8 +53,8 @@ impl Notify {
     }
 
     /// Reports that the node is ready, and sets the text that `systemctl status` shows. Returns false if the report is
-    /// lost, because systemd has no room for it. The caller must then repeat it: systemd ends a service that is never
-    /// ready.
+    /// lost, for example because the socket of systemd is full. The caller must then repeat the report, because systemd
+    /// ends a service that never reports that it is ready.
     #[must_use]
     pub(crate) fn status(&self, text: &str) -> bool {
         self.send(&format!("READY=1\nSTATUS={text}"))

@@ -4,8 +4,8 @@
 //!
 //! - Load the settings and the certificate.
 //! - Create the admin socket, which accepts commands such as `nodosum members`.
-//! - Start the node.
 //! - Register the built-in application `echo`.
+//! - Start the node.
 //! - Accept commands on the admin socket.
 //! - Write the addresses of the node to the file that `--ports-file` names.
 //!
@@ -174,8 +174,8 @@ pub(crate) fn has_ended(node: &Node) -> bool {
     matches!(started, Err(NotReady::Failed(_) | NotReady::Stopped))
 }
 
-/// Asks the kernel for no core dumps of this process, because its memory contains keys. The limit for core dumps is not
-/// enough, because the kernel ignores it if a program takes the dumps.
+/// Forbids core dumps of this process, because its memory contains keys. `RLIMIT_CORE` is not enough, because the
+/// kernel ignores that limit if it pipes core dumps to a program.
 fn keep_memory_private() {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         log::debug!(target: "node", error:%; "a core dump would contain keys");
@@ -202,7 +202,8 @@ pub(crate) fn start_with_echo(
     refused: impl FnOnce(StartError) -> Failure,
 ) -> Result<(Node, App), Failure> {
     let failed = |error: RegisterError| Failure::failed(format!("{ECHO}: {error}"));
-    // So the first record names the application. In a large cluster, all members would otherwise need a second one.
+    // Registers the application before the start, so that the node's first record already lists it. In a large cluster,
+    // the node would otherwise sign a second record, which would have to reach all members.
     let app = builder.register(ECHO).map_err(failed)?;
     let register = || {
         app.on_request(ECHO_WORKERS, |request| Ok(request.payload.clone()))?;

@@ -13,7 +13,8 @@
 //! clap reads the flags. This module reads the environment variables and the configuration file, and gives their values
 //! to clap as default values. So flags override them. clap also reports which values come from flags.
 //!
-//! Packages and images set the variables with `DEFAULT`, so that the user's file overrides what they want.
+//! Packages and container images set the variables with `DEFAULT`. A normal variable would override the user's
+//! configuration file, but these do not.
 //!
 //! Some environment variables contain a list. People separate the values in a list by commas, spaces or line breaks. A
 //! list in a variable replaces the list in the file.
@@ -57,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Copies the rows whose key is kept from `before`, which contains the old settings. Does not change `run`. Returns the
-    /// keys that had other values.
+    /// Restores old settings. For each key that `is_kept` accepts, copies the row from `before`, which contains the old
+    /// settings. Does not change `run`. Returns the keys whose new values were replaced by different old ones.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {
@@ -126,7 +127,7 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     };
     let flags = flags();
     for arg in &flags {
-        // Flags override variables, also wrong ones.
+        // If the flag is on the command line, its variables are not read. So an invalid value in them is no error.
         if matches.value_source(arg.get_id().as_str()) != Some(ValueSource::CommandLine) {
             read_variables(arg, &mut entries)?;
         }
@@ -138,10 +139,12 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     Ok(Settings { run, rows })
 }
 
-/// Makes the entries the default values of their flags. Only `run` and `config show` are called with this command line.
+/// Makes the entries the default values of their flags, in `command` and in all its subcommands. Flags of the same name
+/// in other commands do not matter, because the result parses only command lines of `run` and `config show`.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // A path in a variable can contain bytes that are no text.
+        // A path in a variable need not be valid UTF-8, but `entry.values` is. So this code reads the variable again.
+        // If the entry comes from a variable, `origin` is the name of that variable.
         Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
             Some(exact) => arg.default_value(exact),
             None => arg.default_values(entry.values.clone()),
@@ -152,8 +155,9 @@ fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     command.mut_args(with_default).mut_subcommands(below)
 }
 
-/// Reads the variables of a setting. Its own variable replaces the entry of the file. The variable of a package counts
-/// only if there is nothing else.
+/// Reads the environment variables of a setting into `entries`. The normal variable, such as `NODOSUM_BIND`, replaces
+/// the entry from the configuration file. The variable with `DEFAULT`, such as `NODOSUM_DEFAULT_BIND`, counts only if
+/// neither the normal variable nor the file has a value.
 fn read_variables(arg: &Arg, entries: &mut Vec<Setting>) -> Result<(), Failure> {
     let (key, long) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
     let given = |name: String| {
@@ -214,8 +218,8 @@ pub(crate) fn is_many(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Append)
 }
 
-/// Returns the flags of all settings, in the order of the help text. The id of a flag is also its key in the configuration
-/// file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`, which accepts several values.
+/// Returns the flags of all settings, in the order of the help text. The id of a flag is also its key in the
+/// configuration file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`, which accepts several values.
 pub(crate) fn flags() -> Vec<Arg> {
     let command = args::command();
     let run = command.find_subcommand("run").into_iter();

@@ -4,9 +4,9 @@
 //! main thread. The main thread then shuts down the nodes. When a second TERM or INT signal arrives, `nd-signals` ends
 //! the process immediately. So the user can end the process even if the main thread hangs.
 //!
-//! HUP has two meanings. People send it to reload the settings. The system sends it when a terminal closes, and then the
-//! node stops like other programs. In this case, the node had a terminal at its start and has none any more. A program
-//! that was started with `nohup` ignores that.
+//! HUP has two meanings. People send it to reload the settings. The system sends it when a terminal closes, and then
+//! the node stops like other programs. The node assumes the second meaning if it had a terminal at its start and has
+//! none now. A node that was started with `nohup` does not stop when its terminal closes.
 //!
 //! `nd-signals` also sends HUP and USR1 signals to the main thread. If four of these signals are waiting for the main
 //! thread, `nd-signals` ignores further HUP and USR1 signals. The ignored signals would probably request the same work
@@ -38,7 +38,8 @@ const REST: Duration = Duration::from_millis(10);
 
 /// The channels on which the main thread receives signals.
 pub(crate) struct Signals {
-    /// Receives the first signal that ends the node: 15 for TERM, 2 for INT, and 1 for the end of the terminal.
+    /// Receives the number of the first signal that ends the node: 15 for TERM, 2 for INT, or 1 for the HUP of a closed
+    /// terminal.
     pub(crate) stop: Receiver<u8>,
     /// Receives HUP, which asks for a reload of the settings, and USR1, which asks for the status in the log.
     pub(crate) asks: Receiver<i32>,
@@ -49,7 +50,8 @@ impl Signals {
     pub(crate) fn take_over() -> io::Result<Self> {
         let (read, write) = UnixStream::pair()?;
         let signals = [SIGTERM, SIGINT, SIGHUP, SIGUSR1];
-        // The handlers below replace what the process has inherited.
+        // This check must come first. The next line installs a handler for HUP, and then the process no longer shows
+        // that it was started with HUP ignored.
         let is_hangup_ignored = is_hangup_ignored();
         let mut incoming = SignalDelivery::with_pipe(read, write, SignalOnly, signals)?;
         let (stop_sender, stop) = bounded(1);

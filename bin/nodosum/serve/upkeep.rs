@@ -36,16 +36,16 @@ use crate::{
     },
 };
 
-/// The maximum time between two turns. The time is short, because people look at the status in systemd immediately after
-/// they start a node.
+/// The maximum time between two calls of [`Upkeep::turn`]. The time is short, because people look at the status in
+/// systemd immediately after they start a node.
 const TICK: Duration = Duration::from_secs(1);
 
-/// While a certificate is due for renewal, the upkeep warns about ten times, whatever the life of the certificate is. This
-/// is the part of its life between two checks. Tools renew a certificate exactly when it is due, and this part keeps the
-/// check away from that moment.
+/// How often the upkeep checks the expiry date during the life of a certificate. Renewal is due in the last third of
+/// that life, so the upkeep warns about ten times, however long the life is. The number is not a multiple of three, so
+/// that no check falls on the moment at which renewal becomes due. Tools renew the certificate at exactly that moment.
 const EXPIRY_CHECKS: u32 = 32;
 
-/// The minimum time between two checks.
+/// The minimum time between two checks of the certificate's expiry date.
 const MIN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The time between two errors about a certificate that has expired.
@@ -71,10 +71,11 @@ pub(crate) struct Upkeep {
     seeds: BTreeSet<String>,
     /// The last error about the seeds. If the same error occurs again, the upkeep does not log it.
     wrong_seeds: Option<String>,
-    /// The files of the certificate, as the upkeep last saw them and as the node last read them.
+    /// The stamps of the certificate files at the last check, and at the last attempt to load these files.
     certificate_seen: Stamps,
     certificate_read: Stamps,
-    /// How to mend the last problem with the addresses of the node.
+    /// The advice in the last warning about the node's addresses. The upkeep does not log the same advice twice in a
+    /// row. `None` if the last check found no problem.
     wrong_address: Option<&'static str>,
     pub(crate) notify: Notify,
     /// The last status text that this process has sent to systemd.
@@ -99,7 +100,8 @@ impl Upkeep {
         }
     }
 
-    /// Returns the time until the next turn. systemd can ask for more frequent reports than one for each [`TICK`].
+    /// Returns the time until the next call of [`turn`](Self::turn). This is [`TICK`], or less if the watchdog of
+    /// systemd needs more frequent reports.
     pub(crate) fn pause(&self) -> Duration {
         self.notify.watchdog.unwrap_or(TICK).min(TICK)
     }
@@ -115,8 +117,7 @@ impl Upkeep {
             self.expiry_at = now + warn_of_expiry(node);
         }
         self.tell_status(node);
-        // If the main thread of the node hangs, `keys` returns a time-out error. systemd then gets no report and kills
-        // the process.
+        // If the reactor hangs, `keys` returns a time-out error. systemd then gets no report and kills the process.
         if self.notify.watchdog.is_some() && !matches!(node.keys(), Err(CommandError::Timeout(_))) {
             self.notify.send("WATCHDOG=1");
         }
@@ -134,8 +135,9 @@ impl Upkeep {
         }
     }
 
-    /// Warns if others cannot reach the node at the address that it tells them. If that changes, the numbers of members or
-    /// connections change too, so the upkeep looks only then.
+    /// Warns if other nodes cannot reach this node at the addresses that it advertises. The upkeep calls this function
+    /// only when the status text changes. That is enough, because the number of members or connections changes when the
+    /// node becomes reachable or unreachable.
     fn judge_address(&mut self, node: &Node) {
         let run = &self.settings.run;
         let seeds = run.seeds.iter().chain(&self.seeds);
@@ -150,8 +152,8 @@ impl Upkeep {
         self.wrong_address = mend;
     }
 
-    /// Takes over a certificate whose files have changed. People and tools write the files one after the other. So this
-    /// function waits until the files are the same in two turns.
+    /// Loads the certificate again if its files have changed. People and tools write the files one after the other. So
+    /// this function waits until two calls in a row find the files in the same state.
     fn take_certificate(&mut self, node: &Node) {
         let now = stamps(&self.settings.run);
         let before = mem::replace(&mut self.certificate_seen, now);
@@ -297,7 +299,8 @@ fn reload_denied(node: &Node, settings: &Run) -> Outcome {
     Ok(())
 }
 
-/// Logs a message if the certificate of the node has expired or is due for renewal. Returns the time until the next check.
+/// Logs a message if the certificate of the node has expired or is due for renewal. Returns the time until the next
+/// check.
 fn warn_of_expiry(node: &Node) -> Duration {
     let status = node.status();
     let remaining = until(status.certificate_ends);

@@ -195,8 +195,8 @@ impl Demo {
         Ok(started)
     }
 
-    /// Starts the node whose certificate is in `dir`. `addrs` are its addresses for connections and for gossip. All nodes
-    /// join the cluster through the first one.
+    /// Starts the node whose certificate is in `dir`. `addrs` are its addresses for connections and for gossip. All
+    /// nodes join the cluster through the first one.
     fn start(&mut self, dir: &Path, addrs: [SocketAddr; 2]) -> Result<(), Failure> {
         let builder = Node::builder(Identity::from_dir(dir).map_err(Failure::failed)?)
             .bind(addrs[0])
@@ -263,8 +263,8 @@ impl Demo {
         Ok(self.members.len() * others)
     }
 
-    /// Sends one request from every running node to one other node. Waits for each answer and then sends the next request.
-    /// Returns the first error.
+    /// Sends one request from every running node to one other node. Waits for each answer and then sends the next
+    /// request. Returns the first error.
     fn request_round(&mut self, round: usize) -> Result<(), Failure> {
         let mut outcome = Ok(());
         for (from, to) in pairing(self.members.len(), round) {
@@ -474,7 +474,8 @@ fn pairing(total: usize, round: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..total).map(move |from| (from, (from + distance) % total))
 }
 
-/// Returns what a node says of itself and its peers, for scripts that read the demo.
+/// Returns the addresses of a node, and how many members and connections it has. The JSON output of the demo contains
+/// this object.
 fn seen_by(node: &Node) -> Json {
     let peers = node.peers();
     let by = |side| peers.iter().filter(|peer| peer.side == side).count();

@@ -13,7 +13,7 @@ use crate::{
 /// The number of steps in the demo. Each heading contains this number, for example `2/7`.
 const STEPS: usize = 7;
 
-/// The times in the last line, by the steps that measure them.
+/// The JSON keys of the durations in the last line of the demo. Each duration comes from the step that measured it.
 const SECONDS: [&str; 4] = [
     "ready_seconds",
     "formation_seconds",
@@ -104,7 +104,7 @@ impl Report {
         self.show(&format!("\nkept {dir}\n"), &line.with("dir", &*dir))
     }
 
-    /// Prints the last line. `summary` gets the results of the steps.
+    /// Prints the last line, which contains `summary` and the durations that the steps have measured.
     pub(super) fn close(&self, mut summary: Json) -> Result<(), Failure> {
         for key in SECONDS {
             summary = summary.with(key, self.results[key].clone());
