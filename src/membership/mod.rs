@@ -575,8 +575,8 @@ impl Swim {
             return Err(CommandError::TagsTooLarge(bytes));
         }
         if self.desired.tags != tags {
-            let apps = self.desired.apps.take().unwrap_or_default();
-            self.desired.apps = fitting_apps(apps, &tags);
+            let apps = self.desired.apps.take();
+            self.desired.apps = apps.and_then(|apps| fitting_apps(apps, &tags));
             self.desired.tags = tags;
             self.want_above(self.own.record.incarnation);
         }

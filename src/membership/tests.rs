@@ -551,6 +551,14 @@ fn tags_and_a_leave_while_a_signature_is_awaited_are_signed_next() {
 }
 
 #[test]
+fn new_tags_do_not_turn_unknown_applications_into_none() {
+    let mut bench = Bench::new(Config::lan(), &[]);
+    let tags = BTreeMap::from([("k".to_owned(), "v".to_owned())]);
+    bench.core.set_tags(tags).unwrap();
+    assert_eq!(bench.signs().apps, None);
+}
+
+#[test]
 fn tags_that_are_too_large_change_nothing() {
     let mut bench = Bench::new(Config::lan(), &[]);
     let tags = BTreeMap::from([("k".to_owned(), "v".repeat(MAX_TAG_BYTES))]);

@@ -198,6 +198,9 @@ impl Mesh {
             self.set_due(node, None);
             return;
         };
+        if peer.asked_until.is_some_and(|until| until <= now) {
+            peer.asked_until = None;
+        }
         if pace == Pace::Soon {
             peer.grace_until = None;
         }

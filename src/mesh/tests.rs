@@ -1951,6 +1951,23 @@ fn in_a_large_cluster_a_node_dials_near_members_and_those_that_are_asked_for() {
 }
 
 #[test]
+fn the_pauses_between_dials_grow_again_when_the_application_has_stopped_waiting() {
+    let (mut story, _) = crowded();
+    let near = story.connect_all();
+    story.down(story.mesh.links(&id(&near[0]))[0], CloseReason::Idle);
+    story.mesh.ask(story.now, &id(&near[0]), story.now + SECOND);
+    let mut dials = 0;
+    for _ in 0..600 {
+        story.pass(SECOND / 10);
+        for (dial, _) in story.dials() {
+            dials += 1;
+            story.down(dial, CloseReason::Refused);
+        }
+    }
+    assert!((6..40).contains(&dials), "{dials} dials in a minute");
+}
+
+#[test]
 fn connections_that_nobody_needs_make_room() {
     let (mut story, names) = crowded();
     let near = story.connect_all();

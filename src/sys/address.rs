@@ -63,7 +63,7 @@ fn networks() -> impl Iterator<Item = SocketAddr> {
             .filter(|it| *it != 0)?;
         // The kernel stores the address in network byte order, but prints it as a number in the host's byte order.
         // Adding 1 gives the first host address of the network.
-        let first = u32::from_be_bytes(network.to_ne_bytes()) + 1;
+        let first = u32::from_be_bytes(network.to_ne_bytes()).checked_add(1)?;
         Some(SocketAddr::new(Ipv4Addr::from(first).into(), 9))
     });
     networks.collect::<Vec<_>>().into_iter()

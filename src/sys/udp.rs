@@ -19,8 +19,7 @@
 //!
 //! The program has one instruction, "return 0", which selects the first socket of the group. The
 //! first socket is always the listener, because the node closes the listener last. If a datagram
-//! arrives at the wrong socket anyway, the connection passes the datagram to the reactor. The
-//! *reactor* is the main thread of the node.
+//! arrives at the wrong socket anyway, the connection passes the datagram to the reactor.
 //!
 //! **Several addresses.** A listener on `0.0.0.0` or `[::]` receives on all addresses of the host. A peer accepts
 //! answers only from the address to which it has sent. So the kernel tells the listener at which address each datagram
