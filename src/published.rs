@@ -415,27 +415,24 @@ impl Snapshot {
             return Ok(connection);
         }
         let mut ask_at = now();
-        let look = || {
-            let found = self.peer(to);
-            (found.is_some() || !self.is_coming(to, deadline, &mut ask_at)).then_some(found)
+        let look = || match self.peer(to) {
+            None if self.may_come(to, deadline, &mut ask_at) => None,
+            found => Some(found),
         };
         let found = self.await_change(deadline, look).flatten();
         found.map_or_else(|| self.connection(to), Ok)
     }
 
-    /// Returns true if there is no connection to `to` yet, but one may come by `deadline`. If the time `ask_at` has
-    /// come, asks the reactor for the connection, and sets `ask_at` to the time for the next request. One request is
-    /// not enough, because a new connection can end to make room before the caller has found it.
-    pub(crate) fn is_coming(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
+    /// Returns true if a connection to `to` may come by `deadline`. If the time `ask_at` has come, asks the reactor for
+    /// the connection, and sets `ask_at` to the time for the next request. One request is not enough, because a new
+    /// connection can end to make room before the caller has used it.
+    pub(crate) fn may_come(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
-        if now >= deadline || self.peers.read().contains_key(to) {
-            return false;
-        }
-        if now >= *ask_at {
+        if now >= *ask_at && now < deadline {
             self.ask(to, deadline);
             *ask_at = now + LOOK_AGAIN;
         }
-        self.may_connect(to)
+        now < deadline && self.may_connect(to)
     }
 
     /// Returns true if this node is running and `to` may be alive.

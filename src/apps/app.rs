@@ -271,15 +271,16 @@ impl App {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
         let snapshot = &self.0.home.snapshot;
-        let send = |node: &NodeId, connect_by| {
-            self.send_bytes(node, payload, connect_by, deadline, Connection::send)
-        };
-        // One member without a connection must not hold up the others, so this loop waits for no connection. It tries
-        // to send instead of checking first who is connected. Such a check would soon be out of date: the node may
-        // close a connection at any moment to make room for a new one, even for one that this call asks for.
+        // One member without a connection must not hold up the others, so no send waits for a connection.
+        let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
+        for node in to {
+            snapshot.ask(node, deadline);
+        }
+        // Only a send shows whether a member is connected. The node may close a connection at any moment to make room
+        // for a new one, even for one that this call has asked for.
         let mut far = Vec::new();
         for node in to {
-            match send(node, None) {
+            match send(node) {
                 Err(SendErrorKind::NotConnected(_)) if snapshot.is_on_demand(node) => {
                     far.push((node, now()));
                 }
@@ -287,12 +288,17 @@ impl App {
             }
         }
         snapshot.await_change(deadline, || {
-            let is_due = |(node, ask_at): &mut (&NodeId, Instant)| {
-                must_not_wait() || !snapshot.is_coming(node, deadline, ask_at)
-            };
-            for (node, _) in far.extract_if(.., is_due) {
-                delivery.add(node, send(node, Some(deadline)));
-            }
+            far.retain_mut(|(node, ask_at)| {
+                let may_come = !must_not_wait() && snapshot.may_come(node, deadline, ask_at);
+                if may_come && snapshot.peer(node).is_none() {
+                    return true;
+                }
+                match send(node) {
+                    Err(SendErrorKind::NotConnected(_)) if may_come => return true,
+                    outcome => delivery.add(node, outcome),
+                }
+                false
+            });
             far.is_empty().then_some(())
         });
         delivery

@@ -129,7 +129,7 @@ impl Waiting {
     /// attempt cannot fix. Otherwise, the request continues to wait.
     fn advance(&mut self, blocked: &mut Blocked) {
         let (snapshot, to) = (&self.app.0.home.snapshot, &self.to);
-        if snapshot.is_coming(to, self.deadline, &mut self.ask_at) {
+        if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
             return;
         }
         let left = self.deadline.saturating_duration_since(now());
