@@ -63,8 +63,8 @@ pub(crate) fn variable(long: &str) -> String {
     format!("NODOSUM_{}", long.to_uppercase().replace('-', "_"))
 }
 
-/// Finds the value of a flag without clap. An error message needs the colour and the format even if clap refuses the
-/// command line.
+/// Finds the value of a flag without clap. The program needs `--color` and `--log-format` even if clap rejects the
+/// command line, because they decide how the error is printed.
 pub(crate) fn early<T: ValueEnum>(flag: &str) -> Option<T> {
     let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
     let words: Vec<_> = words.collect();

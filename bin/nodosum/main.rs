@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         Err(error) => return refuse(&error),
     };
     let outcome = carry_out(cli);
-    // Writes the waiting log lines first and the error message second. The log lines often explain the error.
+    // Flushes the buffered log lines before the error message is printed, because they often explain the error.
     log::logger().flush();
     let exit = outcome.unwrap_or_else(|failure| {
         tell(&failure);

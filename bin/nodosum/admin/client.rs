@@ -22,8 +22,8 @@ use crate::{
     print::{Failure, cannot, clean},
 };
 
-/// The client waits this much longer than the time-out of a command. When the time-out is over, the node sends an
-/// error, and the client must receive this error. This constant is also the time limit for sending a request.
+/// How much longer than the time-out of a command the client waits for the reply. The node reports an expired time-out
+/// with an error, and the extra time lets that error arrive. Also the time limit for sending a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.
@@ -34,8 +34,8 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the node and sends `command` with `payload`.
     ///
-    /// `timeout` limits how long the node waits for other nodes. If `command` requests all future events, the client
-    /// has no time limit, because the next event can arrive days later.
+    /// `timeout` limits how long the node waits for other nodes. For `nodosum events --follow`, the client waits for
+    /// replies without a time limit, because the next event can arrive days later.
     pub(crate) fn ask(
         admin: &Admin,
         command: Command,
@@ -97,7 +97,8 @@ impl Client {
     pub(crate) fn object(&mut self) -> Result<Json, Failure> {
         let mut reply = self.reply()?;
         if reply.kind == "status" {
-            // The first released version of nodosum does not send this key, so the client adds a default value.
+            // A node that runs the first release of nodosum does not send `certificate_renewal_due`, so the client adds
+            // a default value.
             let missing = Json::object().with("certificate_renewal_due", false);
             reply.object.complete(missing);
         }
@@ -112,13 +113,13 @@ impl Client {
         self.object().ok()
     }
 
-    /// Lets child processes inherit the connection. It then stays open until they have ended too.
+    /// Clears the close-on-exec flag of the socket, so that child processes inherit the connection. The connection then
+    /// stays open until these processes have ended too.
     pub(crate) fn bequeath(&self) -> io::Result<()> {
         Ok(fcntl_setfd(self.reader.get_ref(), FdFlags::empty())?)
     }
 
-    /// Reads replies until one is not of the kind `kind`. Returns the JSON objects of all replies of that kind, and the
-    /// one reply of another kind.
+    /// Reads replies as long as their kind is `kind`. Returns their JSON objects, and the first reply of another kind.
     pub(crate) fn all(&mut self, kind: &str) -> Result<(Vec<Json>, Reply), Failure> {
         let mut objects = Vec::new();
         loop {
@@ -130,7 +131,7 @@ impl Client {
         }
     }
 
-    /// Waits until the node sends data or until `output` is closed. Returns `false` if `output` is closed.
+    /// Blocks until the node sends data or the reader of `output` goes away. Returns `false` in the second case.
     ///
     /// For example, the user can pipe the events into `head`, which closes the pipe after ten lines. Without this
     /// function, the command would notice the closed pipe only at the next event, perhaps days later.

@@ -26,7 +26,7 @@ use crate::{
 /// While `nodosum wait` waits for its conditions, the node checks them at this interval.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// While `nodosum lock` waits for a lease, the node looks at this interval whether the client is still there.
+/// While `nodosum lock` waits for a lease, the node checks at this interval whether the client has disconnected.
 const LEASE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The maximum time that the node waits for the voters when a client asks who holds which lease.
@@ -159,7 +159,8 @@ fn wait(
             return Err(Failure::new(Exit::Unmet, why));
         }
         thread::sleep(RETRY.min(deadline.remaining()));
-        // The message is wrong if only the client is gone, but then nobody reads it.
+        // If the client has disconnected, the node may still be running. The error text is then wrong, but nobody reads
+        // it.
         if has_ended(node) || is_gone(client) {
             return Err(Failure::unreachable("the node has ended"));
         }
@@ -206,7 +207,7 @@ fn register(node: &Node, name: &str) -> Result<App, Failure> {
 }
 
 /// Sends `payload` to the nodes in `to`. If `to` is `None`, this function sends `payload` to all connected nodes.
-/// In the result, `ok` lists the nodes that have acknowledged the message.
+/// In the returned JSON object, `ok` lists the nodes that have acknowledged the message, and `failed` lists the others.
 fn send(
     node: &Node,
     to: Option<&[NodeId]>,

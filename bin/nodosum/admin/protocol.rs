@@ -6,8 +6,8 @@
 //! The node answers with one or more JSON objects, one per line. A reply can have a payload too. The payload then
 //! follows the line of the reply, and the reply contains the length of the payload.
 //!
-//! Lines and payloads have a maximum length. The receiver allocates memory only for bytes that have arrived. So a wrong
-//! length in a request cannot fill the memory.
+//! Lines and payloads have a maximum length. The receiver allocates memory only for bytes that have arrived. So a
+//! request that announces a false payload length cannot exhaust the memory.
 //!
 //! The node first checks the protocol version in the request. If the client uses a different version, the node sends an
 //! error that names both versions.
@@ -96,8 +96,8 @@ pub(crate) struct Owners {
     pub(crate) tags: BTreeMap<String, String>,
 }
 
-/// Changes tags of the node and returns all tags of the node. If `set` and `delete` are empty, the node changes
-/// nothing.
+/// A request to change the tags of the node. The reply lists all its tags. With `set` and `delete` both empty, the
+/// request only reads the tags.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TagChange {
     pub(crate) set: BTreeMap<String, String>,

@@ -3,14 +3,14 @@
 //! The thread `nd-admin` accepts clients and starts one thread for each client. Each client sends one request. At most
 //! [`MAX_CLIENTS`] clients can be connected at the same time. The server sends an error to all further clients.
 //!
-//! Some clients follow the events of the node and stay connected for a long time. If more than [`MAX_BESIDE_FOLLOWERS`]
-//! clients are connected, the server refuses new clients of this kind.
+//! A client of `nodosum events --follow` stays connected for a long time. If more than [`MAX_BESIDE_FOLLOWERS`] clients
+//! are connected, the server refuses new clients of this kind.
 //!
 //! The server disconnects a client that sends its request too slowly or reads the answer too slowly. A slow client
 //! blocks only its own thread, not the node.
 //!
-//! When the server stops, clients that follow events get the remaining events. The server waits a short time for its
-//! clients. The process then ends, which disconnects them.
+//! When the server stops, it waits a short time, so that its clients can get their answers and the remaining events.
+//! The process then ends, which disconnects the clients.
 
 use std::{
     io::{self, BufReader, Read as _, Write as _},
@@ -44,8 +44,8 @@ use crate::print::{Deadline, Failure, cannot, clock::uptime};
 /// people and scripts connect to the admin socket.
 const MAX_CLIENTS: usize = 64;
 
-/// If more than this number of clients are connected, the server refuses new clients that follow events. Such clients
-/// can stay connected for days. This limit reserves some connections for short commands.
+/// If more than this number of clients are connected, the server refuses new clients of `nodosum events --follow`. Such
+/// clients can stay connected for days, and must leave some of the `MAX_CLIENTS` slots for short commands.
 const MAX_BESIDE_FOLLOWERS: usize = 48;
 
 /// How often the server checks whether its socket file exists. Other programs can delete the file.
@@ -58,23 +58,23 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// people sometimes pause the output in their terminal.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The thread of a client often waits for events or for answers from other nodes. During the wait, the thread checks at
-/// this interval whether the client has disconnected.
+/// While the thread of a client waits for events or for answers from other nodes, it checks at this interval whether
+/// the client has disconnected.
 const LOOK_AROUND: Duration = Duration::from_secs(1);
 
-/// The node tells `nodosum lock` at this interval how long the lease lasts.
+/// The interval at which the node tells `nodosum lock` when its lease expires.
 const LEASE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When the server stops, it waits at most this long until all clients have their answers. It looks at the number of
-/// clients at the interval `GRACE_INTERVAL`.
+/// When the server stops, it waits at most `GRACE` for all clients to get their answers. During that time, it checks
+/// every `GRACE_INTERVAL` whether any client is left.
 const GRACE: Duration = Duration::from_secs(1);
 const GRACE_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Server {
-    /// The thread `nd-admin` and the thread of each client hold one `Arc` of the node each. So the strong count is the
-    /// number of these threads that still run.
+    /// Counts the running threads of the server. The thread `nd-admin` and each client's thread hold one `Arc` of the
+    /// node, so the strong count is the number of these threads.
     users: Weak<Node>,
-    /// One end of a socket pair. The thread `nd-admin` watches the other end, and ends when this end is dropped.
+    /// Dropping this socket stops the thread `nd-admin`, which polls the other end of the socket pair.
     running: UnixStream,
     accepting: JoinHandle<()>,
 }
@@ -208,8 +208,8 @@ pub(super) fn write_payload(mut stream: &UnixStream, payload: &[u8]) -> io::Resu
     stream.write_all(payload)
 }
 
-/// Writes the events that the node remembers. If `follow` is true, also writes all later ones, until the node stops or
-/// the client disconnects. Each client has its own event numbers, which start at 1 and have no gaps.
+/// Sends the client the past events that the node remembers. If `follow` is true, also sends each new event, until the
+/// node stops or the client disconnects. The events are renumbered for each client, from 1 and without gaps.
 pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) -> io::Result<()> {
     if follow {
         let clients = clients(node);
@@ -242,18 +242,18 @@ pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) 
     write_reply(stream, "end", Json::object())
 }
 
-/// Tells the client regularly how long the lease still lasts. Returns when the lease is lost or the connection is
-/// closed. The caller then gives the lease back.
+/// Tells the client regularly when the lease expires. Returns when the node has lost the lease or the client has closed
+/// the connection. The caller then releases the lease.
 ///
-/// `nodosum lock` and all processes of its command share the other end of the connection. So the connection closes only
+/// The client is `nodosum lock`, and all processes that it starts inherit its socket. So the connection closes only
 /// when all of them have ended.
 pub(super) fn write_lease(mut stream: &UnixStream, lease: &Lease) -> io::Result<()> {
     stream.set_read_timeout(Some(LEASE_INTERVAL))?;
     while lease.is_held() {
         let until = uptime() + lease.remaining();
         let answer = Json::object().with("fence", lease.fence());
-        // The write can time out if somebody has suspended `nodosum lock`, which then reads nothing. Its command may
-        // still run, so the node ignores the error and keeps the lease.
+        // The write can time out if `nodosum lock` is suspended and reads nothing. The command that it has started may
+        // still be running, so the node ignores the error and keeps the lease.
         let _ = write_reply(stream, "lease", answer.with("until_seconds", until));
         if stream.read(&mut [0]).is_ok() {
             break;
@@ -262,8 +262,8 @@ pub(super) fn write_lease(mut stream: &UnixStream, lease: &Lease) -> io::Result<
     Ok(())
 }
 
-/// Sends each answer to the client when the answer arrives. Returns early if the client disconnects. `absent` names the
-/// selected nodes that cannot answer, because they are dead or have left the cluster.
+/// Forwards the answers to a query to the client as they arrive. Returns early if the client disconnects. `absent`
+/// names the nodes that the query selects, but that cannot answer because they are dead or have left the cluster.
 pub(super) fn write_answers(
     stream: &UnixStream,
     mut answers: Answers,

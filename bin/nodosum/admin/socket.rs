@@ -5,12 +5,12 @@
 //! the number of the user. Other users must not have write access to the default directory. With write access, another
 //! user could replace the socket and pretend to be the node.
 //!
-//! A command without a path first looks in the default directory of its own user. If no node runs there, it looks in
-//! `/run/nodosum`, where the node of the packaged service has its socket.
+//! If the user gives a command no socket path, the command first looks in that user's default directory. If no node
+//! listens there, it looks in `/run/nodosum`, which holds the socket of the systemd service from the nodosum package.
 //!
-//! Programs such as systemd-tmpfiles delete old files, but not the files of open sockets. These programs recognise an
-//! open socket by the path that the node has passed to `bind`. Therefore the node binds the socket directly at the
-//! final path and never renames the file.
+//! Cleaners such as systemd-tmpfiles delete old files, but spare a socket file that is in use. They recognise such a
+//! file by the path that was passed to `bind`. Therefore the node binds the socket directly at its final path and never
+//! renames the file.
 //!
 //! Only the file mode protects the socket. The node does not check who connects. Therefore clients in other containers
 //! can connect too, if these containers share the directory of the socket. The mode is normally 0600. It is 0660 if the
@@ -43,7 +43,7 @@ use rustix::{
 
 use crate::print::{Failure, clean};
 
-/// The directory for the admin sockets of root and of the packaged service.
+/// The directory for the admin sockets of nodes that run as root, or as the systemd service from the nodosum package.
 const SYSTEM_DIR: &str = "/run/nodosum";
 
 /// If the user gives no path, the client searches the default directory for sockets. The client checks at most this
@@ -52,10 +52,10 @@ const MAX_FOUND: usize = 256;
 
 const RUN_HELP: &str = "is it running? see 'nodosum run --help'";
 
-/// The maximum number of connections that wait until the server accepts them.
+/// The `listen` backlog: the maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 128;
 
-/// A listening socket. Dropping this value deletes the socket file, but not if another node has replaced the file.
+/// A listening socket. Dropping it deletes the socket file, unless another node has put its own socket at that path.
 pub(crate) struct Bound {
     pub(crate) listener: UnixListener,
     pub(crate) path: PathBuf,
@@ -111,8 +111,8 @@ pub(crate) fn default_dir() -> PathBuf {
     }
 }
 
-/// Returns `asked` if the user has given a path. Otherwise, this function returns a path in the default directory, and
-/// creates this directory if necessary.
+/// Returns the path for the admin socket of `node`. That is `asked` if the user has given a path. Otherwise it is a
+/// path in the default directory, which this function creates if necessary.
 pub(crate) fn place(asked: Option<&Path>, node: &NodeId) -> Result<PathBuf, Failure> {
     if let Some(path) = asked {
         return Ok(path.to_owned());
@@ -129,15 +129,15 @@ fn make_dir(dir: &Path) -> Result<(), Failure> {
     made.map_err(|error| unusable(format!("cannot make the directory {dir}: {error}")))
 }
 
-/// Returns the error for a place where the admin socket cannot be.
+/// Returns the error for a path that is unusable for the admin socket.
 fn unusable(why: String) -> Failure {
     Failure::configuration(why).hint("choose another place for the admin socket with --admin PATH")
 }
 
 /// Returns an error if another user owns the directory or has write access to the directory.
 ///
-/// If `foreign` is true, the owner can be any user. Commands need this exception for `/run/nodosum`, which can belong
-/// to the user of the packaged service.
+/// If `foreign` is true, any user may own the directory. Clients need this exception for `/run/nodosum`, which can
+/// belong to the user that runs the nodosum systemd service.
 fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
     let refused = |why: &str| unusable(format!("the directory {} {why}", dir.display()));
     let found =
@@ -242,8 +242,8 @@ fn unreached(path: &Path, error: &io::Error) -> Failure {
     Failure::unreachable(format!("cannot reach a node at {}: {why}", path.display())).hint(hint)
 }
 
-/// Connects to the only running node of this user. If there is none, connects to the only node of the host. Returns an
-/// error if there is no such node, or if there are several.
+/// Connects to a node when the user has given no socket path. Looks in the user's default directory and, if no node
+/// listens there, in `/run/nodosum`. Returns an error if it finds no node, or several in one directory.
 pub(crate) fn connect_only() -> Result<UnixStream, Failure> {
     connect_in([&default_dir(), Path::new(SYSTEM_DIR)])
 }
@@ -260,7 +260,7 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
         let Ok(entries) = entries else {
             continue;
         };
-        // The second directory is `/run/nodosum`. It may belong to another user, because only root can have created a
+        // `dirs[1]` is `/run/nodosum`, which may belong to another user. That is safe, because only root can create a
         // directory in `/run`.
         private(dir, dir == dirs[1])?;
         let paths = entries.take(MAX_FOUND).flatten().map(|entry| entry.path());

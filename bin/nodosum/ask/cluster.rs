@@ -38,8 +38,8 @@ pub(crate) fn force_leave(admin: &Admin, node: NodeId) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
-/// Sends the conditions from the command line to the node, and waits until the node answers. If no node is running,
-/// this function tries again until the time-out, because the node can start later.
+/// Runs `nodosum wait`: asks the node to answer when the conditions from the command line hold. If no node is running
+/// yet, tries to connect again until the time-out.
 pub(crate) fn wait(args: &Wait) -> Result<Exit, Failure> {
     let deadline = Deadline::after(args.timeout);
     let mut conditions = args.conditions.clone();
@@ -92,8 +92,8 @@ pub(crate) fn leases(args: &Read) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// How often the command checks whether all members have confirmed the new key. The time is short, because most members
-/// confirm a key within one round trip.
+/// How often `nodosum keys rotate` checks whether all members have confirmed the new key. The interval is short,
+/// because most members confirm a key within one round trip.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 const KEY_COLUMNS: [Column; 5] = [
@@ -134,8 +134,8 @@ fn rotate(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
     let rotated = call(admin, Command::RotateKey)?;
     loop {
         let view = call(admin, Command::Keys)?;
-        // The list starts with the newest key. This is usually the key that this command has created. But if two users
-        // rotate the key at the same time, all members will use the newer of the two keys.
+        // Checks the newest key, which is the first in the list. Usually this command has created it. But if somebody
+        // else has rotated at the same time, it can be their key, and all members will then use that one.
         let newest = view.list("keys").first().ok_or_else(unexpected)?;
         if newest.holds("seals") && newest["confirmed"] == newest["members"] {
             let (key, confirmed) = (clean(newest.text("key")), confirmed(newest));

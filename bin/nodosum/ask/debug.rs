@@ -1,10 +1,10 @@
 //! `nodosum debug bundle` writes a tar file with information about a running node. The user can send this file to
 //! somebody who helps with a problem.
 //!
-//! The tar file contains answers of the node, information from Linux about the process, and the results of
-//! `nodosum doctor`. The command collects some numbers twice, so that people can calculate rates. If the command cannot
-//! collect the part `NAME`, the tar file contains `NAME.error` with the reason. The command then continues with the
-//! next part, because people need the tar file most when something fails.
+//! The tar file contains the node's replies to admin commands, information from Linux about the process, and the
+//! results of `nodosum doctor`. The command reads some counters twice, so that people can calculate rates. If it cannot
+//! collect the file `NAME`, it writes `NAME.error` with the reason instead. It then continues with the next file,
+//! because people need the tar file most when something fails.
 //!
 //! The file contains no secret keys and no messages of applications. The settings contain the paths of secret files,
 //! but not the content of these files.
@@ -50,8 +50,8 @@ pub(crate) fn run(args: &Debug) -> Result<Exit, Failure> {
     let path = path.unwrap_or_else(|| format!("{stem}.tar").into());
     let shown = path.display();
     let failed = tls::unwritable(&path);
-    // Creates the file first and collects the data later, so that the user immediately sees an error in the path. Only
-    // the user can read the file, because it contains the names and addresses of nodes.
+    // Creates the file before collecting the data, so that a wrong path fails at once. Only the owner may read the
+    // file, because it contains the names and addresses of nodes.
     let file = tls::create(&path, 0o600).map_err(&failed)?;
     let archive = Archive {
         tar: tar::Builder::new(file),

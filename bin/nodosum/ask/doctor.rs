@@ -10,8 +10,8 @@
 //! The doctor needs no certificate to test a seed. The doctor sends a QUIC datagram with a version number that does not
 //! exist. Every QUIC server answers such a datagram with a list of the versions that it supports (RFC 9000 §6).
 //!
-//! Then the doctor sends larger datagrams. The network drops a datagram if it is too large, because the doctor forbids
-//! fragmentation. So the answers show the maximum size of datagrams on the path to the seed.
+//! Then the doctor sends larger and larger datagrams with the Don't Fragment flag. The network drops those that exceed
+//! the path MTU. So the answers show how large a datagram to the seed can be.
 
 use std::{
     fmt::Write as _,
@@ -55,24 +55,24 @@ const WANTED_BUFFER_BYTES: u64 = 4 << 20;
 const WANTED_FILES: u64 = 4_096;
 const WANTED_THREADS: u64 = 2_048;
 
-/// The doctor warns if the health score of the node is at least this number. A healthy node has the score 0. When a
-/// member starts or dies, the score can rise by one or two points for a short time. The HTTP page of the node warns at
-/// the same score.
+/// The doctor warns if the node's health score (Lifeguard's local health multiplier) is at least this number. 0 is
+/// healthy, and a higher score means that the node itself is probably slow. When a member starts or dies, the score can
+/// rise by one or two points for a short time. The HTTP page of the node warns at the same score.
 const UNWELL: u64 = 3;
 
 /// The doctor warns if the timers of the node fire at least this late. Such a delay means that the host is short of
 /// processor time.
 const STRAINED_SECONDS: f64 = 0.1;
 
-/// The doctor warns if Linux has throttled the control group in at least this percentage of its scheduling periods. The
-/// limit is above zero, because even the start of a process causes some throttling.
+/// The doctor warns if Linux has throttled the CPU of this process's cgroup in at least this percentage of the
+/// scheduling periods. The threshold is above zero, because even the start of a process causes some throttling.
 const THROTTLED_PERCENT: u64 = 10;
 
 const GOSSIP_PORT: &str = "let UDP through to the port for gossip of every host and back (--gossip-bind, by \
                            default the one after that of --bind)";
 
-/// The doctor asks the other nodes for the time of their clocks, and waits at most this long for the answers. The limit
-/// is necessary, because a node that has just crashed never answers.
+/// The doctor asks the other nodes for their current time, and waits at most this long for the answers. The limit is
+/// necessary, because a node that has just crashed never answers.
 const CLOCK_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The doctor warns if two clocks differ by more than this time. With such a difference, people cannot easily compare
@@ -96,8 +96,8 @@ const TRIES: u32 = 3;
 const MAX_SEEDS: usize = 64;
 const MAX_ADDRS: usize = 8;
 
-/// No QUIC version will ever use this version number (RFC 9000 §15). Therefore every server answers with a list of the
-/// versions that it supports.
+/// A reserved QUIC version that no server supports (RFC 9000 §15). Every server answers it with a Version Negotiation
+/// packet.
 const NO_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 
 /// The result of one check.
@@ -140,7 +140,8 @@ fn fail(subject: &str, told: impl Into<String>, mend: impl Into<String>) -> Find
     finding("fail", subject, told, mend)
 }
 
-/// Returns a warning if `enough` is false. `price` tells the user why the warning is important.
+/// Returns an `ok` finding if `enough` is true, and otherwise a warning. `told` describes the result. A warning also
+/// contains `price`, the consequence of the problem, and `mend`, the way to fix it.
 fn warn_unless(
     enough: bool,
     subject: &str,
@@ -234,8 +235,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let mut of_node = node(&args.admin);
     let is_certificate = |found: &Finding| found.subject == CERTIFICATE;
     if tls_dir.is_some() {
-        // The doctor has already checked the certificate in the files. But the running node can still use an older one,
-        // so the finding about the node's certificate stays if it reports a problem.
+        // The certificate in `tls_dir` already has a finding. So the finding about the certificate of the running node
+        // is kept only if it reports a problem. The node can still be using an older certificate.
         of_node.retain(|found| !is_certificate(found) || found.level != "ok");
     } else if !of_node.iter().any(is_certificate) {
         let told = "not looked at";
@@ -290,8 +291,7 @@ fn machine() -> Vec<Finding> {
     ]
 }
 
-/// Checks how often Linux has throttled the processes of this control group, because they had used up their quota of
-/// processor time.
+/// Checks how often Linux has throttled the cgroup of this process for using up its CPU quota.
 fn processors() -> Finding {
     let stat = group::read("cpu", "cpu.stat").unwrap_or_default();
     let count = |key| {
@@ -418,7 +418,8 @@ fn reach(subject: &str, addr: SocketAddr, patience: Duration) -> Finding {
     ok(subject, told)
 }
 
-/// Creates a UDP socket for datagrams that the network does not split.
+/// Creates a UDP socket that is connected to `addr`. IP fragmentation is off (Don't Fragment), so a datagram that
+/// exceeds the path MTU is dropped.
 fn socket_to(addr: SocketAddr) -> std::io::Result<UdpSocket> {
     let socket = connected(addr)?;
     forbid_fragments(&socket)?;
@@ -450,9 +451,9 @@ fn ask(socket: &UdpSocket, size: usize, patience: Duration) -> Option<Duration> 
     None
 }
 
-/// Returns a QUIC datagram of `size` bytes with a long header (RFC 8999 §5.1) and the version [`NO_VERSION`]. The rest
-/// of the datagram contains zeros. Both connection ids contain `size`, and the answer repeats them. So the doctor can
-/// ignore late answers to datagrams of other sizes.
+/// Returns a QUIC datagram of `size` bytes with a long header (RFC 8999 §5.1) and the version [`NO_VERSION`], padded
+/// with zeros. Both connection ids encode `size`, and the server echoes them in its answer. So the doctor can ignore
+/// late answers to datagrams of other sizes.
 fn probe(size: usize) -> Vec<u8> {
     let id = (size as u64).to_be_bytes();
     let mut datagram = [&[0xc0][..], &NO_VERSION, &[8], &id, &[8], &id].concat();
@@ -480,7 +481,7 @@ fn node(admin: &Admin) -> Vec<Finding> {
             return vec![warn("node", failure.message, mend)];
         }
     };
-    // Checks the certificate that the node uses. The files can already contain a different one.
+    // Checks the certificate that the running node has loaded. The files on disk may have been replaced since then.
     let is_due = status.holds("certificate_renewal_due");
     let certificate = lasts(status.text("node"), certificate_remaining(&status), is_due);
     let mut findings = vec![lives(&status), certificate];
@@ -488,8 +489,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // An unreachable seed is a failure if the node has no connection at all. Otherwise it is only a warning. It is also
-    // only a warning if all seeds lead to the node itself, which is normal for the first node of a cluster.
+    // An unreachable seed is normally a warning. It is a failure if the node has no connection at all, unless every
+    // seed is the node's own address. That exception is the normal case for the first node of a cluster.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());
@@ -607,9 +608,9 @@ fn address(admin: &Admin) -> Result<Option<Finding>, Failure> {
     Ok(wrong.or_else(|| own.and_then(|[quic, _]| translated(quic))))
 }
 
-/// Checks the advertised address `told`. If this host does not have that address, a router or a container engine must
-/// forward it to the node (NAT), so the doctor sends a test datagram there. A missing answer is only a warning, because
-/// some routers do not forward datagrams that come from the inside.
+/// Checks `told`, the address that the node advertises. If this host does not have that address, a router or a
+/// container engine must forward it to the node (NAT), so the doctor sends a test datagram there. A missing answer is
+/// only a warning, because some routers do not support NAT hairpinning.
 fn translated(told: SocketAddr) -> Option<Finding> {
     let is_reached = is_here(told.ip())
         || socket_to(told).is_ok_and(|it| ask(&it, SIZES[0], CLOCK_PATIENCE).is_some());
@@ -625,8 +626,8 @@ fn leases(admin: &Admin) -> Vec<Finding> {
     let mut voters = view.list("voters").to_vec();
     let all = voters.len();
     voters.retain(|voter| !voter["problem"].is_null());
-    // `voters` now contains only those with a problem. If they are half of all voters or more, there is no majority,
-    // and nobody gets a lease.
+    // `voters` now contains only the voters that cannot vote. If they are half of all voters or more, the rest is no
+    // majority and no node gets a lease. That is a failure rather than a warning.
     let finding = if 2 * voters.len() < all { warn } else { fail };
     let told = |voter: &Json| format!("voter {}: {}", voter.text("node"), voter.text("problem"));
     let mend = "start it with the same 'voters' and 'lease_time' as all nodes";
@@ -656,7 +657,8 @@ fn clocks(admin: &Admin, here: &str) -> Result<Finding, Failure> {
         };
         answers += 1;
         let (off, unsure) = apart(asked, came, told);
-        // The clocks differ by at least this much.
+        // `off` is the estimated clock offset, and `unsure` its largest possible error. So the clocks differ by at
+        // least `least`.
         let least = off.saturating_sub(unsure);
         worst = worst.max(Some((least, off, unsure, node.to_owned())));
     }
@@ -681,8 +683,8 @@ fn clocks(admin: &Admin, here: &str) -> Result<Finding, Failure> {
 /// Compares the clock of another node with the clock of this machine. `asked` is the time at which the doctor sent the
 /// query. `came` is the time at which the answer arrived. `told` is the time in the answer.
 ///
-/// The exact difference is unknown, because the other node read its clock at some time between `asked` and `came`. So
-/// this function returns the difference to the middle of this time. It also returns the largest possible error.
+/// The other node read its clock at an unknown moment between `asked` and `came`. Like NTP, this function assumes the
+/// midpoint. It returns the absolute clock offset, and the largest possible error, which is half the round trip.
 fn apart(asked: i128, came: i128, told: i128) -> (Duration, Duration) {
     let nanos = |nanos: u128| Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
     let half = (came - asked).max(0) / 2;

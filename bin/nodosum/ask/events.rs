@@ -10,8 +10,9 @@ use crate::{
     print::{Column, Exit, Failure, Format, plain_cell, plural, print, render},
 };
 
-/// The command prints each event at once, so it cannot fit the columns to later events. Spaces in the titles reserve
-/// the width instead. Tables do not show the columns after `REASON`, because `REASON` includes their values.
+/// The command prints each event as it arrives, so it cannot fit the column widths to later events. The titles are
+/// padded with spaces to reserve the width. The table format omits the columns after `REASON`, because the text in
+/// `REASON` includes their values.
 pub(super) const COLUMNS: [Column; 9] = [
     Column::text("SEQ ", "seq"),
     Column::text("AT                         ", "at"),
@@ -31,10 +32,10 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     let mut client = Client::ask(&args.read.admin, command, &[], None)?;
     let (mut layout, mut columns) = (args.read.layout, &COLUMNS[..]);
     match layout.output {
-        // `-o wide` prints the normal table. The reasons have different lengths, so columns after them would not be
-        // aligned.
+        // `-o wide` prints the normal table. Its extra columns would follow `REASON`, whose width varies from row to
+        // row, so they would not be aligned.
         Format::Wide => layout.output = Format::Table,
-        // `-o name` prints the first column. The name of an event is its kind, so `EVENT` must be the first column.
+        // `-o name` prints only the first column. For events, it must print the kind, so the columns start at `EVENT`.
         Format::Name => columns = &COLUMNS[2..],
         _ => {}
     }
@@ -55,8 +56,8 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     }
 }
 
-/// Returns true if the filter `--name` accepts an event. The event `lagged` reports that the client has missed some
-/// events. The filter always accepts `lagged`, because the missed events can belong to a selected node.
+/// Returns true if `event` passes the filter `--name`. A `lagged` event, which has the key `missed`, always passes. It
+/// reports that the client has missed events, and these may have been about a matching node.
 fn concerns(args: &Events, event: &Json) -> bool {
     match (&args.name, event["node"].as_str()) {
         (Some(name), Some(node)) => name.is_match(node),
@@ -65,7 +66,7 @@ fn concerns(args: &Events, event: &Json) -> bool {
     }
 }
 
-/// Returns the text for the column `REASON`. It contains everything that an event has besides its kind and its node.
+/// Returns the text for the column `REASON`: the details of the event, such as its reason or its payload.
 fn explanation(event: &Json) -> String {
     let mut parts = Vec::from_iter(event["reason"].as_str().map(str::to_owned));
     if let Some(name) = event["name"].as_str() {

@@ -116,8 +116,9 @@ fn evidence(out: &mut String, evidence: &Json) {
     }
 }
 
-/// Writes the events of one suspicion, in the order of time. The events are the accusations against the member, the
-/// probes by this node, and the states of the connection.
+/// Appends the history of the suspicion `case` to `out`, in chronological order. The history consists of the
+/// accusations against the member, the probes that the running node has sent to it, and the states of the connection to
+/// it.
 fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     let confirmations = match case.number("confirmations_wanted") {
         0 => "so few need no confirmation",
@@ -174,8 +175,8 @@ fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     };
     let ending = format!("{ending}; own health {}", verdict.number("health_score"));
     line(out, &clock(verdict.text("at")), &ending);
-    // The output begins with the current evidence about the member. If this node had other evidence when the suspicion
-    // ended, the output also shows that earlier evidence.
+    // Evidence is what connections show about the member: its last answer, and signs of failure. The output begins with
+    // the current evidence. If the evidence was different when the suspicion ended, it is shown here too.
     if verdict["evidence"] != view["evidence"] {
         out.push_str("  What was known then:\n");
         evidence(out, &verdict["evidence"]);

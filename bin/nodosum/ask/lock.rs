@@ -1,13 +1,12 @@
 //! `nodosum lock` runs a command while the node holds a lease.
 //!
-//! The node regularly tells this process how long the lease still lasts. Normally the node renews the lease in time. If
-//! less than a third of the initial time is left, the command gets the signal TERM. If less than an eighth is left, the
-//! command gets KILL. So it ends before another node can get the lease.
+//! The node regularly tells this process when the lease expires. Normally the node renews the lease in time. If less
+//! than a third of the initial lease time is left, the command gets SIGTERM. If less than an eighth is left, it gets
+//! SIGKILL. So the command ends before another node can get the lease.
 //!
-//! This process starts a second process, the *guard*, and the guard starts the command. If somebody kills this process,
-//! the guard kills the command. If somebody kills the guard, this process kills the command. Both are *subreapers*: if
-//! one of their descendants loses its parent, Linux makes the nearest subreaper its new parent. So no process of the
-//! command can escape.
+//! This process starts a second process, the *guard*, and the guard starts the command. If somebody kills one of the
+//! two processes, the other one kills the command. Both are *subreapers* (`PR_SET_CHILD_SUBREAPER`), so they adopt
+//! their orphaned descendants. Therefore no process that the command starts can escape them.
 
 use std::{
     fs,
@@ -37,7 +36,7 @@ use crate::{
 /// The file that lists the ids of this process's children.
 const CHILDREN: &str = "/proc/thread-self/children";
 
-/// The time between two looks at the lease and at the processes.
+/// The time between two checks of the lease and of the child processes.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
@@ -45,9 +44,9 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
         let mut command = Command::new(&args.command[0]);
         let mut still = 0;
         let danger = |_| {
-            // A suspended parent cannot watch the lease, so the guard then kills the command. The parent must be
-            // suspended in two checks in a row. When a shell resumes a whole job, the guard can wake up a moment before
-            // its parent.
+            // This process is the guard: it runs the user's command, while its parent watches the lease. If the parent
+            // has died or is suspended, the guard kills the command. A suspension counts only if two checks in a row
+            // see it, because the guard can wake up just before its parent when a shell resumes the whole job.
             still = if stands_still(parent) { still + 1 } else { 0 };
             let is_guarded = getppid() == Pid::from_raw(parent) && still < 2;
             (!is_guarded).then_some(Signal::KILL)
@@ -62,8 +61,8 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
     let lease = client.object()?;
     let mut until = lease["until_seconds"].as_f64().unwrap_or(0.0);
     let longest = until - uptime().as_secs_f64();
-    // The guard and the command inherit the connection to the node. The node gives the lease back only when all
-    // processes that hold the connection have ended.
+    // The guard process and the user's command inherit the connection to the node. The node releases the lease only
+    // when all processes that hold the connection have ended.
     client.bequeath().map_err(refused)?;
     let mut guard = Command::new("/proc/self/exe");
     guard.args(["lock", &args.name, "--guard", &getpid().to_string(), "--"]);
@@ -86,7 +85,7 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
 /// Returns true if a signal such as STOP has suspended the process `pid`.
 fn stands_still(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The state follows the name of the program, which stands in parentheses.
+    // In `/proc/PID/stat`, the state follows the program name, which is in parentheses. `T` means stopped.
     stat.rsplit_once(") ")
         .is_some_and(|(_, rest)| rest.starts_with('T'))
 }
@@ -94,8 +93,8 @@ fn stands_still(pid: i32) -> bool {
 /// Runs `command`, and waits until this process has no descendants left. Passes the signal TERM on to the children of
 /// this process.
 ///
-/// Calls `danger` regularly. If it returns a signal, the children get that signal. The argument of `danger` is true if
-/// the process of `command` itself has ended.
+/// Calls `danger` regularly to ask whether the children must be stopped. If it returns a signal, the children get that
+/// signal. Its argument is true once the process that `command` started has exited, even if descendants still run.
 fn supervise(
     command: &mut Command,
     mut danger: impl FnMut(bool) -> Option<Signal>,
@@ -122,8 +121,8 @@ fn supervise(
         }
         let asked = must_end.load(Relaxed).then_some(Signal::TERM);
         let signal = danger(code.is_some()).or(asked);
-        // Signals only the direct children. When a child ends, its own children become children of this process, and
-        // get the signal in a later round.
+        // Signals only the direct children. This process is a subreaper: when a child exits, this process adopts that
+        // child's children, and signals them in a later iteration.
         let children = fs::read_to_string(CHILDREN).unwrap_or_default();
         for child in children.split_whitespace() {
             let order = Pid::from_raw(child.parse().unwrap_or(0)).zip(signal);

@@ -28,7 +28,7 @@ pub(crate) fn names<const N: usize>(orders: &[Order; N]) -> [&'static str; N] {
     orders.map(|(name, _)| name)
 }
 
-/// Returns the key for a value of `--sort`.
+/// Returns the JSON key to sort by when the user passes `--sort name`.
 fn key_of(orders: &[Order], name: &str) -> &'static str {
     let order = orders.iter().find(|order| order.0 == name);
     order.map_or("", |(_, key)| key)
@@ -42,7 +42,8 @@ fn order(a: &Json, b: &Json, keys: &[&str]) -> Ordering {
         let largest = key.strip_prefix('-');
         let key = largest.unwrap_or(key);
         let number = |row: &Json| {
-            // The status of a member counts as a number, which gives the order alive, suspect, dead, left.
+            // Maps the status of a member to its index in `MEMBER_STATUSES`, so that rows sort as alive, suspect, dead,
+            // left.
             let is_state = |state: &&str| key == "status" && *state == row.text(key);
             let place = MEMBER_STATUSES.iter().position(is_state);
             row[key].as_f64().or_else(|| Some(place? as f64))

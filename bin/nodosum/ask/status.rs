@@ -10,7 +10,7 @@ use crate::{
     print::{Column, Exit, Failure, Format, clean, duration, plural, readable, render, watch},
 };
 
-/// The keys of the TSV output. This output shows the whole status in a single row.
+/// The columns of the TSV output, as JSON keys. TSV shows the whole status in a single row.
 const KEYS: &str = "node cluster version pid uptime_seconds ready \
     members_alive members_suspect members_dead members_left \
     connections_established connections_handshaking connections_draining connections_down \

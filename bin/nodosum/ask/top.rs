@@ -53,7 +53,7 @@ pub(crate) const ORDERS: [Order; 8] = [
     ("idle", "-idle_seconds"),
 ];
 
-/// The data of one update.
+/// The data that `top` fetches from the node for one screen update.
 struct Look {
     /// The status of the node. The object also contains the processor time of the process.
     status: Json,
@@ -107,9 +107,9 @@ fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
 /// Returns `conn` with two additional values: the bytes per second in each direction. The values are null if `before`
 /// does not contain this connection.
 ///
-/// The node measures each connection only from time to time. `up_seconds` is the age of the connection at the last
-/// measurement. So the change of `up_seconds` is the time between two measurements. Without a new measurement, the
-/// previous rates stay.
+/// The node samples the counters of a connection only from time to time. `up_seconds` is the age of the connection at
+/// the last sample, so its increase is the time between two samples. If there is no new sample, the previous rates are
+/// kept.
 fn with_rates(conn: &Json, before: &[Json]) -> Json {
     let keys = ["peer", "addr", "side"];
     let is_same = |earlier: &&Json| keys.iter().all(|key| earlier[key] == conn[key]);
@@ -120,9 +120,9 @@ fn with_rates(conn: &Json, before: &[Json]) -> Json {
         .with("out_rate", rate("out_rate", "sent_bytes"))
 }
 
-/// Returns by how much the value under `key` has grown per second between `before` and `now`. `rate`, `key` and `clock`
-/// are JSON keys. The value under `clock` is the time in seconds. If no time has passed, this function returns its
-/// previous result, which `before` has under `rate`.
+/// Returns the increase per second of a counter between the samples `before` and `now`. The array holds three JSON
+/// keys: `key` names the counter, `clock` names the time of the sample in seconds, and `rate` names the stored result.
+/// If no time has passed, this function returns the result that is stored in `before`.
 fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
     let before = before?;
     let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);
@@ -208,8 +208,8 @@ fn watch(args: &Top, mut view: View, mut now: Look) -> Result<Exit, Failure> {
         if is_over && args.rounds == Some(round) && !view.paused {
             return Ok(Exit::Done);
         }
-        // An update fetches the events only while the screen shows them. So if the user has just switched to the
-        // events, an update is necessary at once.
+        // An update fetches events only while the event list is on the screen. If the user has just switched to that
+        // list, there are no events to show yet, so the next update happens at once.
         let lacks_events = view.events && now.events.is_empty();
         if lacks_events || is_over && !view.paused {
             let next = look(&args.admin, view.events, Some(&now)).map(|next| now = next);
@@ -231,8 +231,7 @@ impl View {
                 Key::Character(_) => {}
                 Key::Backspace => drop(typing.pop()),
                 Key::Enter => {
-                    // If the regular expression is invalid, this code keeps `typing`, so that the user can correct the
-                    // expression.
+                    // If the regular expression is invalid, the input line stays open, so that the user can correct it.
                     if let Ok(filter) = Regex::new(typing) {
                         self.filter = (!typing.is_empty()).then_some(filter);
                         self.typing = None;
@@ -369,16 +368,15 @@ fn last_head_line(view: &View) -> String {
 }
 
 fn rate(rate: Option<f64>) -> String {
-    // `as u64` removes the digits after the decimal point. The lost part is less than one byte per second, and nobody
-    // needs it.
+    // `as u64` drops the fraction. An error of less than one byte per second does not matter here.
     rate.map_or_else(
         || "-".to_owned(),
         |rate| format!("{}/s", bytes(rate as u64)),
     )
 }
 
-/// The columns of the peers, the most useful first. If the terminal is only 80 characters wide, the last two columns
-/// are not visible. The titles contain spaces, so that the columns do not move when the numbers change.
+/// The columns of the peer table, the most useful first. On a terminal with 80 characters per line, the last two are
+/// not visible. The titles are padded with spaces, so that the columns do not move when the numbers change.
 const COLUMNS: [Column; 10] = [
     Column::text("PEER", "peer_name"),
     Column::text("STATUS ", "member_status"),
@@ -392,11 +390,11 @@ const COLUMNS: [Column; 10] = [
     Column::number("STREAMS", "streams").shown(|conn| if_up(conn, "streams")),
 ];
 
-/// The first `WORDS` of the `COLUMNS` contain words. The other columns contain numbers about the connection. If a row
-/// has a note about a missing connection, the note replaces these numbers.
+/// The number of text columns at the start of `COLUMNS`. The other columns contain numbers about the connection. For a
+/// peer without a connection, a note with the reason can replace these numbers.
 const WORDS: usize = 3;
 
-/// Returns the text of a number that only an established connection has.
+/// Returns the formatted value of `key` if the connection is established, and `-` otherwise.
 fn if_up(conn: &Json, key: &str) -> String {
     match conn.text("state") {
         "established" => readable(conn, key),
@@ -415,8 +413,8 @@ fn note(conn: &Json) -> String {
     parts.join("; ")
 }
 
-/// Returns the titles and one line for each peer. If `room` is too small for all peers, the last line shows the number
-/// of hidden peers.
+/// Returns the header line and one line for each peer. `room` is the number of screen lines for peers. If the peers do
+/// not all fit, the last line says how many are hidden.
 fn peer_lines(rows: &[&Json], room: usize) -> Vec<String> {
     let notes: Vec<String> = rows.iter().map(|row| note(row)).collect();
     let cells = rows.iter().zip(&notes).map(|(row, note)| {

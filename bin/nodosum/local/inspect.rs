@@ -38,7 +38,7 @@ pub(crate) fn run(path: &Path, output: DemoFormat) -> Result<Exit, Failure> {
     let text = File::open(&file).and_then(|file| text_file::read(file, MAX_PEM_BYTES));
     let text =
         text.map_err(|error| Failure::configuration(format!("cannot read {shown}: {error}")))?;
-    // The text between the certificates in a PEM file can have any encoding.
+    // The conversion to UTF-8 is lossy, because the text between the certificates in a PEM file can have any encoding.
     let certificates = certificates(&String::from_utf8_lossy(&text), Timestamp::now())
         .map_err(|why| Failure::configuration(format!("{shown}: {why}")))?;
     let pages = certificates.iter().map(page);
@@ -50,7 +50,7 @@ pub(crate) fn run(path: &Path, output: DemoFormat) -> Result<Exit, Failure> {
     })
 }
 
-/// Returns all certificates in a PEM file. The result does not contain keys and other sections of the file.
+/// Returns a JSON description of each certificate in a PEM file. Skips all other sections, such as keys.
 fn certificates(text: &str, now: Timestamp) -> Result<Vec<Json>, String> {
     let mut views = Vec::new();
     let mut others = Vec::new();

@@ -16,8 +16,8 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
     print(&script)
 }
 
-/// Returns the definition of the command line, with the exit codes at the end. Only the manual shows the exit codes,
-/// not the help text.
+/// Returns the definition of the command line for the manual page. It has an additional section about the exit codes,
+/// which `--help` does not show.
 fn documented() -> clap::Command {
     let command = args::command();
     let example = command.get_after_help().map(ToString::to_string);

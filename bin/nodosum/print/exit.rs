@@ -21,9 +21,9 @@ pub(crate) enum Exit {
     Unmet,
     /// 5: something in the configuration is wrong, such as a certificate, a name, an address or a permission.
     Configuration,
-    /// Any other exit code. `nodosum lock` returns the code of the command that it has run. It returns 75 if another
-    /// node has the lease, 69 if no majority of the voters votes or the lease is lost, and 127 if it cannot run the
-    /// command. `nodosum demo` returns 128 + n if the signal n has interrupted it.
+    /// Any other exit code. `nodosum lock` passes on the code of the command that it has run, and has three of its own:
+    /// 75 if another node holds the lease, 69 if no majority of the voters votes or the lease is lost, and 127 if it
+    /// cannot run the command. `nodosum demo` returns 128 + n if signal number n has interrupted it.
     Command(u8),
 }
 

@@ -1,8 +1,8 @@
 //! Prints the results of commands: tables for people, and JSON or TSV for programs.
 //!
 //! Each row is a JSON object, and each column shows the value of one key. Programs get plain numbers, such as `0.0004`.
-//! People get numbers with a unit, such as `0.40 ms`. The end of the key determines the unit. For example, the value of
-//! `rtt_seconds` is a number of seconds.
+//! People get numbers with a unit, such as `0.40 ms`. The suffix of the key determines the unit. For example, the value
+//! of `rtt_seconds` is a number of seconds.
 //!
 //! Text from other nodes can contain characters that control the terminal. Therefore all formats except JSON use
 //! [`clean`] to escape these characters.
@@ -48,8 +48,8 @@ pub(crate) struct Column {
     /// Spaces at the start or the end of the title make the column wider. A command that prints its rows one at a time
     /// uses them to keep the rows aligned.
     title: &'static str,
-    /// In the JSON object of a row, this key has the value for this column. TSV also uses the key as the title of the
-    /// column. A key such as `members_alive` means the value of `alive` in the inner object `members`.
+    /// The key of this column's value in the JSON object of a row. TSV also uses the key as the title of the column. A
+    /// key such as `members_alive` can mean the value of `alive` in the nested object `members`.
     key: &'static str,
     /// If this field is true, the normal table does not contain the column. `-o wide` and TSV always show the column.
     wide: bool,
@@ -173,7 +173,7 @@ fn plain(value: &Json) -> String {
     match value {
         Json::Leaf(Value::Null) => String::new(),
         Json::Leaf(Value::String(text)) => text.clone(),
-        // Returns `90` for the number 90.0. JSON would show `90.0`.
+        // Formats a float as Rust does: 90.0 becomes `90`, where JSON would show `90.0`.
         Json::Leaf(value) => match value.as_f64().filter(|_| value.is_f64()) {
             Some(number) => number.to_string(),
             None => value.to_string(),
@@ -187,7 +187,8 @@ fn plain(value: &Json) -> String {
     }
 }
 
-/// Returns the text of a cell for people, with a unit. The end of the key determines the unit.
+/// Returns the text of a cell for people, with a unit. The suffix of the key, `_seconds` or `_bytes`, determines the
+/// unit.
 pub(crate) fn readable(object: &Json, key: &str) -> String {
     let value = value(object, key);
     let seconds = value.as_f64();

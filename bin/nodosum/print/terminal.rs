@@ -30,7 +30,7 @@ use crate::print::{Failure, cannot, write};
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 
-/// The old settings of the terminal while a [`Screen`] exists. Otherwise `None`.
+/// The original settings of the terminal, saved so that they can be restored. `None` while no [`Screen`] exists.
 static BEFORE: Mutex<Option<Termios>> = Mutex::new(None);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,8 +127,8 @@ fn read_keys() -> Vec<Key> {
     }
 }
 
-/// Returns the keys in `bytes`, which come from a single read. The result does not contain arrow keys and function
-/// keys. Such a key sends several bytes, and the first byte is 27 (Escape).
+/// Decodes the key presses in `bytes`, which come from a single read. A lone byte 27 is the Escape key. If more bytes
+/// follow it, they are an escape sequence, such as that of an arrow or function key, and the read is ignored.
 fn keys(bytes: &[u8]) -> Vec<Key> {
     match bytes {
         [27] => vec![Key::Escape],

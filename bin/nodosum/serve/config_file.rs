@@ -26,17 +26,16 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// The maximum number of mistakes in one error message.
 const MAX_MISTAKES: usize = 20;
 
-/// If the file contains an unknown key, the error message suggests the most similar known key. This constant is the
-/// minimum similarity for a suggestion. Equal keys have the similarity 1, and completely different keys have the
-/// similarity 0.
+/// For an unknown key in the file, the error message suggests the most similar known key, if their Jaro-Winkler
+/// similarity is at least this value. The similarity ranges from 0 for completely different keys to 1 for equal keys.
 const ALIKE: f64 = 0.75;
 
 /// Returns the text in a file. Returns an error if the file has more than `most` bytes.
 pub(crate) fn read_text(path: &Path, most: u64) -> io::Result<String> {
     let bytes = text_file::read(File::open(path)?, most)?;
     let text = String::from_utf8(bytes).ok();
-    // Refuses text with NUL characters, because it is probably UTF-16. Without a byte order mark, UTF-16 text can also
-    // be valid UTF-8.
+    // Refuses text with NUL characters, because it is probably UTF-16. The UTF-8 check alone is not enough: UTF-16
+    // without a byte order mark can pass it.
     text.filter(|text| !text.contains('\0'))
         .ok_or_else(|| io::Error::other("it is not saved as UTF-8 text"))
 }
@@ -125,7 +124,8 @@ fn with_quotes(line: &str) -> Option<String> {
         }
         None => quoted(value),
     };
-    // This function corrects only missing quotes. The value must be invalid without quotes and valid with quotes.
+    // Suggests the correction only if quotes fix the line: the value must be invalid TOML without them, and valid with
+    // them.
     let is_toml = |value: &str| DeTable::parse(&format!("value = {value}")).is_ok();
     let is_unquoted = !value.is_empty() && !is_toml(value) && is_toml(&mended);
     is_unquoted.then(|| format!("text needs quotes like these: {} = {mended}", key.trim()))

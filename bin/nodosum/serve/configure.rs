@@ -74,9 +74,9 @@ pub(crate) fn check_combination(args: &Run) -> Result<(), Failure> {
     check_tags(&args.tags)
 }
 
-/// Returns what is wrong with the addresses of a node, and how to fix it. The node is bound to `bind` and advertises
-/// the addresses in `told`. `others` are addresses of other nodes. A loopback address in `told` is wrong if one of
-/// `others` is on another host.
+/// Checks the addresses of a node. Returns a problem and its fix, or `None` if there is no problem. The node is bound
+/// to `bind`, which must be an address of this host. It advertises the addresses in `told`. These must not be loopback
+/// addresses if any of `others`, the addresses of other nodes, is on another host.
 pub(crate) fn wrong_address(
     bind: SocketAddr,
     told: [SocketAddr; 2],

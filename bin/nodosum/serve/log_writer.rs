@@ -4,8 +4,8 @@
 //! error. Without the buffer, a stopped terminal or a full pipe would block the whole node. If the buffer is full, new
 //! lines are lost. When `nd-log` can write again, `nd-log` reports the number of lost lines.
 //!
-//! Standard error stays in blocking mode. Non-blocking mode would also affect other programs on the same terminal.
-//! Panic messages go through the same buffer, so that log lines and panic messages appear in the right order.
+//! Standard error stays in blocking mode, because `O_NONBLOCK` would also affect other programs on the same terminal.
+//! Panic messages go through the same buffer as log lines, so that both appear in the right order.
 
 use std::{
     io::{self, Write},
@@ -25,8 +25,9 @@ const MAX_WAITING_BYTES: usize = 1 << 20;
 
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
 
-/// Starts the thread `nd-log`. `report` returns the log line that reports the number of lost lines. If `is_split` is
-/// true, [`write_by_mark`] divides the lines between standard output and standard error by their level.
+/// Starts the thread `nd-log`. If lines are lost, the thread calls `report` with their number, and writes the returned
+/// line. If `is_split` is true, [`write_by_mark`] sends each line to standard output or standard error, depending on
+/// its level.
 pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'static) {
     let write = move |text: &[u8]| match is_split {
         true => write_by_mark(text, io::stdout(), io::stderr()),
@@ -75,7 +76,7 @@ impl Lines {
         self.changed.notify_all();
     }
 
-    /// Gives new lines to `write` until the process ends.
+    /// The loop of the thread `nd-log`. Passes the buffered lines to `write`, until the process ends.
     fn write_by(&self, write: impl Fn(&[u8]) -> io::Result<()>, report: impl Fn(u64) -> String) {
         let mut waiting = self.waiting.lock();
         loop {

@@ -4,9 +4,9 @@
 //! `ts`, `level`, `target` and `msg`. The object also has one key for each field. Fields can contain text from other
 //! nodes. Therefore the text format escapes all characters that control the terminal or hide text.
 //!
-//! The filter can change while the process is running. [`set_other`] replaces the filter of the configuration, often
-//! for a limited time. When the first log record after this time arrives, the process uses the filter of the
-//! configuration again. So the process needs no timer.
+//! The filter can change while the process is running. [`set_other`] overrides the configured filter, often for a
+//! limited time. No timer ends the override. Instead, the first log record after the time limit restores the configured
+//! filter.
 //!
 //! If systemd's journal reads standard error, each line begins with its level, such as `<4>` for a warning. The manual
 //! page `sd-daemon(3)` describes these marks. Without a mark, the journal stores each line as `info`.
@@ -77,7 +77,7 @@ struct ProcessLog {
 
 struct Filters {
     base: String,
-    /// The filter that [`set_other`] has set in place of `base`, and the time at which it expires, if any.
+    /// An override of the configured filter `base`, and the time at which it expires, if any. [`set_other`] sets it.
     other: Option<(String, Option<Instant>)>,
     /// The parsed form of the current filter. The current filter is `other` if `other` exists. Otherwise the current
     /// filter is `base`.
@@ -103,8 +103,9 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
     }
 }
 
-/// Returns the format of the log. Until `nodosum run` has read its settings, the format comes from `--log-format` or
-/// `NODOSUM_LOG_FORMAT` alone. All other commands ignore that variable and use text, because people read their errors.
+/// Returns the format of the log. Until `nodosum run` has read its settings, only `--log-format` and
+/// `NODOSUM_LOG_FORMAT` decide the format. Commands other than `run` ignore that variable and use text, because people
+/// read their errors.
 pub(crate) fn format() -> LogFormat {
     let early = || {
         env::args_os().find(|word| word == "run")?;
@@ -115,9 +116,8 @@ pub(crate) fn format() -> LogFormat {
     known.or_else(early).unwrap_or_default()
 }
 
-/// Parses a filter. Warnings and errors stay visible unless the filter sets another level for their target or for all
-/// targets. The reason is that `RUST_LOG` can be meant for another program and name only that program's targets. The
-/// node must not be silent then.
+/// Parses a log filter. Targets for which the filter sets no level are logged at WARN, instead of being off. Otherwise
+/// a `RUST_LOG` that is meant for another program, and names only that program's targets, would silence the node.
 fn parse(filter: &str) -> Logger {
     let (directives, rest) = filter.split_at(filter.find('/').unwrap_or(filter.len()));
     let directives = directives.split(',').map(|directive| {
@@ -166,15 +166,14 @@ pub(crate) fn check_filter(filter: &str) -> Result<String, String> {
     }
 }
 
-/// Returns true if `name` selects at least one target. A filter selects all targets that begin with the name in the
-/// filter. For example, `me` selects `mesh`.
+/// Returns true if `name`, a target in a filter, matches at least one known log target. Filters match by prefix, so
+/// `me` matches `mesh`.
 fn is_target(name: &str) -> bool {
     let mut targets = OWN_TARGETS.split(", ").chain(["nodosum", "quiche"]);
     name.starts_with("quiche::") || targets.any(|target| target.starts_with(name))
 }
 
-/// Sets the filter of the configuration, after the configuration has changed. If a filter from [`set_other`] is in use,
-/// that filter stays in use.
+/// Replaces the configured filter after a reload of the settings. An override from [`set_other`] stays in force.
 pub(crate) fn set_base(filter: &str) {
     change(|filters| filter.clone_into(&mut filters.base));
 }
@@ -210,9 +209,9 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.in_force = parse(self.text());
-        // The `log` crate drops all records above the maximum level before this logger sees them. But the first record
-        // after the time limit of `other` must arrive here, because that record restores `base`. So the maximum level
-        // also includes the levels of `base`.
+        // The `log` crate drops records above the maximum level before this logger sees them. But the override `other`
+        // expires only when a record reaches this logger after the time limit. So the maximum level must also let
+        // through the records that the configured filter `base` accepts.
         let base = parse(&self.base).filter();
         log::set_max_level(base.max(self.in_force.filter()));
     }
@@ -302,8 +301,9 @@ fn with_marks(level: Level, lines: &str) -> String {
     lines.flat_map(|line| [mark, line]).collect()
 }
 
-/// Returns true if `JOURNAL_STREAM` names standard error by its device and inode. The variable alone proves nothing,
-/// because programs whose output goes elsewhere inherit it too.
+/// Returns true if standard error goes to systemd's journal. systemd puts the device and inode number of the journal's
+/// stream into `JOURNAL_STREAM`. They must match standard error, because a process whose output is redirected inherits
+/// the variable too.
 fn is_read_by_journal() -> bool {
     let stream = env::var("JOURNAL_STREAM").unwrap_or_default();
     let found = fstat(io::stderr());
@@ -359,8 +359,8 @@ fn json(now: Timestamp, record: &Record<'_>) -> String {
         .with("target", record.target())
         .with("msg", record.args().to_string());
     for (mut key, value) in fields(record) {
-        // If a field has the same key as an earlier value, this code puts `field_` before the key. Most JSON parsers
-        // would otherwise lose one of the two values.
+        // If the line already has this key, such as `level`, the field gets the prefix `field_`. With a duplicate key,
+        // most JSON parsers would lose one of the two values.
         if !line[&*key].is_null() {
             key.insert_str(0, "field_");
         }

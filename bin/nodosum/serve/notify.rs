@@ -25,8 +25,8 @@ use rustix::time::{ClockId, clock_gettime};
 pub(crate) struct Notify {
     /// `None` if systemd does not expect reports.
     socket: Option<(UnixDatagram, SocketAddr)>,
-    /// The time between two regular reports to systemd. If systemd gets no report for three times as long, it kills the
-    /// process. `None` if systemd expects no regular reports.
+    /// The interval of the keep-alive reports for systemd's watchdog. It is a third of the time after which systemd
+    /// kills a silent process. `None` if the watchdog is off.
     pub(crate) watchdog: Option<Duration>,
 }
 

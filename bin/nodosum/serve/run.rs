@@ -9,8 +9,8 @@
 //! - Accept commands on the admin socket.
 //! - Write the addresses of the node to the file that `--ports-file` names.
 //!
-//! The first two steps come before the start of the node. So other nodes do not notice if one of these steps fails. The
-//! command writes the addresses last, when all other parts are running.
+//! The first two steps come before the node starts, so that their failure does not affect other nodes. The addresses
+//! are written last, so that everything is running when their file appears.
 //!
 //! After these steps, the main thread does regular work, such as a check of the certificate; see
 //! [`upkeep`](crate::serve::upkeep). When the user stops the command, the node leaves the cluster and shuts down. If
@@ -66,8 +66,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     keep_memory_private();
     check_combination(args)?;
     let identity = load_identity(args.tls_dir.as_deref())?;
-    // A seed is the address of another node. This code ignores invalid seeds in the seeds file, and `Upkeep` logs them
-    // later. But an invalid seed in the settings is an error, which `start` returns.
+    // Invalid seeds in the seeds file are ignored here, and `Upkeep` logs them later. An invalid seed that is given
+    // directly in the settings still reaches the builder, and makes the start of the node fail.
     let (seeds, _) = seeds_of(args).map_err(Failure::configuration)?;
     let builder = configure(Node::builder(identity.clone()), args, &seeds)?;
     // Creates the admin socket before the node starts. The default path of the socket contains the name of the node. So
@@ -96,8 +96,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Starts the admin server, and writes the ports file. After an error, the caller
-/// must shut down the node.
+/// Starts the admin server, and writes the file of `--ports-file`. After an error, the caller must shut down the node.
 fn serve(node: &Node, args: &Run, socket: Bound) -> Result<Server, Failure> {
     let admin = socket.path.clone();
     let server = Server::start(node.clone(), socket)?;
@@ -135,7 +134,7 @@ fn write_ports(path: &Path, node: &Node, admin: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Replaces the file in one step, so that readers never see an incomplete file.
+/// Replaces the file atomically with a rename, so that readers never see an incomplete file.
 fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}", std::process::id()));
@@ -202,8 +201,8 @@ pub(crate) fn start_with_echo(
     refused: impl FnOnce(StartError) -> Failure,
 ) -> Result<(Node, App), Failure> {
     let failed = |error: RegisterError| Failure::failed(format!("{ECHO}: {error}"));
-    // Registers the application before the start, so that the node's first record already lists it. In a large cluster,
-    // the node would otherwise sign a second record, which would have to reach all members.
+    // Registers the application before the node starts. In a large cluster, the node's signed record lists its
+    // applications. A later registration would need a second record, which would have to reach all members.
     let app = builder.register(ECHO).map_err(failed)?;
     let register = || {
         app.on_request(ECHO_WORKERS, |request| Ok(request.payload.clone()))?;

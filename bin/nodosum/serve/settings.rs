@@ -13,8 +13,8 @@
 //! clap reads the flags. This module reads the environment variables and the configuration file, and gives their values
 //! to clap as default values. So flags override them. clap also reports which values come from flags.
 //!
-//! Packages and container images set the variables with `DEFAULT`. A normal variable would override the user's
-//! configuration file, but these do not.
+//! The `NODOSUM_DEFAULT_*` variables are meant for packages and container images. Unlike the normal variables, they do
+//! not override the user's configuration file.
 //!
 //! Some environment variables contain a list. People separate the values in a list by commas, spaces or line breaks. A
 //! list in a variable replaces the list in the file.
@@ -58,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Restores old settings. For each key that `is_kept` accepts, copies the row from `before`, which contains the old
-    /// settings. Does not change `run`. Returns the keys whose new values were replaced by different old ones.
+    /// Undoes the changes to some settings. For each key for which `is_kept` returns true, restores the row from
+    /// `before`, the old settings. Changes only `rows`, not `run`. Returns the keys whose change was undone.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {
@@ -101,8 +101,8 @@ pub(crate) fn load() -> Result<Settings, Failure> {
     resolve(env::args_os().collect())
 }
 
-/// Loads the settings that the command `nodosum run --config FILE` would use. `file` is the path `FILE`. If `file` is
-/// `None`, the command has no flag `--config`.
+/// Loads the settings that `nodosum run --config FILE` would use, with `file` as `FILE`. If `file` is `None`, loads the
+/// settings of a plain `nodosum run`.
 pub(crate) fn load_file(file: Option<&Path>) -> Result<Settings, Failure> {
     let config = file.map(|file| ["--config".into(), file.into()]);
     let line = ["nodosum".into(), "run".into()].into_iter();
@@ -127,7 +127,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     };
     let flags = flags();
     for arg in &flags {
-        // If the flag is on the command line, its variables are not read. So an invalid value in them is no error.
+        // If the flag is on the command line, its environment variables are not read. So an invalid value in them is no
+        // error.
         if matches.value_source(arg.get_id().as_str()) != Some(ValueSource::CommandLine) {
             read_variables(arg, &mut entries)?;
         }
@@ -139,12 +140,14 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     Ok(Settings { run, rows })
 }
 
-/// Makes the entries the default values of their flags, in `command` and in all its subcommands. Flags of the same name
-/// in other commands do not matter, because the result parses only command lines of `run` and `config show`.
+/// Makes the values in `entries` the defaults of their flags, in `command` and in all its subcommands. This also
+/// changes flags of the same name in unrelated subcommands. That does no harm, because the returned `Command` parses
+/// only command lines of `run` and `config show`.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // A path in a variable need not be valid UTF-8, but `entry.values` is. So this code reads the variable again.
-        // If the entry comes from a variable, `origin` is the name of that variable.
+        // `entry.values` holds UTF-8, so it may have damaged a path that is not valid UTF-8. If the path comes from an
+        // environment variable, `entry.origin` is the name of that variable, and this code reads the exact bytes from
+        // it.
         Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
             Some(exact) => arg.default_value(exact),
             None => arg.default_values(entry.values.clone()),

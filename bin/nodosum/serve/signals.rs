@@ -4,13 +4,12 @@
 //! main thread. The main thread then shuts down the nodes. When a second TERM or INT signal arrives, `nd-signals` ends
 //! the process immediately. So the user can end the process even if the main thread hangs.
 //!
-//! HUP has two meanings. People send it to reload the settings. The system sends it when a terminal closes, and then
-//! the node stops like other programs. The node assumes the second meaning if it had a terminal at its start and has
-//! none now. A node that was started with `nohup` does not stop when its terminal closes.
+//! HUP has two meanings. From a person, it means "reload the settings". From the system, it means that the terminal has
+//! closed, and the node then stops like other programs. The node assumes a closed terminal if it had a controlling
+//! terminal at its start and has none now. A node that was started with `nohup` does not stop in that case.
 //!
-//! `nd-signals` also sends HUP and USR1 signals to the main thread. If four of these signals are waiting for the main
-//! thread, `nd-signals` ignores further HUP and USR1 signals. The ignored signals would probably request the same work
-//! again.
+//! `nd-signals` forwards HUP and USR1 to the main thread through a channel. If four signals are already waiting there,
+//! it drops further ones. They would probably only request the same work again.
 
 use std::{
     fs::{self, File},
@@ -32,8 +31,7 @@ use signal_hook::{
 /// The maximum number of HUP and USR1 signals that wait for the main thread.
 const WAITING: usize = 4;
 
-/// The pause after each call of `poll`. If every call fails, the pause prevents this thread from using a whole
-/// processor.
+/// The thread `nd-signals` pauses this long after each `poll`, so that it does not spin if every `poll` fails.
 const REST: Duration = Duration::from_millis(10);
 
 /// The channels on which the main thread receives signals.
@@ -50,8 +48,8 @@ impl Signals {
     pub(crate) fn take_over() -> io::Result<Self> {
         let (read, write) = UnixStream::pair()?;
         let signals = [SIGTERM, SIGINT, SIGHUP, SIGUSR1];
-        // This check must come first. The next line installs a handler for HUP, and then the process no longer shows
-        // that it was started with HUP ignored.
+        // Checks for `nohup` first. `nohup` sets HUP to "ignore", and the handler that the next statement installs
+        // overwrites that setting.
         let is_hangup_ignored = is_hangup_ignored();
         let mut incoming = SignalDelivery::with_pipe(read, write, SignalOnly, signals)?;
         let (stop_sender, stop) = bounded(1);

@@ -55,12 +55,12 @@ const LOG_FILTER: &str = "warn,quiche=error";
 /// The certificates are valid for one week, which is longer than any demo.
 const VALID_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// The time limit until all nodes are connected to each other. This time is enough for 50 nodes on a small machine.
-/// These 50 nodes need 1,225 handshakes.
+/// The time limit for all nodes to connect to each other. It is enough for 50 nodes on a small machine, which need
+/// 1,225 handshakes.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The time limit until all other nodes consider the stopped node dead. The other nodes first suspect the stopped node.
-/// With 50 nodes on one machine, the suspicion lasts at most 31 seconds.
+/// The demo stops one node as in a crash. This is the time limit for all other nodes to declare it dead. They suspect
+/// it first, and with 50 nodes on one machine, the suspicion lasts at most 31 seconds.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The time limit for one request. A request over loopback normally takes about a millisecond. A request can take much
@@ -204,7 +204,7 @@ impl Demo {
             .profile(Profile::Local);
         let builder = match self.members.first() {
             Some(first) => builder.seeds([first.node.quic_addr().to_string()]),
-            // The first node gets the HTTP page, because it runs during the whole demo.
+            // Only the first node serves the HTTP page, because that node runs during the whole demo.
             None => builder.http(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
         };
         let refused = |error| Failure::failed(format!("{} did not start: {error}", dir.display()));

@@ -13,7 +13,8 @@ use crate::{
 /// The number of steps in the demo. Each heading contains this number, for example `2/7`.
 const STEPS: usize = 7;
 
-/// The JSON keys of the durations in the last line of the demo. Each duration comes from the step that measured it.
+/// The JSON keys of the durations that the final summary shows. Each step stores the duration that it has measured
+/// under one of these keys.
 const SECONDS: [&str; 4] = [
     "ready_seconds",
     "formation_seconds",
