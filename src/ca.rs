@@ -253,7 +253,8 @@ impl Authority {
         };
         let cluster = &self.cluster;
         verified(cluster.as_str())?.map_err(CaError::NotAnAuthority)?;
-        // The name of a real cluster never contains an underscore. So this name belongs to no cluster.
+        // `not_{cluster}` can never name a real cluster, because cluster names contain no underscore. An authority that
+        // is limited to its own cluster must fail this check.
         if verified(&format!("not_{cluster}"))?.is_ok() {
             let why = format!("its certificate is not limited to {cluster}.{NAME_SUFFIX}");
             return Err(CaError::NotAnAuthority(why));

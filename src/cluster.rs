@@ -19,13 +19,15 @@
 //! so each node trusts this record. The node that dialled also starts a sync in two cases: it did
 //! not consider the peer alive, or the two nodes have different gossip keys.
 //!
-//! **Met.** A connected peer is *met* when its record has made it a member. Only then do
-//! applications hear of the peer, so they find it in the list of members. If the peer is still no
-//! member after 2 s, applications hear of it anyway.
+//! **Met.** A connected peer is *met* when this node has accepted the peer's record and lists the
+//! peer as a member. Applications learn of the connection only then, so that they can find the peer
+//! in the list of members. If the peer is still not a member after 2 s, they learn of the
+//! connection anyway.
 //!
-//! **Events of applications** spread by gossip. On a new connection, both nodes first send their
-//! event clock ([`Control::EventClock`]). With this clock, a new node can refuse events from before
-//! it joined. Both nodes of a sync also send recent events, because gossip can lose events.
+//! **Events of applications** spread by gossip. On a new connection, each node first sends its
+//! event clock ([`Control::EventClock`]). The clock tells the peer which events the sender created
+//! before the peer joined, and the peer refuses those. In a sync, both nodes also send their recent
+//! events, because gossip can lose events.
 //!
 //! **Start.** A new node first tries to reach its seeds, which are configured addresses. If a seed
 //! answers, the node waits up to 2 s for the first sync. Then the node reports [`Event::Started`].
@@ -70,12 +72,12 @@ const JOIN_SYNC_PATIENCE: Duration = Duration::from_secs(2);
 /// members is full.
 const MEET_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long this node waits for the end of an answer to a sync. After this time, this node can ask
-/// again on the same connection.
+/// How long this node waits for the complete answer to a sync before it may start another sync on
+/// the same connection.
 const SYNC_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long this node waits for the end of an answer to a sync before it asks another peer. If this
-/// node is short of processor time, it waits for longer.
+/// How long this node waits for the complete answer to a sync before it starts a sync with another
+/// peer. If this node is short of processor time, it waits longer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// An action that the caller must carry out, because a [`Cluster`] has no sockets and no keys.
@@ -104,7 +106,7 @@ pub enum Action {
         /// peer's answer to [`Cluster::handle_entries`] and [`Cluster::handle_sync`]. If no answer
         /// comes, call [`Cluster::handle_sync_broken`].
         stream: Option<u64>,
-        /// What this node knows already, if it asks.
+        /// In a question: which records this node already has. Empty in an answer.
         known: Known,
         /// The records for the peer.
         entries: Vec<membership::SyncEntry>,
@@ -153,7 +155,8 @@ pub struct LeaveProgress {
     pub incarnation: Option<u64>,
 }
 
-/// The steps of a node's start. Before the call of [`Cluster::start`], `round` is 0.
+/// The steps of a node's start. `round` identifies the attempt to reach the seeds, and is 0 before
+/// the call of [`Cluster::start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
     Joining { round: u64 },
@@ -175,15 +178,15 @@ pub struct Cluster {
     pub mesh: Mesh,
     /// The peer of each connection that is up. The entry stays until the connection has ended.
     peers: BTreeMap<ConnectionId, NodeId>,
-    /// Connected peers for which the cluster has not reported [`Event::Met`] yet. The stored time
-    /// is the latest time for this event.
+    /// Connected peers for which [`Event::Met`] has not been reported yet, each with the deadline
+    /// for reporting it.
     unmet: BTreeMap<NodeId, Instant>,
-    /// The start times of the syncs for whose complete answer this node still waits. Each
-    /// connection has at most one such sync.
+    /// For each connection on which this node waits for the complete answer to a sync: the time at
+    /// which it asked. A connection has at most one such sync.
     asked: BTreeMap<ConnectionId, Instant>,
-    /// The connections on which this node is going to start a sync. The time tells since when the
-    /// sync is wanted. The flag is true if the only reason is that the peer's own question had
-    /// unknown records; see [`Known::is_asked_back`].
+    /// The connections on which this node plans to start a sync, each with the time of planning and
+    /// a flag. The flag is true if this node asks only because the peer's own sync request showed
+    /// records that this node lacks; see [`Known::is_asked_back`].
     to_ask: BTreeMap<ConnectionId, (Instant, bool)>,
     /// Remembers dead members and members that left.
     pub roster: Roster,
@@ -227,8 +230,8 @@ impl Cluster {
     // ---- inputs: datagrams
 
     /// Handles an application event. If another node created the event, the caller has verified its
-    /// signature. If datagrams do not reach other members, this node also sends its own events over
-    /// every connection.
+    /// signature. If this node created the event and its gossip datagrams do not reach other
+    /// members, it also sends the event over every connection.
     pub fn handle_user_event(&mut self, now: Instant, event: membership::VerifiedEvent) {
         if self.swim.is_gossip_blocked() && event.event.origin == self.swim.me().record.node {
             self.queue_for_all(&Control::UserEvent(event.signed.clone()));
@@ -265,8 +268,8 @@ impl Cluster {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
             self.queue_event_clock(connection);
-            // Only the node that dialled starts a sync. That is enough, because the peer starts a
-            // sync of its own if the question shows that the peer lacks records.
+            // Only the node that dialled starts a sync, to get the records that it lacks. If its
+            // request shows that the peer lacks records too, the peer starts a sync of its own.
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.want_sync(now, connection, false);
             }
@@ -336,8 +339,8 @@ impl Cluster {
             // process of the peer. This node handles such a record like gossip.
             self.swim.handle_heard(now, &peer, record);
         }
-        // Confirms that the peer left, unless a newer record says that the same process is still a
-        // member.
+        // If the peer's record says that it leaves, this node acknowledges that. The exception is a
+        // record that is out of date: a newer one says that the same process is still a member.
         let is_believed = self.swim.member(&peer).is_none_or(|member| {
             member.status == MemberStatus::Left || member.record.record.boot != boot
         });
@@ -346,8 +349,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a frame that the peer sent on this connection. Ignores frames about other things
-    /// than members.
+    /// Handles a control frame that the peer sent on this connection. Ignores the kinds of frames
+    /// that do not concern membership.
     pub fn handle_frame(&mut self, now: Instant, connection: ConnectionId, frame: Control) {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
@@ -364,9 +367,9 @@ impl Cluster {
             Control::Probe(seq) => self.queue(connection, vec![Control::ProbeAck(seq)]),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
-                // The peer ends the connection to make room. If a sync is planned on it, this node
-                // starts the sync now. A new node may have no other peer that can tell it who the
-                // members are.
+                // The peer has too many connections and is about to close this one. If this node
+                // has planned a sync on it, the sync starts now, while that is still possible. If
+                // this node is new, it may have no other peer to ask for the members.
                 self.start_sync(now, connection);
                 let reason = CloseReason::Peer(CloseCode::Duplicate);
                 self.mesh.give_way(now, connection, reason);
@@ -390,7 +393,8 @@ impl Cluster {
         let mut records = entries.iter().map(|entry| &entry.record);
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
-        // The peer's own record comes from the peer itself. So this node trusts it if it is news.
+        // The peer's own record is first-hand here. So if it is newer than the known one, this node
+        // accepts it directly instead of treating it like gossip.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -400,8 +404,9 @@ impl Cluster {
         self.swim.handle_sync(now, &peer, entries);
     }
 
-    /// Handles the end of the peer's question or answer in a sync. If the peer has asked, `stream`
-    /// is the stream for this node's answer, and `known` is what the peer knows already.
+    /// Handles the end of a sync message from the peer, which is either a question or an answer.
+    /// For a question, `stream` is the stream on which this node must answer, and `known` says
+    /// which records the peer already has. For an answer, `stream` is `None`.
     pub fn handle_sync(
         &mut self,
         now: Instant,
@@ -421,8 +426,9 @@ impl Cluster {
         self.note_who_left(now);
         let mut has_learnt = true;
         if stream.is_some() {
-            // A question has one mark for each member that the peer knows. So a peer with one mark
-            // is new, and knows only itself. A peer of an earlier version sends no marks.
+            // The peer's sync question has one mark (a fingerprint of record and status) for each
+            // member that the peer knows. So a peer with one mark is new, and knows only itself. A
+            // peer that runs the first release sends no marks.
             let is_new = known.marks.len() == 1;
             let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
             if is_new && self.swim.is_large() && self.swim.strain().is_high() {
@@ -465,9 +471,9 @@ impl Cluster {
         self.asked.remove(&connection);
     }
 
-    /// Returns when and on which connection this node starts its next sync. This node first waits
-    /// for the answer to its previous sync, because later answers can leave out the records that
-    /// this answer brings.
+    /// Returns when and on which connection this node starts its next sync. This node first waits a
+    /// while for the answer to its previous sync. It then knows more records, so the next peer has
+    /// fewer to send.
     fn next_sync(&self) -> Option<(Instant, ConnectionId)> {
         let patience = self.swim.strain().longer(ANSWER_PATIENCE);
         let last = self.asked.values().max().map(|at| *at + patience);
@@ -590,16 +596,17 @@ impl Cluster {
         denied
     }
 
-    /// Ends one of the connections in [`Mesh::spare`], because this node has too many connections.
+    /// Drains one of the connections in [`Mesh::spare`], because this node has too many
+    /// connections. Tells the peer, so that it also starts no new work on the connection.
     pub fn give_way(&mut self, now: Instant, connection: ConnectionId) {
         self.queue(connection, vec![Control::GivesWay(true)]);
         let reason = CloseReason::Local(CloseCode::Duplicate);
         self.mesh.give_way(now, connection, reason);
     }
 
-    /// Starts a sync with a member soon. If the member is not connected, this node asks the
-    /// connected peer that follows it in the order of names. This is usual in a large cluster,
-    /// where few members are connected and any of them has the news.
+    /// Plans a sync with the member `node`. If `node` is not connected, this node instead asks the
+    /// next connected peer in the order of names. That case is usual in a large cluster, where few
+    /// members are connected. Any of them has the new records too.
     pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
         let next = self.mesh.connected().find(|(other, _)| *other >= node);
         if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
@@ -685,8 +692,8 @@ impl Cluster {
     // ---- between membership and mesh
 
     /// Passes actions and events between `Swim` and `Mesh`, until both have none left. Call this
-    /// function after the inputs, because `poll_action` and `poll_event` return only what it has
-    /// passed on.
+    /// function after giving input to the cluster: `poll_action` and `poll_event` return the output
+    /// of `Swim` and `Mesh` only after this function has collected it.
     pub fn pass_on(&mut self, now: Instant) {
         loop {
             if let Some(action) = self.swim.poll_action() {
@@ -744,8 +751,8 @@ impl Cluster {
                     mesh.member_remembered(now, node, addr, gone_for);
                 }
             }
-            // Pings the suspect now, without waiting for the next regular ping. If the suspect's
-            // port is closed, this node thus notices it immediately.
+            // If another member raised the suspicion, pings the suspect now instead of at the next
+            // regular ping. So this node notices at once if the suspect's port is closed.
             membership::Event::Suspect { node, by } => {
                 if *by != swim.me().record.node
                     && let Some(connection) = mesh.connection_to(node)
@@ -758,8 +765,8 @@ impl Cluster {
     }
 
     /// Marks members in the roster as left if they left while this node was not running. This node
-    /// then no longer waits for them. It looks for these members itself, because `Swim` reports no
-    /// event about them.
+    /// then no longer waits for them to come back. `Swim` reports no event about such members, so
+    /// this function looks up their status.
     fn note_who_left(&mut self, now: Instant) {
         let has_left = |node: &&NodeId| self.status(node) == Some(MemberStatus::Left);
         let left: Vec<NodeId> = self.roster.missed().filter(has_left).cloned().collect();
@@ -781,7 +788,8 @@ impl Cluster {
         }
     }
 
-    /// Reports [`Event::Met`] for a connected peer if the connected process is already a member.
+    /// Reports [`Event::Met`] for a connected peer if the peer is already a member, with the same
+    /// boot id as on the connection.
     fn report_if_met(&mut self, node: &NodeId) {
         let is_there = self.swim.member(node).is_some_and(|member| {
             member.status.is_here() && Some(member.record.record.boot) == self.mesh.life(node)
@@ -802,8 +810,9 @@ impl Cluster {
         if self.start != (Start::Joining { round }) {
             return;
         }
-        // Waits for the first member list if another node may send one. The other node can be a
-        // reached seed, or a remembered dead member that is alive again.
+        // Delays `Event::Started` until the first sync brings the member list, if some node may
+        // send that list. Such a node is a seed that has answered, or a dead member from the roster
+        // that may be alive again.
         let is_awaited = reached > 0 || self.roster.missed().next().is_some();
         if is_awaited && !self.has_synced {
             let until = now + JOIN_SYNC_PATIENCE;
@@ -838,7 +847,8 @@ impl Cluster {
         }
     }
 
-    /// Queues the event clock. The peer needs it to refuse events from before it joined.
+    /// Queues this node's event clock for the peer. The clock tells the peer which application
+    /// events this node created before the peer joined, so that the peer can refuse them.
     fn queue_event_clock(&mut self, connection: ConnectionId) {
         if let Some(peer) = self.peers.get(&connection) {
             let clock = self.swim.event_clock(peer, self.mesh.life(peer));

@@ -168,10 +168,10 @@ pub enum SendErrorKind {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The connection ended before the peer had acknowledged the message, or before it had
-    /// acknowledged all messages that [`App::flush`](crate::App::flush) waits for. An inline
-    /// handler cannot wait for the next connection. So it also gets this error if the connection
-    /// had already ended, and the node has not sent the message.
+    /// The connection ended before the peer had acknowledged the message, or all messages that
+    /// [`App::flush`](crate::App::flush) waits for. An inline handler also gets this error if the
+    /// connection had ended before the call, because the handler cannot wait for the next one. In
+    /// that case, the node has not sent the message.
     #[error("connection to {peer} ended: {reason}")]
     Disconnected {
         /// The peer.
@@ -197,8 +197,9 @@ pub enum SendErrorKind {
         /// The maximum number of open streams.
         max: usize,
     },
-    /// This thread cannot wait for acknowledgements, because the same thread may have to read them;
-    /// see [`RequestError::WouldDeadlock`]. The messages are under way.
+    /// This thread cannot wait for the peer's acknowledgements, because it may have to read them
+    /// itself; see [`RequestError::WouldDeadlock`]. The messages are still on their way to the
+    /// peer.
     #[error("waiting for {0} here would wait for ever: this thread reads what peers send")]
     WouldDeadlock(NodeId),
     /// The node is shut down.
@@ -299,7 +300,8 @@ pub enum RequestError {
     /// [`App::request_any`](crate::App::request_any) got an empty list of candidates.
     #[error("there is nobody to ask")]
     NoCandidate,
-    /// [`Node::ping`](crate::Node::ping) got the name of its own node.
+    /// [`Node::ping`](crate::Node::ping) was called with the name of this node. A node cannot ping
+    /// itself.
     #[error("{0} is this node itself; it has connections to others only")]
     ToItself(NodeId),
     /// The node is shut down.
@@ -404,7 +406,8 @@ pub enum CommandError {
     /// each seed.
     #[error("no seed answered: {}", .0.join("; "))]
     JoinFailed(Vec<String>),
-    /// The node did not answer before the time-out. The node may still carry out the call later.
+    /// This node did not complete the call before the time-out. It may still carry out the
+    /// call later.
     #[error("not done within {0:?}")]
     Timeout(Duration),
     /// The tags are larger than [`MAX_TAG_BYTES`](crate::MAX_TAG_BYTES).
@@ -467,9 +470,9 @@ pub enum EventError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The filter is too large. It selects the members that answer the query. Use a simpler filter,
-    /// even if it selects more members. The additional members can refuse to answer: their query
-    /// handlers then return `None`.
+    /// The filter that selects which members answer the query is too large. Use a simpler filter,
+    /// even if it selects more members. The query handlers of the additional members can return
+    /// `None` to refuse to answer.
     #[error("the filter takes {bytes} bytes, more than {max}")]
     FilterTooLarge {
         /// The encoded size of the filter. A node name takes two bytes more than its text. A tag
@@ -490,8 +493,8 @@ pub enum EventError {
     /// The node could not sign the event. For example, the operating system gave no random numbers.
     #[error("{0}")]
     System(String),
-    /// The node did not answer before the time-out. The node may still send the event or the query
-    /// later.
+    /// This node's reactor thread did not answer before the time-out. It may still send the event
+    /// or the query later.
     #[error("not done within {0:?}")]
     Timeout(Duration),
     /// The node has left the cluster.

@@ -136,9 +136,9 @@ impl App {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// A peer that runs the first release of nodosum does not tell which applications it has. Other peers tell this
-    /// only a moment after they have connected. The result contains all peers whose applications are unknown, because
-    /// they may have this one. If such a peer does not have it, a request returns [`RequestError::NoHandler`].
+    /// The result also contains the peers whose applications are unknown, because they may have this application. A
+    /// peer announces its applications only a moment after it has connected, and a peer that runs the first release of
+    /// nodosum never does. If such a peer lacks the application, a request to it returns [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
         let name = self.name();
         let runs =
@@ -179,8 +179,8 @@ impl App {
             .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Sends a message and counts it. A message to a peer goes through `send`, a method of the connection. A message to
-    /// this node itself is in the inbox when this function returns.
+    /// Sends a message and counts it. For a peer, calls `send` with the connection to that peer. For this node itself,
+    /// puts the message into the inbox before returning.
     fn send_bytes(
         &self,
         to: &NodeId,
@@ -233,10 +233,10 @@ impl App {
             .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Calls `act` with the current connection to a peer. If the connection ends or is replaced before it has accepted
-    /// the data of `act`, calls `act` again with the next connection.
+    /// Calls `act` with the current connection to the peer `to`. If that connection ends or is replaced before it has
+    /// accepted what `act` sends, calls `act` again with the next connection.
     ///
-    /// If there is no connection, waits for one until `connect_by`. With `None`, does not wait for it.
+    /// If there is no connection, waits for one until `connect_by`. If `connect_by` is `None`, does not wait for one.
     fn on_current<T, E: From<SendErrorKind>>(
         &self,
         to: &NodeId,
@@ -246,7 +246,7 @@ impl App {
     ) -> Result<T, E> {
         loop {
             let snapshot = &self.0.home.snapshot;
-            // An inline handler must not wait, because its thread may have to complete the connection.
+            // An inline handler must not wait for the connection: its own thread may be needed to establish it.
             let connection = match connect_by.filter(|_| !must_not_wait()) {
                 Some(connect_by) => snapshot.await_connection(to, connect_by)?,
                 None => snapshot.connection(to)?,
@@ -264,8 +264,8 @@ impl App {
     /// takes at most `timeout`, so one slow node can use up the time of the next ones. To reach all nodes that run this
     /// application, including this one, pass [`members`](Self::members).
     ///
-    /// This call does not wait for a lost connection, except to a member that this node dials only
-    /// [on demand](MemberInfo::on_demand). If such members are not connected, they get the message last, in the order
+    /// This call does not wait for a missing connection, unless this node dials the member only [on
+    /// demand](MemberInfo::on_demand). On-demand members that are not connected yet get the message last, in the order
     /// in which they connect.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         let deadline = deadline_after(now(), timeout);
@@ -276,8 +276,9 @@ impl App {
         for node in to {
             snapshot.ask(node, deadline);
         }
-        // Only a send shows whether a member is connected. The node may close a connection at any moment to make room
-        // for a new one, even for one that this call has asked for.
+        // Tries each send instead of first checking for a connection, because such a check could be out of date at
+        // once. At its connection limit, this node may close a connection at any moment to open another one, even one
+        // that the loop above has just asked for.
         let mut far = Vec::new();
         for node in to {
             match send(node) {
@@ -379,8 +380,8 @@ impl App {
 
     /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
     ///
-    /// This function asks the candidates in order. It asks the next one only if the last one has certainly not carried
-    /// out the request; see [`RequestError::may_have_run`]. So at most one node carries out the request.
+    /// This function asks the candidates in order. It asks the next one only if the previous one has certainly not
+    /// carried out the request; see [`RequestError::may_have_run`]. So at most one node carries out the request.
     ///
     /// The whole call takes at most `timeout`. If a candidate is alive but not connected, this function waits for the
     /// connection, but not for the whole time: with three candidates and a `timeout` of 3 s, the first one has 1 s to
@@ -522,8 +523,9 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Sends a request like [`request_then`](Self::request_then), but never leaves the wait for a connection to another
-    /// thread. If a request to a peer fails, `then` stays in its `Option`, so the caller can try again.
+    /// Sends a request like [`request_then`](Self::request_then), but never hands it to the background thread that
+    /// waits for on-demand connections. If the request cannot be sent to a peer, the callback stays in `then`, so the
+    /// caller can try again.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,
@@ -681,9 +683,10 @@ impl App {
     ) -> Result<(), RegisterError> {
         let handle = move |inbox: &Inbox, pending: PendingRequest| {
             if let Some((request, responder)) = pending.begin() {
-                // A panic is counted before the requester learns of it.
+                // `contain` catches and counts a panic, so the counter is up to date before the requester gets the
+                // error.
                 let outcome = contain(inbox, || handler(&request));
-                // The request must not take up memory while the reply waits for a slow reader.
+                // Frees the request's memory first, because `reply` can block if the requester reads slowly.
                 drop(request);
                 responder.reply(reply_of(outcome));
             }
@@ -767,8 +770,8 @@ impl App {
 
     /// Starts the threads that handle messages or requests. If one thread cannot start, this function stops the others.
     ///
-    /// `kind` returns a flag and a channel. The flag is true if the application already has such a handler. The threads
-    /// read from the channel.
+    /// `kind` selects messages or requests: it returns the inbox's flag and channel for that kind. The flag is true if
+    /// the application already has a handler for the kind. The threads read from the channel.
     fn serve<T: 'static>(
         &self,
         workers: usize,
@@ -822,7 +825,8 @@ pub struct PendingReply(Pending);
 enum Pending {
     OfPeer(transport::SentRequest),
     OfSelf(loopback::OwnRequest),
-    /// A request that had to wait for a connection on demand: the member, and the channel for the outcome.
+    /// A request that was queued until its far member is connected. Contains the member, and the channel on which the
+    /// reply or the error arrives.
     Far(NodeId, Receiver<Result<Vec<u8>, RequestError>>),
 }
 

@@ -85,8 +85,8 @@ pub enum EventKind {
         /// does not learn this number.
         unacknowledged: u64,
     },
-    /// One of several connections to a peer has ended, and the peer has not acknowledged all messages on it. If the
-    /// last connection to a peer ends, [`Disconnected`](Self::Disconnected) reports the number of messages instead.
+    /// A connection to a peer has ended with unacknowledged messages, while another connection to that peer remains. If
+    /// the last connection ends, [`Disconnected`](Self::Disconnected) reports the number of such messages instead.
     Unacknowledged {
         /// The peer.
         node: NodeId,

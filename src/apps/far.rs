@@ -18,7 +18,8 @@ use crate::{
     transport::{Then, must_not_wait, run_inline},
 };
 
-/// The maximum memory for waiting requests. If they need more, the caller waits for the connection itself.
+/// The maximum memory for all requests that wait for a connection. At this limit, a new request is not queued. Instead,
+/// its caller blocks until the connection is up.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The memory that a waiting request needs beside its payload, rounded up.
@@ -33,7 +34,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(1);
 pub(super) struct Far {
     /// The requests that the thread in [`serve`] has not taken yet.
     new: Vec<Waiting>,
-    /// The memory for all waiting requests. The thread in [`serve`] runs while this number is not 0.
+    /// The bytes of memory that all waiting requests use. The thread in [`serve`] runs while this number is not 0.
     bytes: usize,
 }
 
@@ -47,8 +48,8 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// The pairs of member and application for which a request was not accepted in the current pass over the list. The pass
-/// skips their later requests, because each attempt copies the payload.
+/// The pairs of member and application for which a request could not be sent in the current pass over the waiting
+/// requests. The pass skips further requests of these pairs, because even a failed attempt copies the payload.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {

@@ -67,7 +67,8 @@ impl Home {
         self.check_name(name)?;
         let app = App::new(self.snapshot.registry.register(name)?, self);
         if self.is_stopped() {
-            // The node has closed all inboxes in the meantime. Dropping `app` closes this one.
+            // The node has stopped since `check_name`, and may have closed its inboxes before this new one existed.
+            // Dropping `app` closes the new inbox.
             return Err(RegisterError::Stopped);
         }
         self.tell_peers();
@@ -79,7 +80,8 @@ impl Home {
         App::new(self.snapshot.registry.register_internal(name), self)
     }
 
-    /// Makes all connections and the reactor tell others which applications this node has now.
+    /// Wakes all connections and the reactor, so that they announce this node's current list of applications to other
+    /// nodes.
     pub(super) fn tell_peers(&self) {
         for connection in self.snapshot.links() {
             connection.wake();

@@ -1,5 +1,6 @@
-//! Leases: one node at a time does a job. The module [`lease`](crate::lease) decides who holds a lease.
-//! This module passes the time and the messages of other nodes to that module, and lets threads wait for a lease.
+//! Leases, which let only one node at a time do a job. The module [`lease`](crate::lease) decides who holds a lease.
+//! This file feeds that module with the current time and the messages of other nodes, and lets threads wait for a
+//! lease.
 //!
 //! An inline handler answers the messages. One more thread handles the time-outs. A node without a list of voters has
 //! neither the handler nor the thread.
@@ -20,7 +21,8 @@ use crate::{
 /// The name of the internal application that carries questions to the voters, and their answers.
 pub(crate) const APP: &str = "nodosum.lease";
 
-/// A caller waits at least this long to learn from the voters who holds a lease, even if its `patience` is shorter.
+/// A thread that asks for a lease waits at least this long for the voters to say who holds it, even if the thread has
+/// passed a shorter time-out (`patience`).
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// Reads the clocks of this host.
@@ -45,14 +47,16 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Votes and asks for leases until the node stops.
+    /// Starts the message handler and the timer thread. They cast this node's votes and request its leases until the
+    /// node stops.
     pub(crate) fn start(home: &Arc<Home>, core: Core) -> Result<Arc<Self>, RegisterError> {
         let leases = Arc::new(Self {
             app: home.register_internal(APP),
             core: Mutex::new(core),
             changed: Condvar::new(),
         });
-        // The registry drops the handler, and with it this reference, when the node stops.
+        // The handler below keeps `leases` alive through this `Arc`. The cycle does not leak, because the node drops
+        // the handler when it stops.
         let reader = Arc::clone(&leases);
         leases.app.on_message_inline(move |message| {
             let (from, bytes) = (&message.from, &message.payload);
@@ -61,18 +65,20 @@ impl Leases {
         let timer = Arc::clone(&leases);
         home.workers.start(move || {
             let mut pause = Duration::ZERO;
-            // This channel stays empty, and ends when the node stops.
+            // The channel serves only as a stop signal. It stays empty because the inline handler takes all messages,
+            // and it disconnects when the node stops.
             let stopped = timer.app.messages();
             while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(pause) {
                 pause = Duration::from_micros(timer.turn(Core::handle_timeout).0);
             }
-            // The node has stopped, so this forgets all its leases. Other nodes get them when the lease time is over.
+            // The node has stopped, so it forgets all its leases. Other nodes can get them after they expire.
             drop(timer.turn(|core, _| *core = Core::default()));
         })?;
         Ok(leases)
     }
 
-    /// Calls `act`, and sends the messages that result from it. Returns the outcome of `act`, and the lock.
+    /// Calls `act` with the locked lease state machine, and sends the messages that `act` has queued there. Returns the
+    /// result of `act` and the lock guard.
     fn turn<T>(&self, act: impl FnOnce(&mut Core, Now) -> T) -> (T, MutexGuard<'_, Core>) {
         let mut core = self.core.lock();
         let outcome = act(&mut core, clocks());
@@ -101,7 +107,8 @@ impl Leases {
         }
         let deadlines = [patience.max(MOMENT), patience].map(|it| deadline_after(now(), it));
         let (sender, lost) = crossbeam_channel::bounded(0);
-        // If this function returns an error, dropping `lease` withdraws the claim: the request for votes.
+        // `lease` exists before it is won, so that an error return drops it. The drop withdraws this node's claim,
+        // which is its request for votes.
         let mut lease = Lease {
             leases: Arc::clone(self),
             fence: 0,
@@ -176,15 +183,15 @@ impl Lease {
         Duration::from_micros(until.saturating_sub(clocks().uptime))
     }
 
-    /// Returns a channel that ends when the lease is lost. It never contains a value. Use it in
+    /// Returns a channel that disconnects when the lease is lost. It never contains a value. Use it in
     /// `crossbeam_channel::select!`.
     pub fn lost(&self) -> &Receiver<Infallible> {
         &self.lost
     }
 
-    /// Returns a number that is higher for each later holder of the lease. Write it with your data, and
-    /// let the store refuse lower numbers than its highest one. So a holder that was frozen in the middle
-    /// of a write cannot damage the work of the next one.
+    /// Returns the fencing token: a number that is higher for each later holder of the lease. Send it with each write,
+    /// and let your data store refuse a token that is lower than the highest one it has seen. Then a holder that was
+    /// paused in the middle of a write cannot damage the work of the next holder.
     pub fn fence(&self) -> u64 {
         self.fence
     }

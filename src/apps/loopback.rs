@@ -30,14 +30,16 @@ use crate::{
     transport::{MAX_RAW_STREAMS, Terms, Then, end_of, must_not_wait, run_inline},
 };
 
-/// The maximum size of a datagram from a node to itself. The usual network path between two nodes carries as much.
+/// The maximum size of a datagram from a node to itself. A datagram of this size also fits the usual network path
+/// between two nodes.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1_100;
 
 /// The maximum size of a message, a request or a reply from a node to itself. By default, the same limit applies
 /// between two nodes.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// If [`serve`] watches the deadlines of more requests than this, it forgets the requests that have ended.
+/// [`serve`] keeps a list of request deadlines. When the list is longer than this, `serve` removes the entries of
+/// requests that have already ended.
 const MANY_WATCHED: usize = 8_192;
 
 type Outcome = Result<Vec<u8>, RequestError>;
@@ -48,10 +50,10 @@ enum Job {
     /// A request for an inline handler. The handler has only a weak reference to the inbox. So the job keeps the inbox
     /// alive, in case the application ends before the handler runs.
     Request(Arc<InlineRequests>, Arc<Inbox>, PendingRequest),
-    /// Makes the request fail at this deadline if it has no reply by then.
+    /// Tells the thread to fail the request with a time-out if there is no reply by this deadline.
     Watch(Instant, Weak<Call>),
-    /// Tells an application the outcome of its request. The thread that replies must not do this itself, because it may
-    /// hold a lock that the application needs.
+    /// Calls an application's callback with the outcome of its request. The thread that replies must not run the
+    /// callback itself, because that thread may hold a lock that the callback needs.
     Outcome(Then, Outcome, Started),
 }
 
@@ -61,9 +63,10 @@ pub(super) struct Loopback {
     /// nothing: dropping its sender ends the thread. The thread starts when it is first needed.
     jobs: Mutex<Option<(Sender<Job>, Sender<Infallible>)>>,
     streams: Mutex<Vec<Weak<Flows>>>,
-    /// Lets [`Home::await_idle`] wait only for the requests that began before it was called. Each new request gets a
-    /// clone of the single `Started`. `await_idle` moves that value to the list and puts a new one in its place. A
-    /// value stays in the list until all requests with a clone of it are over.
+    /// Lets [`Home::await_idle`] wait only for the requests that began before it was called. The pair contains the
+    /// current token and the list of earlier tokens. Each request holds a clone of the token that was current when the
+    /// request began. `await_idle` moves the current token to the list, creates a new one, and waits until no request
+    /// holds a listed token.
     rounds: Mutex<(Started, Vec<Started>)>,
 }
 
@@ -290,7 +293,8 @@ impl Home {
     }
 }
 
-/// Sends a job to the thread that runs inline handlers. If the thread has ended, the node has stopped.
+/// Sends a job to the thread that runs inline handlers. If that thread has ended because the node has stopped, refuses
+/// the job, so that its request still gets an outcome.
 fn send(jobs: &Sender<Job>, job: Job) {
     if let Err(SendError(job)) = jobs.send(job) {
         job.refuse();

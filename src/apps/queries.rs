@@ -39,15 +39,15 @@ use crate::{
 /// this name.
 pub(crate) const APP: &str = "nodosum.query";
 
-/// The maximum size of an answer in bytes. If your data is larger, send only the place where the
-/// asking node can find it.
+/// The maximum size in bytes of an answer to a query. If your data is larger, answer only with the
+/// place where the asking node can fetch it.
 pub const MAX_ANSWER_BYTES: usize = 16 * 1_024;
 
 /// The maximum size in bytes of an encoded answer without its payload.
 const MAX_ENVELOPE_BYTES: usize = 512;
 
-/// The maximum number of queries that a node has open at the same time. Each query stores a list of
-/// members.
+/// The maximum number of queries that a node has open at the same time. The limit bounds memory,
+/// because each query stores the list of members that should answer.
 pub(crate) const MAX_QUERIES: usize = 64;
 
 /// The maximum size in bytes of all unread answers to one query. At this limit, the node refuses
@@ -127,7 +127,8 @@ enum Outcome {
     Refusal(String),
 }
 
-/// The state of a query, and a signal for the thread that waits for answers.
+/// The state of a query that this node has started, and the condition variable that wakes the
+/// thread waiting for its answers.
 #[derive(Debug, Default)]
 pub(crate) struct Slot {
     state: Mutex<SlotState>,

@@ -38,8 +38,8 @@ impl Rtts {
     /// Answers requests from other nodes until the returned value is dropped.
     pub(crate) fn serve(home: &Arc<Home>) -> Self {
         let app = home.register_internal(APP);
-        // The handler keeps a reference to `snapshot`. This does not leak memory, because the
-        // handler is dropped when the node stops.
+        // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak,
+        // because the node drops the handler when it stops.
         let snapshot = Arc::clone(&home.snapshot);
         app.on_request_inline(move |_| Ok(encode(&own_row(&snapshot))));
         Self(app)

@@ -3,8 +3,8 @@
 //! this subscriber. The channel has one extra place, which is reserved for [`EventKind::Lagged`].
 //! So a subscriber that has read its whole channel always knows whether events are missing.
 //!
-//! The node also remembers its last events. So the web page and the commands of the program
-//! `nodosum` can show events from before they asked.
+//! The node also remembers its most recent events. So the web page and the commands of the program
+//! `nodosum` can show events that happened before they subscribed.
 
 use std::{
     collections::VecDeque,
@@ -29,12 +29,12 @@ const MAX_SUBSCRIBERS: usize = 256;
 #[derive(Debug)]
 struct Subscriber {
     events: Sender<Event>,
-    /// Becomes invalid when the subscriber drops its [`Events`]. The channel alone would show this
-    /// only when the node sends the next event.
+    /// Can no longer be upgraded once the subscriber has dropped its [`Events`]. The channel would
+    /// reveal the drop only when the node sends the next event.
     subscription: Weak<()>,
     seq: u64,
-    /// The number of events that the node has dropped since the last `Lagged`. `None` if another
-    /// event came after the last `Lagged`, or if there was no `Lagged` yet.
+    /// `Some` while the last event sent to this subscriber is a `Lagged`. Contains the number of
+    /// events that the node has dropped since that `Lagged`.
     missed: Option<u64>,
 }
 
@@ -102,7 +102,8 @@ impl Subscribers {
         let told = recent.clone();
         let mut has_room = true;
         if let Some(list) = &mut *self.list.lock() {
-            // Removes the subscribers that have dropped their [`Events`], to make room.
+            // Removes the subscribers that have dropped their [`Events`], so that they do not count
+            // towards `MAX_SUBSCRIBERS`.
             list.retain(Subscriber::is_alive);
             let mut subscriber = Subscriber {
                 events: sender,

@@ -1,4 +1,4 @@
-//! The threads of a node that run handlers and wait for connections.
+//! The threads of a node that run the handlers of applications, or that wait for connections to send queued requests.
 
 use std::{cell::Cell, time::Instant};
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 thread_local! {
-    /// The address of the [`Workers`] to which this thread belongs.
+    /// The memory address of the [`Workers`] that started this thread. 0 on all other threads.
     static OWNER: Cell<usize> = const { Cell::new(0) };
 }
 

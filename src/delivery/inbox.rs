@@ -51,8 +51,9 @@ pub(crate) const MAX_INBOX_BYTES: usize = 1 << 20;
 /// an inbox could contain any number of empty messages.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// After this number of wake-ups, the first connection in the queue loses its place. If it has
-/// taken no room by then, it may not need any. For example, the peer may have reset the stream.
+/// The first connection in the queue for inbox space is removed from the queue after this many
+/// wake-ups. If it has reserved no space by then, it may no longer need any. For example, the peer
+/// may have reset the stream.
 const MAX_TURNS: u32 = 8;
 
 /// The error code with which this node resets a stream that no application accepts.
@@ -144,9 +145,9 @@ impl Budget {
         }
         if let Some(place) = place {
             state.waiting.remove(place);
-            // This connection may have several waiting items from different streams. The queue had
-            // only one entry for all of them. This call makes the connection try again with the
-            // other items.
+            // The entry that was just removed may have stood for several items of this connection,
+            // from different streams. So this wakes the connection, which then asks for room for
+            // its other items.
             waker.wake();
         }
         Some(self.reserve(&mut state, bytes))
@@ -346,15 +347,14 @@ impl Inbox {
         self.takes_requests.store(false, Relaxed);
         let senders = self.senders.write().take();
         drop(senders);
-        // Each waiting stream and request contains a reference to its connection. The connection
-        // contains a reference to this inbox. So this code must remove the streams and requests.
-        // Otherwise, their memory is never freed.
+        // Each waiting stream and request refers to its connection, and the connection refers to
+        // this inbox. Removing the streams and requests breaks this reference cycle, which would
+        // leak memory.
         let streams = self.streams.try_iter();
         streams.for_each(|stream| stream.reset(NOBODY_TAKES_IT));
         self.requests.try_iter().for_each(PendingRequest::refuse);
-        // An inline handler is a function of the application, and can contain a reference to this
-        // inbox. So this code must remove the inline handlers. Otherwise, the memory of the handler
-        // and of the inbox is never freed.
+        // An inline handler is a closure of the application, and can hold a reference to this
+        // inbox. Removing the handlers breaks this reference cycle, which would leak memory.
         let messages = self.inline_messages.write().take();
         let requests = self.inline_requests.write().take();
         drop((messages, requests));
@@ -418,9 +418,9 @@ impl Inbox {
             let _ = senders.requests.send(pending);
             return;
         }
-        // Another thread has just closed this inbox, so the request needs an error as its answer.
-        // The caller holds locks that are necessary for the answer. So a new thread sends the
-        // answer. If the system refuses another thread, the requester waits for its time-out.
+        // Another thread has just closed this inbox, so the request must be refused. Sending the
+        // refusal needs locks that the caller holds, so a new thread sends it. If that thread
+        // cannot start, the requester gets no answer and times out.
         let _ = threads::spawn("nd-work-0", move || pending.refuse());
     }
 }

@@ -13,8 +13,8 @@ pub struct Request {
     /// The payload of the request.
     pub payload: Vec<u8>,
     expires_at: Instant,
-    /// `None` if an inline handler gets the request straight from the connection. That handler returns its reply, so it
-    /// needs no way back.
+    /// Where to send the reply. `None` if an inline handler gets the request straight from the connection, because the
+    /// connection then sends the handler's return value itself.
     way_back: Option<WayBack>,
 }
 
@@ -41,8 +41,9 @@ impl fmt::Debug for WayBack {
 }
 
 impl Request {
-    /// Creates a request for an inline handler, whose caller sends the reply. If the request must wait for another
-    /// thread, [`PendingRequest::new`] adds the way back to the requester.
+    /// Creates a request without a reply route (`way_back`). An inline handler needs none, because the code that calls
+    /// the handler sends the reply. If the request is queued for another thread, [`PendingRequest::new`] adds the
+    /// route.
     pub(crate) fn inline(from: NodeId, payload: Vec<u8>, expires_at: Instant) -> Self {
         Self {
             from,

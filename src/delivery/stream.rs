@@ -148,8 +148,8 @@ impl Stream {
     /// writes the bytes in parts, and the write time-out applies to each part. If a part has at
     /// most 4 KiB, the function copies it, because this is faster.
     ///
-    /// **Memory.** The stream keeps the bytes in memory until the peer has acknowledged them or the
-    /// connection has ended and this stream is dropped.
+    /// **Memory.** The stream keeps the bytes in memory until the peer has acknowledged them. If the connection ends
+    /// before that, the bytes stay until you drop this stream.
     ///
     /// If `bytes` is a part of a larger buffer, the whole buffer stays in memory. But the memory
     /// limits of this library count only the part that you write. So copy a small part of a large

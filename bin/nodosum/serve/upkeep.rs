@@ -40,9 +40,10 @@ use crate::{
 /// systemd immediately after they start a node.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How often the upkeep checks the expiry date during the life of a certificate. Renewal is due in the last third of
-/// that life, so the upkeep warns about ten times, however long the life is. The number is not a multiple of three, so
-/// that no check falls on the moment at which renewal becomes due. Tools renew the certificate at exactly that moment.
+/// How many times the upkeep checks the expiry date during the lifetime of a certificate. Each check in the last third
+/// of the lifetime warns that renewal is due, so there are about ten warnings, however long the lifetime is. Tools
+/// renew a certificate exactly when that third begins. The number is not a multiple of three, so that no check falls on
+/// that moment.
 const EXPIRY_CHECKS: u32 = 32;
 
 /// The minimum time between two checks of the certificate's expiry date.
@@ -71,7 +72,8 @@ pub(crate) struct Upkeep {
     seeds: BTreeSet<String>,
     /// The last error about the seeds. If the same error occurs again, the upkeep does not log it.
     wrong_seeds: Option<String>,
-    /// The stamps of the certificate files at the last check, and at the last attempt to load these files.
+    /// The inodes and change times of the certificate files: as the last check saw them (`certificate_seen`), and as
+    /// they were at the last attempt to load the files (`certificate_read`).
     certificate_seen: Stamps,
     certificate_read: Stamps,
     /// The advice in the last warning about the node's addresses. The upkeep does not log the same advice twice in a
@@ -117,7 +119,8 @@ impl Upkeep {
             self.expiry_at = now + warn_of_expiry(node);
         }
         self.tell_status(node);
-        // If the reactor hangs, `keys` returns a time-out error. systemd then gets no report and kills the process.
+        // `node.keys()` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
+        // systemd then gets no watchdog report and kills the process.
         if self.notify.watchdog.is_some() && !matches!(node.keys(), Err(CommandError::Timeout(_))) {
             self.notify.send("WATCHDOG=1");
         }
@@ -136,8 +139,8 @@ impl Upkeep {
     }
 
     /// Warns if other nodes cannot reach this node at the addresses that it advertises. The upkeep calls this function
-    /// only when the status text changes. That is enough, because the number of members or connections changes when the
-    /// node becomes reachable or unreachable.
+    /// only when the status text for systemd changes. That is enough: the text contains the numbers of members and
+    /// connections, and one of them changes when this node becomes reachable or unreachable.
     fn judge_address(&mut self, node: &Node) {
         let run = &self.settings.run;
         let seeds = run.seeds.iter().chain(&self.seeds);
@@ -196,7 +199,8 @@ impl Upkeep {
     /// Reloads the settings after a HUP signal, and reports the reload to systemd.
     pub(crate) fn reload(&mut self, node: &Node) {
         self.notify.reloading();
-        // Makes the next turn report that the node is ready again.
+        // With the stored status cleared, the next call of `turn` sends the status again. That report tells systemd
+        // that the node is ready again.
         self.status.clear();
         let loaded = settings::load();
         let loaded = loaded.and_then(|new| check_combination(&new.run).map(|()| new));
@@ -268,8 +272,8 @@ fn reload_tags(node: &Node, before: &Run, after: &Run) -> Outcome {
 
 const CERTIFICATES_KEPT: &str = "certificates not reloaded; those before stay in use";
 
-/// The inode and the time of the last change of each file of a certificate. A change of the owner or of the mode counts
-/// too, because it can make a file readable. `None` if a file is missing.
+/// The inode and the ctime (seconds, nanoseconds) of each certificate file, or `None` if the file is missing. The ctime
+/// also changes with the file's owner or mode. Such a change matters, because it can make the file readable.
 type Stamps = [Option<(u64, i64, i64)>; 3];
 
 fn stamps(settings: &Run) -> Stamps {
