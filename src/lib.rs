@@ -26,8 +26,8 @@
 //! # }
 //! ```
 //!
-//! Every function of [`Node`] or [`App`] that waits has a time-out. Every queue has a maximum size. If a queue is full,
-//! the sender waits or gets an error, or the node drops the item and counts the loss.
+//! Every function of [`Node`] or [`App`] that blocks has a time-out. Every queue has a maximum size. If a queue is
+//! full, the sender waits or gets an error, or the node drops the item and counts the loss.
 //!
 //! The library prints nothing, installs no signal handler and sets no logger. It logs through the crate `log`, with
 //! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node` and `http`.

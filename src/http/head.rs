@@ -9,7 +9,8 @@
 use std::net::SocketAddr;
 
 /// The maximum size of a request's head. The limit is generous, because a browser sends the cookies of all servers on
-/// `localhost` to each of these servers. The heads of all clients together still need at most 4 MiB.
+/// `localhost` to each of these servers. Even with the maximum number of clients, the buffers for heads need only 4
+/// MiB.
 pub(crate) const MAX_HEAD_BYTES: usize = 32 * 1_024;
 
 /// The maximum number of headers. Browsers send about twenty.
@@ -24,7 +25,7 @@ pub(crate) struct Head {
     pub(crate) path: String,
     /// The part of the request target after `?`.
     pub(crate) query: String,
-    /// The content types that the client accepts. Empty if the request does not list them.
+    /// The values of the `Accept` headers, joined by commas. Empty if the request has no such header.
     pub(crate) accept: String,
     /// True if the server keeps the connection open for another request.
     pub(crate) keep_alive: bool,

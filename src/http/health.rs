@@ -37,9 +37,9 @@ const MANY_PINGS: u64 = 3;
 /// If the strain of this node is at least this long, the page warns that the host is short of processor time.
 const STRAINED: Duration = Duration::from_millis(100);
 
-/// The page warns about this node if its health score is at least this number. The score goes from 0
-/// (healthy) to 7. The page ignores the scores 1 and 2, because the death of a peer can cause them for a
-/// short time. The alert `NodosumNodeUnwell` uses the same limit.
+/// The page warns about this node if its health score is at least this number. The score shows how slow or unreliable
+/// this node itself seems to be, from 0 (healthy) to 7. The page ignores the scores 1 and 2, because the death of a
+/// peer can cause them for a short time. The Prometheus alert `NodosumNodeUnwell` uses the same limit.
 const UNWELL: u32 = 3;
 
 /// How long the page shows a sentence about a dead member. After this time, only the tables show the member.
@@ -190,7 +190,7 @@ impl Page<'_> {
         all
     }
 
-    /// Returns for how long a member has had its status, and the reasons.
+    /// Returns a text that says for how long a member has been suspect or dead, and why.
     fn since_and_why(&self, explained: &Explanation) -> String {
         let ago = text::duration(self.ago(explained.membership.since));
         match reasons(explained) {
@@ -223,7 +223,7 @@ impl Page<'_> {
     }
 }
 
-/// Returns how often this node has dialled a peer in vain, and when it dials again.
+/// Returns a text with the number of failed attempts to connect to a peer, and the time until the next attempt.
 pub(super) fn dials(row: &ConnectionInfo) -> Option<String> {
     let next = match row.next_dial {
         Some(next) if next < Duration::from_millis(500) => ", next now".to_owned(),

@@ -146,8 +146,8 @@ pub(super) fn events(node: &NodeId, events: &VecDeque<Arc<Event>>) -> Json {
     answer_of(node).with_all("events", events)
 }
 
-/// Returns one event as an object. `seq` is the number of the event. Each subscriber counts its own events
-/// from 1, so the same event can have different numbers.
+/// Returns one event as an object. `seq` is the number of the event. Events are numbered from 1 for each subscriber, so
+/// two subscribers can see different numbers for the same event.
 pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Json {
     let object = Json::object()
         .with("schema", 1)
@@ -213,7 +213,8 @@ pub fn owners(node: &NodeId, key: &str, owners: &[NodeId]) -> Json {
     answer_of(node).with("key", key).with_all("owners", owners)
 }
 
-/// Returns the answer to the command `leases`. Waits for the voters until `timeout`.
+/// Returns the answer to the command `leases`. Asks the voters which leases are held, and waits at most `timeout` for
+/// their answers.
 pub(crate) fn leases(node: &NodeId, leases: &Leases, timeout: Duration) -> Json {
     let core = leases.look(timeout);
     let voters = core.voters().map(|(voter, why)| {

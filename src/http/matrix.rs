@@ -80,9 +80,8 @@ fn median(matrix: &Matrix) -> Duration {
     all.get(all.len() / 2).copied().unwrap_or_default()
 }
 
-/// Compares a round-trip time with the median. Returns a number from 0 (fast) to 4 (slowest). If the time
-/// is less than a millisecond above the median, the number is at most 1. A busy processor can cause such
-/// a small difference.
+/// Compares a round-trip time with the median. Returns a number from 0 (fast) to 4 (slowest). A time less than a
+/// millisecond above the median gets at most 1, because a busy processor alone can cause such a small difference.
 fn step(median: Duration, rtt: Duration) -> u8 {
     let slack = Duration::from_millis(2);
     let ratio = (rtt + slack).as_secs_f64() / (median + slack).as_secs_f64();
@@ -96,7 +95,8 @@ fn step(median: Duration, rtt: Duration) -> u8 {
 }
 
 /// Returns the CSS class for a pair of nodes without a connection. In a large cluster, most pairs need no connection,
-/// so their cells get the neutral style of the diagonal.
+/// so their cells get no warning colour. They look like the cells on the table's diagonal, which pair a node with
+/// itself.
 fn no_link(matrix: &Matrix) -> &'static str {
     if matrix.is_sparse { "self" } else { "nolink" }
 }

@@ -31,7 +31,7 @@ use crate::{
 /// The type, the name and the description of each metric, one metric in each line.
 const FAMILIES: &str = include_str!("metrics.txt");
 
-/// The maximum number of peers that have their own gauges. The counters of peers have the same limit.
+/// The maximum number of peers for which the metrics contain per-peer gauges. Per-peer counters have the same limit.
 const MAX_PEERS: usize = 1_000;
 
 /// Returns all metrics of a node, in the OpenMetrics format if `is_open` is true. Otherwise, the text has the
@@ -98,7 +98,7 @@ impl Out {
         self.known(name, Some(value));
     }
 
-    /// Does the same as [`value`](Self::value), if the value is known.
+    /// Does the same as [`value`](Self::value). If the value is `None`, writes only the description of the metric.
     fn known<V: ToString>(&mut self, name: &str, value: Option<V>) {
         self.values(name, value.map(|value| (String::new(), value)));
     }
@@ -188,8 +188,8 @@ fn connections(out: &mut Out, shared: &Shared, figures: &Figures) {
         ("accepted", of.opened_accepted),
     ];
     out.values("nodosum_quic_connections_opened", by("side", opened));
-    // Adds a counter with the value 0 for everything that has not happened yet. Alerts detect a change of a
-    // counter, so they would otherwise miss the first event.
+    // Returns `counts`, with the value 0 for each label in `all` that has no count yet. Prometheus alerts look for an
+    // increase of a counter. They would miss the first event if the counter first appeared with the value 1.
     let from_zero = |all: &[&[&'static str]], counts: &BTreeMap<&'static str, u64>| {
         let mut whole: BTreeMap<_, _> = all.concat().into_iter().map(|what| (what, 0)).collect();
         whole.extend(counts);
@@ -259,8 +259,9 @@ fn applications(out: &mut Out, figures: &Figures) {
     each("nodosum_requests_received", |of| of.requests_received);
     each("nodosum_requests_in_flight", |of| of.in_flight);
     each("nodosum_handler_panics", |of| of.handler_panics);
-    // `nobody` stands for applications that this node does not have. Its counters start with the value 0.
-    // Otherwise, an alert could not detect the first message to such an application.
+    // Messages to applications that this node does not have are counted as dropped, under the label `OTHERS`. Until the
+    // first such message, `nobody` supplies these counters with the value 0. Otherwise, an alert that looks for an
+    // increase would miss that message.
     let nobody = (OTHERS.to_owned(), AppFigures::default());
     let nobody = (!apps.contains_key(OTHERS)).then_some((&nobody.0, &nobody.1));
     let dropped = apps.iter().chain(nobody).flat_map(|(app, of)| {

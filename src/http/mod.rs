@@ -5,12 +5,12 @@
 //!
 //! `server` manages the sockets and their limits. `head` reads requests, and `routes` creates the answers.
 //!
-//! The answers contain data that this node already has, so a dead peer cannot block the server. There is one exception.
-//! The page asks other nodes for round-trip times and leases, every two seconds at most. It waits less than half a
-//! second for each of the two.
+//! The answers contain data that this node already has, so a dead peer cannot block the server. The exception is the
+//! page `/debug/quic`. For it, this node asks other nodes for their round-trip times and for the held leases, at most
+//! once in two seconds. Each of these two requests blocks the server for less than half a second.
 //!
-//! The thread `nd-http` serves all sockets, creates the answers, and records the data of the last minute. More
-//! clients do not need more threads.
+//! The thread `nd-http` serves all sockets, creates the answers, and samples the node's statistics, so that the page
+//! can show the last minute. More clients do not need more threads.
 
 mod head;
 mod health;

@@ -6,8 +6,8 @@
 //! page loads nothing from other servers. The content security policy allows only the script and the style of
 //! the page, by their hashes. The page shows each state by a word and a shape, not only by a colour.
 //!
-//! The templates escape all text as HTML. Afterwards, [`clean`] makes hidden characters visible in all parts
-//! of the page. So no text from another node can hide anything.
+//! The templates escape all text as HTML. Afterwards, [`clean`] escapes control characters and invisible Unicode
+//! characters in all parts of the page. So text from another node cannot use them to deceive the reader.
 
 #![expect(
     clippy::disallowed_methods,
@@ -68,8 +68,8 @@ pub(crate) struct Page<'a> {
     pub(super) closed: Vec<ClosedConnection>,
     pub(super) events: VecDeque<Arc<Event>>,
     pub(super) figures: Figures,
-    /// The figures from about a minute ago. The page subtracts them from the current figures, to show the
-    /// last minute.
+    /// The node's counters from about a minute ago. The page subtracts them from `figures`, to show what happened in
+    /// the last minute.
     pub(super) before: &'a Figures,
     pub(super) memory: &'a Memory,
     /// The words in the page's search filter, separated by `+`. If a table has too many rows, the page contains only
@@ -217,7 +217,8 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// Converts a count of the last minute to an average per second. There is one sample per second.
+    /// Converts a count of the last minute to an average per second. The node takes one sample per second, so the
+    /// number of samples is the number of seconds that the count covers.
     pub(super) fn rate_of(&self, number: u64) -> f64 {
         number as f64 / self.memory.samples.len() as f64
     }

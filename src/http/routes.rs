@@ -54,7 +54,8 @@ impl Watch {
             let closed = shared.snapshot.closed().into_iter().rev();
             return object(&connections.with_all("closed", closed.map(|it| json::ended(&it))));
         }
-        // The links of the page are relative, so that a proxy can put a prefix before all paths.
+        // Redirects to the path without the trailing slash, because the page's relative links would resolve wrongly
+        // with it. The links are relative so that a reverse proxy can put a prefix before all paths.
         if head.path.ends_with('/') {
             return elsewhere("../quic");
         }

@@ -3,13 +3,13 @@
 //! The thread never waits for a client. So a slow client costs a descriptor and a few kilobytes, but no
 //! thread. In one turn of the loop, each client gets at most one answer.
 //!
-//! There are at most [`MAX_CONNECTIONS`] connections. At this limit, the server drops the oldest connection
-//! for each new connection. A client must send a complete head within [`PATIENCE`], and must read the answer
-//! within the same time.
+//! There are at most [`MAX_CONNECTIONS`] connections. At this limit, the server drops the oldest connection for each
+//! new connection. A client must send the head of a request (request line and headers) within [`PATIENCE`], and must
+//! read the answer within the same time.
 //!
-//! After the last answer on a connection, the client can still send data. The server reads and drops this
-//! data for a short time before it closes the connection. If the server closed the connection with unread
-//! data, the client's system could discard the answer.
+//! After the last answer on a connection, the client can still send data. The server reads and drops this data for a
+//! short time before it closes the connection. This is a lingering close. Closing a socket with unread data sends a TCP
+//! reset, which can make the client's system discard the answer.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -43,8 +43,9 @@ const MAX_CONNECTIONS: usize = 128;
 /// the complete answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// After the last answer on a connection, the server reads and drops all data that the client still sends.
-/// These constants limit the number of bytes and the time for this work.
+/// After the last answer on a connection, the server reads and drops all data that the client still sends. Otherwise,
+/// closing the socket would send a TCP reset, and the client could lose the answer. These constants limit the number of
+/// dropped bytes and the time for this lingering close.
 const MAX_DRAINED_BYTES: u64 = 512 * 1_024;
 const DRAIN_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -145,13 +146,13 @@ struct Client {
     output: Bytes,
     /// False if the current answer is the last one.
     keep_alive: bool,
-    /// The number of bytes that the server still reads and drops after the last answer.
+    /// After the last answer, the server reads and drops at most this many more bytes before it closes the connection.
     left: u64,
     /// The time at which the server closes the connection if the client is too slow.
     deadline: Instant,
 }
 
-/// Returns `None` if the socket is not ready, so that the thread has to sleep first.
+/// Turns the error `WouldBlock` of a non-blocking socket into `Ok(None)`.
 fn if_ready<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
@@ -218,14 +219,16 @@ impl Sockets {
         Ok(())
     }
 
-    /// Accepts a client. If more clients are waiting, the next sleep ends at once.
+    /// Accepts at most one client. If more are waiting, the listener stays readable, so the loop calls this function
+    /// again without sleeping.
     fn accept(&mut self) {
         match if_ready(self.listener.accept()) {
             Ok(Some((stream, _))) => self.admit(stream),
             Ok(None) => {}
             Err(error) => {
-                // Usually, no file descriptor is free. The client still waits, so the listener stays ready. If the
-                // error repeats, `rest_after` makes the thread pause, so that it does not spin.
+                // The usual cause is that no file descriptor is free. The client then stays in the listen backlog, so
+                // the listener stays readable. If the error repeats, `rest_after` makes the thread pause, so that it
+                // does not spin.
                 log::debug!(target: "http", error:%; "cannot accept a client");
                 rest_after(&error);
             }
@@ -303,8 +306,9 @@ fn ended() -> io::Error {
 }
 
 impl Client {
-    /// Reads the bytes that have arrived, until `input` is longer than the maximum length of a head. Returns true if
-    /// the client will send no more data. The client can still read the answer.
+    /// Appends the bytes that have arrived to `input`. Stops when `input` exceeds the maximum size of a request's head.
+    /// Returns true at the end of the stream. The client may have only half-closed the connection, so it may still read
+    /// an answer.
     fn read(&mut self) -> io::Result<bool> {
         let room = MAX_HEAD_BYTES + 1 - self.input.len();
         let mut stream = (&self.stream).take(room as u64);
@@ -322,8 +326,8 @@ impl Client {
         }
         if self.keep_alive {
             self.deadline = waker::now() + PATIENCE;
-            // `input` may already contain the next request, which would not make the socket readable. So the waker ends
-            // the next sleep at once.
+            // A pipelined request may already be in `input`, and then the socket does not become readable for it. So
+            // the thread wakes itself, to look at `input` again without sleeping.
             waker.wake();
             return Ok(());
         }

@@ -191,7 +191,7 @@ impl Page<'_> {
         section("applications", "Applications", told, &table)
     }
 
-    /// Shows the held leases, if this node knows the voters.
+    /// Returns the section with the leases that nodes hold. The result is empty if this node knows no voters.
     pub(super) fn leases(&self) -> Markup {
         let voters = self.memory.leases.list("voters");
         let votes = voters.iter().filter(|voter| voter["problem"].is_null());
@@ -258,7 +258,8 @@ impl Page<'_> {
         let mut threads: Vec<_> = self.memory.threads.values().collect();
         threads.sort_by_key(|busy| Reverse((busy.load, busy.thread.cpu)));
         let mut told = format!("{} of nodosum in this process", threads.len());
-        // The load is the difference between two samples. So there is no load yet after the first sample.
+        // The load of a thread comes from two measurements of its CPU time. After only one, no thread has a load, and
+        // the page shows no total.
         if threads.iter().any(|busy| busy.load.is_some()) {
             let load: Duration = threads.iter().filter_map(|busy| busy.load).sum();
             let load = percent(Some(load.as_secs_f64()));
@@ -355,8 +356,8 @@ impl Page<'_> {
             return html! { p class="none" { (none) } };
         }
         let is_long = rows.len() > MAX_ROWS;
-        // Searches the HTML of a row, so a word can also match a tag or an attribute. The script in the page searches
-        // the visible text, and hides the rows that matched only in this way.
+        // Keeps a row if its HTML contains all words of the page's search filter. A word may match only an HTML tag or
+        // attribute. That does no harm: the script in the browser filters again by the visible text.
         let is_wanted = |row: &Markup| {
             let row = row.0.to_lowercase();
             self.wanted

@@ -220,9 +220,9 @@ fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(String, Json)>, D::Er
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut fields = Vec::new();
             while let Some((key, value)) = map.next_entry()? {
-                // If a program enables the `serde_json` feature `arbitrary_precision`, `serde_json` passes a
-                // number as a map with this key. This code then returns an error, and serde tries the next
-                // variants of `Json`. So the number becomes a `Json::Leaf`.
+                // If a program enables the `serde_json` feature `arbitrary_precision`, `serde_json` passes a number as
+                // a map with this key. The error makes serde try the next variants of the untagged enum `Json`. So the
+                // number becomes a `Json::Leaf`, and not a `Json::Object`.
                 if key == "$serde_json::private::Number" {
                     return Err(A::Error::custom("a number"));
                 }

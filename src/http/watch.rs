@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// The number of samples. The thread takes one sample per second.
+/// The number of samples that the page keeps. The thread `nd-http` takes one per second, so they cover a minute.
 pub(crate) const MINUTE: usize = 60;
 
 /// The maximum number of connections in a sample.
@@ -44,16 +44,17 @@ const MAX_EXPLAINED: usize = 16;
 /// The maximum number of nodes in the table of round-trip times. People could not read a larger table.
 pub(crate) const MAX_MATRIX: usize = 64;
 
-/// The load of a thread is an average since the previous request for the page. If that request is at least this old,
-/// the average is not current, and the page shows no load. An open page sends a request every second.
+/// The page shows the CPU load of each thread, averaged over the time since the previous request for the page. If that
+/// request is at least this old, the average says little about the present, so the page shows no load. While the page
+/// is open in a browser, a request comes every second.
 const ATTENTION: Duration = Duration::from_secs(5);
 
-/// The node asks its peers for their round-trip times at this interval. `MATRIX_BUDGET` is the time limit for
-/// all answers together.
+/// While somebody reads the page, this node asks its peers for their round-trip times at this interval. `MATRIX_BUDGET`
+/// is the time limit for all answers together.
 const MATRIX_INTERVAL: Duration = Duration::from_secs(2);
 const MATRIX_BUDGET: Duration = Duration::from_millis(300);
 
-/// The time limit for all explanations together. The reactor creates them.
+/// How long the page waits in total for the reactor to explain why members are suspect or dead.
 const EXPLAIN_BUDGET: Duration = Duration::from_millis(100);
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -92,7 +93,8 @@ pub(crate) struct Matrix {
     pub(crate) nodes: Vec<NodeId>,
     /// For each node that answered, the round-trip times from that node to its peers.
     pub(crate) rows: BTreeMap<NodeId, Row>,
-    /// The number of nodes that have no room in the matrix.
+    /// The number of members that the matrix does not show: it is full, or the cluster is large and this node is not
+    /// connected to them.
     pub(crate) left_out: usize,
     /// True in a large cluster, where most pairs need no connection.
     pub(crate) is_sparse: bool,
@@ -101,8 +103,8 @@ pub(crate) struct Matrix {
 /// A thread and its load.
 pub(crate) struct Busy {
     pub(crate) thread: Thread,
-    /// The processor time that the thread has used in each second since the previous measurement. `None` if this is
-    /// unknown.
+    /// The CPU time that the thread has used per second, on average since the previous measurement. `None` if there is
+    /// no recent previous measurement.
     pub(crate) load: Option<Duration>,
 }
 
@@ -111,10 +113,10 @@ pub(crate) struct Busy {
 pub(crate) struct Memory {
     /// The samples of the last minute, the oldest first. There is one sample per second.
     pub(crate) samples: VecDeque<Sample>,
-    /// The time when this module noticed that a peer was not connected.
+    /// For each peer that is not connected now, the time of the first sample that showed this outage.
     pub(crate) down_since: BTreeMap<NodeId, Instant>,
     pub(crate) matrix: Matrix,
-    /// The answer to the command `leases`.
+    /// The voters and the held leases, as the JSON object that the command `leases` returns.
     pub(crate) leases: json::Json,
     pub(crate) explained: Vec<Explanation>,
     /// The threads by the ids that the system gives them.
@@ -191,14 +193,15 @@ impl Watch {
         if now >= self.next_sample {
             let (figures, rows) = (self.shared.figures(), self.shared.connections());
             self.memory.sample(now, figures, &rows);
-            // If the system paused the whole process, some samples are missing. The thread does not take them
-            // later.
+            // If the process was paused, the thread skips the samples that it missed, instead of taking them in a
+            // burst.
             self.next_sample = (self.next_sample + SECOND).max(now);
         }
     }
 
-    /// Collects the costly data again if it is older than half a second: the reasons for suspicions, the load of
-    /// threads, and the round-trip times between other nodes.
+    /// Refreshes the data that is too costly to collect while nobody reads the page: the reasons for suspicions, the
+    /// load of threads, the round-trip times between other nodes, and the leases. Does nothing if the last refresh was
+    /// less than half a second ago.
     pub(super) fn renew(&mut self) {
         let now = waker::now();
         let age = self.renewed_at.map(|at| now.saturating_duration_since(at));
@@ -250,7 +253,7 @@ impl Watch {
 
     fn matrix(&self, members: &[MemberInfo]) -> Matrix {
         let me = &self.shared.node;
-        // Other nodes may still reach a member that is dead for this node. So the matrix contains dead members. If
+        // Other nodes may still reach a member that this node considers dead. So the matrix contains dead members. If
         // such a member does not answer, its row is empty.
         let here = members.iter();
         let here = here.filter(|member| member.status != MemberStatus::Left);

@@ -5,13 +5,12 @@ use std::{any::Any, collections::BTreeMap};
 use super::{Claim, Core, Message, Now, voter::MAX_AHEAD};
 use crate::names::NodeId;
 
-/// The number of regular questions in one lease time. So three questions in a row can get lost before a
-/// lease ends.
+/// How many times this node asks the voters to renew their votes in one lease time, which is the duration of a vote.
+/// With five, the node keeps its lease even if three requests in a row get lost.
 const QUESTIONS: u64 = 5;
 
-/// The number of times that a node looks at its claims and votes in one lease time. So the node notices the
-/// end of its lease at most a fortieth of the lease time late. That is still before another node can get
-/// the lease.
+/// How many times in one lease time a node checks for expired leases and votes. So the node notices the end of its
+/// lease at most a fortieth of the lease time late. That is still before another node can get the lease.
 const TURNS: u64 = 40;
 
 /// The text for a voter that has not answered.
@@ -21,19 +20,20 @@ pub const NO_ANSWER: &str = "it does not answer";
 #[derive(Debug, Default)]
 pub struct Claimed {
     claim: Claim,
-    /// The node that holds the lease while this claim waits.
+    /// While this claim waits for the lease: the node that holds the lease now, if a voter has named one.
     pub holder: Option<NodeId>,
     /// This node holds the lease until this time. Zero while the claim waits.
     pub until: u64,
-    /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here, so
-    /// that the receiver learns of the end.
+    /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here. Dropping the
+    /// sender disconnects the channel, which tells the receiver that the lease has ended.
     pub token: Option<Box<dyn Any + Send>>,
     /// For each voter that has voted for this claim, the time until which this node relies on the vote.
     votes: BTreeMap<NodeId, u64>,
 }
 
 impl Core {
-    /// Begins to wait for a lease. Returns the fence of the claim.
+    /// Creates a claim to the lease `name`, and asks the voters to vote for it. Returns the claim's fence, which also
+    /// identifies the claim.
     pub fn claim(&mut self, now: Now, name: &str) -> u64 {
         // Two nodes can choose the same fence. Adding the last digit of the uptime makes it likely that
         // their next fences differ.
@@ -53,20 +53,21 @@ impl Core {
         }
     }
 
-    /// Asks the voters for all leases.
+    /// Asks the voters which leases are held. Their answers fill `seen`.
     pub fn look(&mut self, now: Now) {
         self.answers.clear();
         self.seen.clear();
         self.ask(now, self.time, Vec::new());
     }
 
-    /// Returns the reason why each voter does not vote. The text is empty if the voter votes.
+    /// Returns each voter, with the reason why it does not vote. The text is empty if the voter does vote.
     pub fn voters(&self) -> impl Iterator<Item = (&NodeId, &str)> {
         let answer = |voter| self.answers.get(voter).map_or(NO_ANSWER, String::as_str);
         self.voters.iter().map(move |voter| (voter, answer(voter)))
     }
 
-    /// Notes that a message was not sent. This node soon repeats its questions.
+    /// Notes that the caller could not send a message to `to`. If `to` is a voter, this node soon asks for the votes
+    /// again, and reports `why` as the reason why `to` does not vote.
     pub fn handle_unsent(&mut self, now: Now, to: &NodeId, why: String) {
         if self.voters.contains(to) {
             self.next_question = self.next_question.min(now.uptime + self.time / TURNS);
@@ -84,7 +85,7 @@ impl Core {
                 self.seen.insert(vote);
                 continue;
             }
-            // A lease whose time is over is lost, even if more votes come.
+            // Ignores votes for a lease that has already expired here. Late votes must not revive it.
             let is_open = |it: &&mut Claimed| it.until == 0 || it.until > now.uptime;
             let Some(claimed) = self.claims.get_mut(&vote.fence).filter(is_open) else {
                 continue;
@@ -106,8 +107,9 @@ impl Core {
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // If the voter demands a higher fence, the claim cannot win, so this node ends it. This
-                // node ignores a demand that is too far in the future, because it comes from a wrong clock.
+                // If the voter demands a higher fence, the claim cannot win, so this node ends it. Fences are derived
+                // from the wall clock. So this node ignores a demanded fence that is far ahead of its own clock,
+                // because it comes from a wrong clock.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);
@@ -116,7 +118,8 @@ impl Core {
         }
     }
 
-    /// Does what is due. Returns the time until the next call, in microseconds.
+    /// Ends expired votes and leases, and asks the voters again if that is due. Returns the time until the caller must
+    /// call this function again, in microseconds.
     pub fn handle_timeout(&mut self, now: Now) -> u64 {
         self.settle(now);
         let is_lost = |(_, it): &(&u64, &Claimed)| it.until > 0 && it.until <= now.uptime;
@@ -133,7 +136,8 @@ impl Core {
         self.time / TURNS
     }
 
-    /// Sends a question to all voters. Without claims, it is a question about all leases.
+    /// Asks all voters to vote for `claims` for the duration `time`. A `time` of zero releases the claims. If `claims`
+    /// is empty, the voters report all held leases instead.
     fn ask(&mut self, now: Now, time: u64, claims: Vec<Claim>) {
         let question = Message {
             asked_at: now.uptime,

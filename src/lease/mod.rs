@@ -1,13 +1,13 @@
 //! Leases: at most one node of the cluster holds a lease, whatever the network and the processes do.
 //!
-//! A few nodes are *voters*. A node holds a lease while a majority of them votes for it. Each vote ends
-//! by itself, so nothing is written to a disk, and the clocks of the hosts may show different times.
-//! This is the idea of PaxosLease (Trencseni, Gazso and Reinhardt, arXiv 1209.4187). There, a node
-//! first asks for promises and then proposes itself. Here, a vote is both, so one round is enough.
+//! A few nodes are *voters*. A node holds a lease while a majority of them votes for it. Each vote expires after a
+//! fixed duration, the *lease time*. So no node writes to a disk, and the clocks of the hosts need not be synchronised.
+//! This is the idea of PaxosLease (Trencseni, Gazso and Reinhardt, arXiv 1209.4187). PaxosLease needs two round trips,
+//! *prepare* and *propose*. Here, one vote serves as the answer to both, so one round trip is enough.
 //!
-//! **Question.** A node sends its *claims* to all voters: the leases that it wants or holds. It repeats
-//! them five times in each lease time. A question contains the time at which it was sent, and the
-//! answer repeats this time (`asker`).
+//! **Question.** A node has a *claim* for each lease that it wants or holds. It sends its claims to all voters in a
+//! *question*, five times in each lease time. A question contains the time at which it was sent, and the answer repeats
+//! this time (`asker`).
 //!
 //! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the last
 //! question about the claim. When the vote ends, the voter votes for the waiting claim with the lowest
@@ -19,24 +19,26 @@
 //!
 //! - The *asker* is the node that sent the question. It measures the time of a vote from the moment before
 //!   sending. The voter measures it from the arrival of the question.
-//! - The asker relies on a vote for only 4/5 of the lease time. While a host corrects its clock, the clock
-//!   may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
+//! - The asker relies on a vote for only 4/5 of the lease time. The margin covers clock drift. While NTP slews a clock,
+//!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
 //!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
 //! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time.
-//! - A voter refuses a longer lease time than its own. Such a vote could outlast the time for which the
-//!   voter waits after a restart.
-//! - A voter refuses a list of voters that differs from its own by more than one name. Majorities of such
-//!   lists might have no voter in common. With a difference of one name, they always have one.
-//! - An asker that gives votes back also ends the claim. So it ignores late and repeated answers about that
-//!   claim.
+//! - A voter refuses a question with a longer lease time than its own. After a restart, the voter waits only for its
+//!   own lease time, and a longer vote could still be valid then.
+//! - Each question contains the asker's list of voters. A voter refuses the question if its own list differs by more
+//!   than one added or removed name. Majorities of two such lists might have no voter in common. With a difference of
+//!   one name, the majorities always overlap.
+//! - An asker that releases its votes early also deletes the claim. So a late or repeated answer cannot make it rely on
+//!   such a vote again.
 //!
-//! **Why some node gets the lease.** If several nodes ask at once, each of them may get some votes. The
-//! claim with the highest fence then stays, and the others end. Their nodes make new claims, which have
-//! higher fences and wait.
+//! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
+//! majority. A node gives up its waiting claim when it learns that a voter has voted for a higher fence. So only the
+//! claim with the highest fence stays, and it gets the votes. The other nodes make new claims with even higher fences,
+//! which wait behind it.
 //!
-//! **Fence.** Each holder has a higher fence than all holders before. A voter remembers the fences of
-//! claims that have ended, and votes for higher ones only. The first fence of a claim is the time of day
-//! in microseconds. So fences rise even if all voters forget them, unless the clocks were set back.
+//! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
+//! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least
+//! the Unix time in microseconds. So fences rise even if all voters forget them, unless the clocks were set back.
 
 mod asker;
 mod voter;
@@ -54,13 +56,14 @@ use crate::{names::NodeId, pure};
 /// What the clocks of a host show, in microseconds.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Now {
-    /// The time since the start of the host, including the time while the host was sleeping.
+    /// The monotonic time since the host booted, including the time while the host was suspended.
     pub uptime: u64,
-    /// The time since 1970.
+    /// The wall-clock time since the Unix epoch.
     pub wall: u64,
 }
 
-/// A question to a voter, or its answer. Only questions contain the list of voters.
+/// A request for votes (a *question*) from a node that claims leases (the *asker*), or the answer of a voter. Only
+/// questions contain the list of voters.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Message {
     /// The time of the question by the clock of the asker, in microseconds.
@@ -68,7 +71,7 @@ struct Message {
     asked_at: u64,
     #[prost(string, repeated, tag = "2")]
     voters: Vec<String>,
-    /// The lease time of the asker in microseconds. Zero if the asker gives the claims back.
+    /// How long the asker wants the votes to last, in microseconds. Zero releases the claims.
     #[prost(uint64, tag = "3")]
     time: u64,
     #[prost(message, repeated, tag = "4")]
@@ -82,7 +85,7 @@ struct Message {
     process: u64,
 }
 
-/// A claim to a lease.
+/// A node's request to get or keep a lease. In an answer, this type holds the voter's reply to one such request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Claim {
     /// The name of the lease. It is empty in the answer to a claim, because the fence identifies the claim.
@@ -91,14 +94,15 @@ pub struct Claim {
     /// A process never uses a fence twice. So the fence also says which claim an answer is about.
     #[prost(uint64, tag = "2")]
     pub fence: u64,
-    /// The time of day at which the holder got the lease, in microseconds since 1970. Zero before that.
+    /// The Unix time at which the holder got the lease, in microseconds. Zero while the claim still waits for the
+    /// lease.
     #[prost(uint64, tag = "3")]
     pub held_since: u64,
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     pub node: String,
-    /// In an answer, zero if the claim has the vote. Otherwise, a claim needs a fence above this value to
-    /// get the vote.
+    /// Only used in an answer. Zero if the voter votes for this claim. Otherwise, the voter accepts only new claims
+    /// with a fence above this value.
     #[prost(uint64, tag = "5")]
     least: u64,
 }
@@ -106,10 +110,10 @@ pub struct Claim {
 /// The part of a node that decides about leases. It has no socket, clock, thread or lock.
 #[derive(Debug, Default)]
 pub struct Core {
-    /// A random number that tells this process from earlier processes of the same node.
+    /// A random number that distinguishes this process from earlier processes of the same node.
     process: u64,
     voters: BTreeSet<NodeId>,
-    /// The lease time in microseconds.
+    /// The lease time: how long a vote lasts, in microseconds.
     time: u64,
     /// The highest fence that this node has used or heard of.
     fence: u64,
@@ -119,13 +123,14 @@ pub struct Core {
     next_question: u64,
     /// For each voter, the latest reason why it does not vote. The text is empty if the voter votes.
     answers: BTreeMap<NodeId, String>,
-    /// The leases that the voters have named since the last [`look`](Self::look).
+    /// The held leases that the voters have reported since the last [`look`](Self::look).
     pub seen: BTreeSet<Claim>,
-    /// The claims of all nodes, by the names of the leases.
+    /// This node's state as a voter: the claims that it has received, by the name of the lease.
     leases: BTreeMap<String, voter::Lease>,
-    /// The highest fence of the leases that this voter has forgotten.
+    /// A voter forgets a lease when its last claim ends. This is the highest fence that had the vote for any such
+    /// lease. A new claim to an unknown lease needs a higher fence.
     forgotten_fence: u64,
-    /// This node votes for nobody before this time.
+    /// This node votes for nobody before this uptime, because votes from before its restart may still be valid.
     silent_until: u64,
     out: VecDeque<(NodeId, Message)>,
 }
@@ -135,8 +140,8 @@ impl Core {
     pub fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
         Self {
             silent_until: now.uptime + time,
-            // This process does not know the fences for which earlier processes of this node have voted.
-            // Fences follow the time of day, so those fences are lower than this value.
+            // This process does not know the fences for which earlier processes of this node have voted. Fences are
+            // derived from the wall clock, so those fences are lower than this value.
             forgotten_fence: now.wall + time,
             process,
             voters,

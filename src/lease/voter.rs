@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use super::{Claim, Core, Message, Now};
 use crate::names::NodeId;
 
-/// A voter takes no new claim from a node that already has this number of claims, which need about 1 MiB.
-/// It also reads at most this number of claims from one question.
+/// A voter accepts no new claim from a node for which it already stores this many. So the claims of one node need about
+/// 1 MiB. The voter also reads at most this many claims from one message.
 const MAX_CLAIMS: usize = 4_096;
 
 /// The maximum length of the name of a lease in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 
-/// A voter refuses fences that are further in the future than this, in microseconds. Otherwise, one
-/// wrong clock could use up all fences.
+/// Fences are derived from the wall clock, in microseconds. A voter refuses a fence that is more than this (a day)
+/// ahead of its own clock. Fences only rise, so one wrong clock could otherwise use up their whole range.
 pub(super) const MAX_AHEAD: u64 = 86_400_000_000;
 
 #[derive(Debug)]
 struct Waiting {
     node: NodeId,
     process: u64,
-    /// The time of the last question, by the clock of the asker.
+    /// The time when `node` last asked for the vote, by the clock of `node`.
     asked_at: u64,
     /// The voter forgets the claim at this time.
     until: u64,
@@ -32,7 +32,7 @@ struct Waiting {
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     claims: BTreeMap<u64, Waiting>,
-    /// The fence of the claim that has the vote, and the time since which its node holds the lease.
+    /// The fence and the `held_since` of the claim that this voter votes for. `(0, 0)` if it votes for none.
     choice: (u64, u64),
     /// The highest fence that has had the vote. New claims need a higher one.
     fence: u64,
@@ -71,8 +71,9 @@ impl Core {
                 fence: self.forgotten_fence,
                 ..Lease::default()
             });
-            // A voter that has just started does not know the holder, whose fence is too low for a new
-            // claim. So while no claim has the vote, the voter takes the claim of a holder with any fence.
+            // A restarted voter has forgotten the current holder's claim, and would refuse it as a new claim with too
+            // low a fence. So while the voter votes for nobody, it accepts any fence from a node that says that it
+            // holds the lease.
             let is_holder = claim.held_since > 0 && lease.choice.0 == 0;
             let is_new = !is_full && (is_holder || claim.fence > lease.fence);
             let known = lease.claims.get(&claim.fence);
@@ -99,7 +100,7 @@ impl Core {
                     ..Claim::default()
                 },
             });
-        // A question without claims is about all leases.
+        // A question without claims asks for a list of all held leases.
         let is_held = |lease: &Lease| question.claims.is_empty() && lease.choice.1 > 0;
         let held = self.leases.iter().filter(|(_, lease)| is_held(lease));
         let held = held.map(|(name, lease)| Claim {
@@ -153,8 +154,9 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // The two lists of voters may differ by one name. But a question about all leases, which has no
-        // claims, tolerates no difference. So its answer reveals even a difference of one name.
+        // For a vote, the asker's list of voters may differ from this node's list by one name. A question without
+        // claims only asks which leases are held. For it, the lists must be equal, so that the answer reports even a
+        // difference of one name.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

@@ -42,8 +42,9 @@ pub struct Config {
     /// How long a member stays in the table after it has died or left. During this time, an old message about the
     /// member cannot bring the member back. So this time must be longer than the longest delay of a message.
     pub tombstone: Duration,
-    /// The limit for this node's *health score*. The score rises when this node itself seems to be slow, and is always
-    /// lower than this limit. With a higher score, this node waits longer for answers.
+    /// The limit for this node's *health score* (Lifeguard's local health multiplier). The score rises when this node
+    /// itself seems to be slow, and is always lower than this limit. With a higher score, this node waits longer for
+    /// answers.
     pub awareness_max: u32,
     /// The maximum number of members in the table, including this node and the dead members. If the table is full, this
     /// node refuses new members.
@@ -51,8 +52,8 @@ pub struct Config {
     /// The maximum size of a datagram's content in bytes, before encryption.
     pub max_payload_bytes: usize,
     /// The maximum number of members to which this node can be connected. A cluster with more live members is *large*.
-    /// There, this node has no connection to most members. So it does not notice when their ports close, and it cannot
-    /// get their certificates from a handshake.
+    /// In a large cluster, this node has no connection to most members. So no connection reports a closed port when
+    /// such a member crashes, and no TLS handshake delivers the member's certificate.
     pub max_connections: usize,
     /// The additional rules that this node follows.
     pub rules: Rules,
@@ -62,9 +63,9 @@ pub struct Config {
 /// extension of SWIM.
 ///
 /// In production, nodes follow all rules. Only experiments switch rules off, to model other systems or to measure the
-/// effect of one rule. All nodes of an experiment use the same rules. Signatures are always on, because messages
-/// without signatures would need a different format. Pings over connections are always on too, because memberlist also
-/// pings silent members over a stream.
+/// effect of one rule. All nodes of an experiment use the same rules. Two features have no switch. Signatures have
+/// none, because messages without them would need a different format. Pings over connections have none, because
+/// HashiCorp's memberlist, which the experiments model, also pings silent members over TCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
     /// While this node itself seems to be slow, its probes wait longer for answers (Lifeguard, LHA-Probe).
@@ -80,8 +81,8 @@ pub struct Rules {
     /// If this node considers a member suspect or dead, its datagrams to the member say so. The member can then refute
     /// the accusation quickly (Lifeguard, Buddy).
     pub buddy: bool,
-    /// This node also observes its connections. An answer on a connection counts as a successful probe, and a
-    /// [`Doubt`](super::Doubt) can start a probe.
+    /// The failure detector also uses what happens on QUIC connections. An answer on a connection counts as a
+    /// successful probe. A sign of trouble on it, a [`Doubt`](super::Doubt), can start a probe.
     pub evidence: bool,
     /// This node follows the rules that memberlist does not have:
     ///
@@ -95,7 +96,7 @@ pub struct Rules {
     /// - If a probe gets no answer while this process is paused, the probe does not count as failed.
     /// - If this node has news that it has never sent, it can send each member several datagrams in one round. Off: it
     ///   sends each member at most one datagram in one round.
-    /// - If other members also report a member as suspect or dead, this node sends its own report fewer times.
+    /// - If other members also report a member as suspect or dead, this node retransmits its own report fewer times.
     /// - With fewer than ten members, this node sends its news as often as with ten. Off: it sends the news fewer
     ///   times, so a member of such a small cluster often misses news until the next sync.
     /// - A new node starts syncs often at first, and then less and less often. Off: the time between two syncs is
@@ -219,7 +220,7 @@ impl Config {
 
     /// Returns the shortest possible suspicion time. A suspicion lasts only this long if all these conditions are true:
     ///
-    /// - The suspect's port is closed.
+    /// - The suspect's host has reported that the suspect's port is closed.
     /// - This node's probe of the suspect has failed.
     /// - Enough other members also accuse the suspect. If the cluster is too small for this, a second failed probe by
     ///   this node is enough.
@@ -233,9 +234,9 @@ impl Config {
         self.probe_interval.min(self.suspicion_min(n))
     }
 
-    /// Returns how long a *hasty* probe lasts if the target's port is closed. A hasty probe uses datagrams, helpers and
-    /// the connection at the same time. So it is shorter than an ordinary probe, but each answer has as much time as in
-    /// an ordinary probe.
+    /// Returns how long a *hasty* probe lasts if the target's port is closed. An ordinary probe has two phases: first a
+    /// direct ping, then pings through other members and over the connection. A hasty probe sends all these pings at
+    /// once, so it needs only the time of the longer phase.
     pub fn hasty_probe(&self) -> Duration {
         let others = self.probe_interval.saturating_sub(self.probe_timeout);
         self.probe_timeout.max(others)
@@ -249,9 +250,9 @@ impl Config {
         self.probe_timeout.min(left) * 4 / 5
     }
 
-    /// Returns the time after which a member's count of recent refutations falls by one. The same time applies to the
-    /// member's count of recent false alarms. Each new refutation or false alarm starts the time again. With the `lan`
-    /// profile, the time is one minute.
+    /// Returns the decay period of two counts that this node keeps for each member: the suspicions that the member has
+    /// refuted, and its false alarms (its accusations that others have refuted). A count falls by one after each period
+    /// in which it did not rise. With the `lan` profile, the time is one minute.
     pub fn refutation_memory(&self) -> Duration {
         self.probe_interval * 60
     }

@@ -51,7 +51,7 @@ pub struct UserEvent {
     /// The number of the event. Each process numbers its events from 1.
     pub number: u64,
     /// The Lamport time of the event, which is a number that orders the events of different nodes. Usually, this number
-    /// is higher than the Lamport times of all earlier events that the origin knows.
+    /// is higher than the Lamport times of all events that `origin` had seen when it created this one.
     pub lamport: u64,
     /// The name of the event. A name has 1 to 64 characters: `A-Z`, `a-z`, `0-9`, `.`, `_` and `-`.
     pub name: String,
@@ -153,8 +153,8 @@ struct QueryWire {
 }
 
 impl UserEvent {
-    /// Returns the event in protobuf encoding. The origin signs a context string, followed by these bytes. The module
-    /// `trust` defines that string.
+    /// Returns the event in protobuf encoding. The node that created the event signs these bytes, with a prefix for
+    /// domain separation. The module `trust` defines the prefix.
     pub fn encode(&self) -> Vec<u8> {
         UserEventWire {
             origin: self.origin.to_string(),

@@ -42,11 +42,11 @@
 //! Some origins have not sent their [`EventClock`] to this node yet. For these origins, this node uses the Lamport time
 //! in the first [`EventClock`] that it has received from any peer. This node refuses their events up to that time.
 //!
-//! **Repair.** Gossip does not reach every member. If each of many members sends an event `r` times, about one member
-//! in `eʳ` misses the event. But members also ask each other for missing records from time to time, in a *sync*. Each
-//! sync also contains the events of the last two sync intervals, up to 64 KiB. So a member gets the events that it has
-//! missed, even after a short network failure. One sync is not always enough, because the other member can have missed
-//! the same event. So the next sync goes to a different member.
+//! **Repair.** Gossip does not reach every member. In a big cluster where each member sends an event `r` times, a
+//! member misses it with a probability of about `exp(-r)`. But members also ask each other for missing records from
+//! time to time, in a *sync*. Each sync also contains the events of the last two sync intervals, up to 64 KiB. So a
+//! member gets the events that it has missed, even after a short network failure. One sync is not always enough,
+//! because the other member can have missed the same event. So the next sync goes to a different member.
 //!
 //! **The clock.** Each node has a Lamport clock, which is the highest Lamport time that the node knows. Each received
 //! event can advance the clock, but by at most [`MAX_LAMPORT_STEP`]. So a member that sends a false time cannot move
@@ -87,14 +87,15 @@ use super::{
 /// The number of bytes that a signature and its protobuf fields add to an event.
 const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
-/// The number of consecutive event numbers that a [`Window`] stores. This node refuses events with lower numbers. The
-/// events of one origin can arrive in the wrong order, because they wait in the queues of several members. The window
-/// has room for two full queues: [`MAX_OWN_PENDING`] events at the origin, and [`MAX_PENDING_PER_ORIGIN`] events at
-/// another member.
+/// The size of the anti-replay [`Window`], in event numbers. This node refuses events whose numbers are below the
+/// window. The events of one origin (the node that created them) can arrive in the wrong order, because they wait in
+/// the queues of several members. The window has room for two full queues: [`MAX_OWN_PENDING`] events at the origin,
+/// and [`MAX_PENDING_PER_ORIGIN`] events at another member.
 const WINDOW: u64 = 128;
 
-/// The maximum number of windows for each origin. Each window belongs to one process of the origin. The paragraph
-/// *Restarts* at the top of this file explains why one window is not enough.
+/// The maximum number of replay windows for each origin (a node that creates events). Each window detects the repeated
+/// events of one process of that node. The paragraph *Restarts* at the top of this file explains why one window is not
+/// enough.
 const MAX_PROCESSES: usize = 2;
 
 /// The maximum number of this node's own events in the queue of events to send. At this limit, an application that
@@ -113,8 +114,8 @@ const MAX_PENDING_PER_ORIGIN: usize = 64;
 const MAX_PENDING: usize = 256;
 
 /// The maximum total size of the recent events that this node keeps, in bytes. This node sends them again in each sync.
-/// These events travel on the control stream of a connection. The limit is a quarter of the data that can wait on that
-/// stream. The size of each event includes [`RECENT_OVERHEAD_BYTES`].
+/// These events travel on the control stream of a connection. The limit is a quarter of the bytes that may be queued
+/// for sending on that stream. The size of each event includes [`RECENT_OVERHEAD_BYTES`].
 const MAX_RECENT_BYTES: usize = 64 * 1_024;
 
 /// An estimate of the memory that each recent event needs besides its payload and signature, in bytes.
@@ -124,7 +125,8 @@ const RECENT_OVERHEAD_BYTES: usize = 100;
 const SHARE: usize = 4;
 
 /// The maximum step by which one received Lamport time can advance this node's clock. No real cluster sends so many
-/// events that a clock needs a larger step. A lying member needs a billion lies to move the clock to [`MAX_LAMPORT`].
+/// events that a clock needs a larger step. A malicious member must send a billion false times to move the clock to
+/// [`MAX_LAMPORT`].
 const MAX_LAMPORT_STEP: u64 = 1 << 32;
 
 /// The maximum value of the Lamport clock. The value is so low that additions to the clock never overflow.
@@ -134,7 +136,7 @@ const MAX_LAMPORT: u64 = 1 << 62;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     New,
-    /// This node has already received the event, or it is one of the origin's last events before this node joined.
+    /// This node has already received the event. Events from shortly before this node joined also count as received.
     Copy,
     /// The number or the Lamport time of the event is too low. Or the event comes from a process of the origin that did
     /// not sign the origin's current record.
@@ -143,8 +145,9 @@ enum Class {
     Stranger,
 }
 
-/// Shows which events of one process this node refuses. Bit `i` of `seen` stands for the event number `highest - i`.
-/// The bit is 1 if this node has received that event, or if the event is from before this node joined.
+/// A sliding anti-replay window, which shows which events of one process this node refuses. Bit `i` of `seen` stands
+/// for the event number `highest - i`. The bit is 1 if this node has received that event, or if the event is from
+/// before this node joined.
 #[derive(Debug)]
 struct Window {
     boot: BootId,
@@ -153,8 +156,8 @@ struct Window {
     /// The highest Lamport time of the events that this node has delivered from this process. Times that are too far
     /// ahead of this node's clock do not count.
     delivered: u64,
-    /// This node refuses all events of this process up to this Lamport time. It may have delivered them before, and
-    /// then removed an earlier window of this process.
+    /// This node refuses all events of this process up to this Lamport time, because it may have delivered them
+    /// already. An earlier window of this process would have shown that, but this node may have removed it.
     floor: u64,
 }
 
@@ -229,8 +232,8 @@ impl EventQueue {
         self.pieces.insert((0, self.serial), piece);
     }
 
-    /// Makes room for a new event of another node, `origin`. Returns the event that this function has removed.
-    /// Returns `None` if there was enough room.
+    /// Makes room in the queue for a new event of another node, `origin`. Removes and returns an older event if the
+    /// queue is full or has too many events of `origin`. Otherwise returns `None`.
     fn make_room(&mut self, origin: &NodeId, me: &NodeId) -> Option<Piece> {
         let crowded = if self.count_of(origin) >= MAX_PENDING_PER_ORIGIN {
             origin.clone()
@@ -272,8 +275,9 @@ impl EventQueue {
         others: impl FnOnce(&mut Vec<u8>),
     ) {
         let mut sent = Vec::new();
-        // Limits the credit to the size of one datagram. Otherwise events could fill several datagrams one after the
-        // other.
+        // The credit is the number of bytes that events may use ahead of membership news. It grows with each datagram,
+        // but only up to the size of one. Otherwise events could save up credit and then fill several datagrams in a
+        // row.
         self.credit = (self.credit + max_bytes / SHARE).min(max_bytes);
         self.credit -= self.fill(out, max_bytes, self.credit, &mut sent);
         others(out);
@@ -321,17 +325,19 @@ impl EventQueue {
     }
 }
 
-/// The event state of this node: the clock, the windows of all origins, the events to send, and the recent events.
+/// This node's state for events of applications: the Lamport clock, the anti-replay windows, the events to send, and
+/// the recent events.
 #[derive(Debug, Default)]
 pub(super) struct UserEvents {
     lamport: u64,
     /// The number of this node's last own event.
     number: u64,
-    /// The Lamport time in the first [`EventClock`] that this node has received. If an origin has no window, this node
-    /// refuses its events up to this time. They may come from before this node joined.
+    /// The Lamport time in the first [`EventClock`] that this node has received. If a process has no entry in `windows`
+    /// yet, this node refuses its events up to this time, because they may come from before this node joined.
     floor: Option<u64>,
-    /// The highest value of `delivered` in all windows that this node has removed. This value is never higher than
-    /// `lamport`.
+    /// The highest Lamport time of a delivered event whose window this node has since removed. If a process has no
+    /// window, this node refuses its events up to this time, because they may be repeats. This value is never higher
+    /// than `lamport`.
     forgotten: u64,
     /// The windows of each origin, at most [`MAX_PROCESSES`]. The oldest window comes first.
     windows: BTreeMap<NodeId, Vec<Window>>,
@@ -478,9 +484,9 @@ impl Swim {
         let new = Window::new(event.boot, 0, events.forgotten);
         let window = events.window_or(&event.origin, new);
         window.mark(event.number);
-        // Does not store a Lamport time that is too far ahead of this node's clock. When this node forgets the origin,
-        // the stored time can become the limit for all processes without a window. With such a high limit, this node
-        // would refuse all their events.
+        // Does not store a Lamport time that is too far ahead of this node's clock. When this node removes the window,
+        // `delivered` can become `forgotten`: the time up to which this node refuses the events of all processes
+        // without a window. A false high time would make it refuse all their events.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }
@@ -531,9 +537,9 @@ impl Swim {
         let Some(member) = self.members.get(from).filter(|_| *from != self.id) else {
             return;
         };
-        // Adds a window only for the member's current process, which signed the stored record. This node needs the
-        // window of that process to recognize old events. A window for any other process could displace it, because an
-        // origin has at most `MAX_PROCESSES` windows.
+        // Adds an anti-replay window only for the member's current process, which signed the stored record. This node
+        // needs the window of that process to recognize old events. A window for any other process could displace it,
+        // because an origin has at most `MAX_PROCESSES` windows.
         let boot = member.record.record.boot;
         let events = &mut self.user_events;
         if boot.0[..] == clock.boot {

@@ -1,10 +1,10 @@
-//! Cases. A case explains to operators why a member is or was suspect or dead. No decision of this node depends on a
-//! case.
+//! Keeps the history of each suspicion, called a *case*. A case explains to operators why a member is or was suspect or
+//! dead. No decision of this node depends on a case.
 //!
 //! Each suspicion has a case. The case contains the accusations against the suspect, and this node's own probes of the
-//! suspect. It also shows which accusations shortened the suspicion. If the suspect has just answered over the
-//! connection, reports of its death have no effect. The case counts these reports. When the suspicion ends, the case
-//! also stores the outcome, this node's health score and the evidence from the connection.
+//! suspect. It also shows which accusations shortened the suspicion. And it counts the reports of the suspect's death
+//! that had no effect, because the suspect had just answered over its connection to this node. When the suspicion ends,
+//! the case also stores the outcome, this node's health score and the evidence from the connection.
 //!
 //! This node keeps the latest case of each member, even after the end of the suspicion. It also keeps one older case:
 //! the last one that ended in the member's death.
@@ -50,7 +50,8 @@ pub struct Explanation {
     pub since: Instant,
     /// The incarnation, which is the version number of the member's record.
     pub incarnation: u64,
-    /// What this node's connections to the member show: the last answer of the member, and the last doubts.
+    /// What this node's connections to the member show: the member's last answer, and the last signs that it may be
+    /// dead.
     pub evidence: Evidence,
     /// This node's own health score now. 0 is healthy, and a higher score is worse.
     pub health_score: u32,
@@ -65,7 +66,8 @@ pub struct Explanation {
     pub last_death: Option<Case>,
 }
 
-/// What the connections to a member show. This is the last answer of the member, and the last [`Doubt`]s about it.
+/// What this node's connections to a member show: the member's last answer, and the last signs that it may be dead
+/// ([`Doubt`]s).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Evidence {
     /// The latest time at which the member's reactor thread was certainly running. This node learns the time from the
@@ -89,7 +91,7 @@ pub struct Case {
     /// The duration of the suspicion if no other member accuses the suspect.
     pub longest: Duration,
     /// How many further accusers are necessary to shorten the suspicion to `shortest`. The number is 0 if the cluster
-    /// is too small or too large for this rule.
+    /// is so small or so large that this node does not wait for further accusers.
     pub wanted: usize,
     /// The first accusations, at most [`MAX_CASE_ACCUSATIONS`]. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
@@ -150,7 +152,7 @@ pub struct Verdict {
     pub ending: Ending,
     /// This node's own health score when the suspicion ended.
     pub health_score: u32,
-    /// The last answer and the last doubts before the suspicion ended.
+    /// What the connections to the suspect showed when the suspicion ended.
     pub evidence: Evidence,
 }
 

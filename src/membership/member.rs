@@ -48,13 +48,14 @@ pub(super) struct Rare {
     pub(super) forced: Option<Box<ForcedLeave>>,
     /// The time of the last doubt of each kind. A doubt is a sign on a connection that the member may be dead.
     doubts: Option<Box<Doubts>>,
-    /// The time when this node last used all ways to probe the member: datagram, helpers and connection.
+    /// The time of the last *hasty* probe, which pings the member directly, through other members and over the
+    /// connection, all at once.
     pub(super) hurried_at: Option<Instant>,
     /// The time when this node last told the member about an accusation that this node does not believe. The member can
     /// then prove that it is alive.
     pub(super) warned_at: Option<Instant>,
-    /// The time when this node last corrected accusations by the member. A correction tells the member that the accused
-    /// node is already dead or has left.
+    /// The time when this node last told this member that a node which it accuses is already dead or has left. This
+    /// node uses the time to limit the rate of such corrections.
     pub(super) corrected_at: Option<Instant>,
     /// Another member whose record contains the same gossip address as this member's record.
     pub(super) contested_by: Option<NodeId>,
@@ -64,14 +65,15 @@ pub(super) struct Rare {
     /// True after the member's host has reported a closed port, until the member answers.
     is_refused: bool,
     refutations: DecayingCount,
-    /// The number of probes that the member failed in a row without becoming suspect.
+    /// The number of probes that the member failed in a row without becoming suspect. Each recent refutation allows one
+    /// such failure.
     pub(super) failed_in_row: u32,
     /// The number of recent false alarms: suspicions that the member began and the accused members refuted.
     false_alarms: DecayingCount,
 }
 
-/// The earlier processes of a member that has restarted. If all nodes of a cluster restart, each member needs this
-/// data, so this type is small.
+/// What this node remembers about the earlier processes of a member that has restarted. Keep this type small: after a
+/// restart of all other nodes, every entry of the member table has one.
 #[derive(Debug, Default)]
 pub(super) struct Past {
     /// The process that the current process has replaced. If a newer record of the replaced process arrives, both
@@ -111,8 +113,9 @@ impl DecayingCount {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) record: Arc<VerifiedRecord>,
-    /// A copy of the last 8 bytes of the record's signature, for [`mark`](Self::mark). A sync needs the marks of all
-    /// members. Without the copy, it would spend most of its time following pointers to thousands of signatures.
+    /// A copy of the last 8 bytes of the record's signature, from which [`mark`](Self::mark) makes a fingerprint of
+    /// this member. A sync needs the fingerprints of all members. Without the copy, a sync would spend most of its time
+    /// following pointers to thousands of signatures.
     signature_end: u64,
     pub(super) belief: Belief,
     /// The time when `belief` last changed.
@@ -121,10 +124,10 @@ pub(super) struct Member {
     answered_at: Option<Instant>,
     rare: Option<Box<Rare>>,
     past: Option<Box<Past>>,
-    /// True if the member had already died or left when this node first heard of the member. This node does not report
-    /// such a member to other members. Otherwise the members would repeat this report to each other forever.
+    /// True if the member had already died or left when this node first heard of the member. This node does not pass on
+    /// the tombstone of such a member. Otherwise the nodes would send it to each other forever.
     pub(super) hearsay: bool,
-    /// True if a handshake proved that the process in the member's record is running.
+    /// True if this node has had a TLS handshake with the process whose boot id is in `record`.
     pub(super) is_proven: bool,
 }
 
@@ -223,8 +226,8 @@ impl Member {
         self.rare.get_or_insert_default()
     }
 
-    /// Returns the data about earlier processes of this member. Returns `None` if the current process has not replaced
-    /// the process `boot`.
+    /// Returns the data about earlier processes of this member, but only if `boot` is the boot id of the process that
+    /// the current one has replaced.
     pub(super) fn past_of(&mut self, boot: BootId) -> Option<&mut Past> {
         let past = self.past.as_deref_mut();
         past.filter(|past| past.superseded == Some(boot))
@@ -251,11 +254,11 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // Marks the process of the stored record as replaced, but only if the other process is probably newer. There
-        // are two cases in which the other process can be the older one:
+        // Marks the process of the stored record as replaced, but only if the process of the incoming record is
+        // probably newer. That process can be the older one in two cases:
         //
-        // - Its record says that the member has left. The last record of an old process can arrive late.
-        // - This node had a handshake with the process of the stored record, but not with the other process.
+        // - The incoming record says that the member has left. The last record of an old process can arrive late.
+        // - This node had a handshake with the process of the stored record, but not with that of the incoming record.
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);
         }
@@ -280,8 +283,8 @@ impl Member {
 
     // ---- evidence
 
-    /// Notes that the member's reactor thread answered at the time `at`. If the answer is newer than all doubts about
-    /// the member, it clears them.
+    /// Notes that the member's reactor thread answered at the time `at`. If the answer is newer than all doubts (signs
+    /// on the connection that the member may be dead), the doubts no longer count.
     pub(super) fn note_answer(&mut self, at: Instant) {
         self.answered_at = self.answered_at.max(Some(at));
         if self.last_doubt_at().is_none_or(|doubt_at| doubt_at < at) {
@@ -332,7 +335,7 @@ impl Member {
         }
     }
 
-    /// Returns true if this node has had a connection to the member, or has tried in vain to connect.
+    /// Returns true if this node has had a connection to the member, or if an attempt to connect has failed.
     pub(super) fn has_evidence(&self) -> bool {
         self.answered_at.is_some() || self.last_doubt_at().is_some()
     }

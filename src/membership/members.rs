@@ -27,12 +27,12 @@ use super::{
     suspicion::Suspicion,
 };
 
-/// The maximum number of members in a small table. In a small table, `choose` looks at one member after the other. In a
-/// larger table, `choose` first tries random members.
+/// Up to this number of members, `choose` scans the whole table to pick random members. With more members, it first
+/// tries random sampling.
 const MAX_SMALL_TABLE: usize = 64;
 
-/// The maximum number of members that one search in the probe order looks at. If the search finds no suitable member
-/// among them, this node tries again later. That is rare, even if only a few percent of all members are suitable.
+/// The maximum number of members that `next_to_probe` or `choose` scans for one that passes the caller's filter. If
+/// none of them passes, this node tries again later. That is rare, even if only a few percent of all members pass.
 const MAX_LOOKS: usize = 1_024;
 
 /// All members, including this node.
@@ -49,7 +49,7 @@ pub(super) struct Members {
     next: usize,
     live: usize,
     alive: usize,
-    /// The changed or removed members that `poll_changed` has not returned yet.
+    /// The changed or removed members that `Swim::poll_changed` has not returned yet.
     pub(super) changed: BTreeSet<NodeId>,
     /// How many times this node has read a slot, which is a member's place in the table. A test checks that this number
     /// does not grow with the square of the table size.
@@ -278,9 +278,8 @@ impl Members {
     }
 }
 
-/// Hashes a node id without a secret key. A secret key would prevent attacks with many names that have the same hash.
-/// That protection is unnecessary here, because the cluster's certificate authority assigns the names and the table has
-/// a size limit.
+/// Hashes a node id without a secret key. A secret key would prevent hash flooding (HashDoS). That protection is
+/// unnecessary here, because the cluster's certificate authority assigns the names and the table has a size limit.
 pub(super) fn hash(node: &NodeId) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(node)
 }

@@ -71,7 +71,8 @@ const KIND_FORCED_LEAVE: u32 = 3;
 /// The content of one datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The step of the failure detector, such as a ping. [`Body::Gossip`] if the message contains only news.
+    /// The part of the message that belongs to a probe, such as a ping. [`Body::Gossip`] if the message contains only
+    /// news.
     pub body: Body,
     /// Statements of members about other members.
     pub statements: Vec<Statement>,
@@ -83,7 +84,8 @@ pub struct Message {
     pub certificates: Vec<Vec<u8>>,
 }
 
-/// A step of the failure detector.
+/// The part of a message that belongs to a probe of the failure detector: a ping, a request for an indirect ping, or an
+/// answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
     /// Asks `target` to answer. The ping contains the target's name, because the target's address may now belong to
@@ -94,7 +96,8 @@ pub enum Body {
         /// The node that must answer.
         target: NodeId,
     },
-    /// Asks a helper to ping `target` for the sender of this message.
+    /// Asks the receiver, called the *helper*, to ping `target` for the sender of this message. This is SWIM's indirect
+    /// probe.
     PingReq {
         /// The number that the answer repeats.
         seq: u32,
@@ -169,7 +172,8 @@ pub struct ForcedLeave {
 }
 
 impl ForcedLeave {
-    /// Returns the encoded statement without its signature. The issuer signs a fixed text, followed by these bytes.
+    /// Returns the encoded statement without its signature. The issuer signs these bytes, with a fixed prefix for
+    /// domain separation.
     pub fn signed_bytes(&self) -> Vec<u8> {
         self.to_wire(Vec::new()).encode_to_vec()
     }
@@ -299,7 +303,7 @@ pub(super) fn encode_body(body: &Body) -> Vec<u8> {
 }
 
 /// Encodes a statement as a field of a message. If the accuser is `sender`, this function leaves out the accuser's
-/// name, because the receiver knows the sender. Such an accusation is about a third smaller.
+/// name, because the receiver knows the sender. This makes the accusation about a third smaller.
 pub(super) fn encode_statement(sender: Option<&NodeId>, statement: &Statement) -> Vec<u8> {
     let (kind, accusation) = match statement {
         Statement::Suspect(accusation) => (KIND_SUSPECT, accusation),

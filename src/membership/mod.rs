@@ -123,17 +123,19 @@ pub use message::{
 };
 pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
 
-/// The average number of members that immediately probe a slow member. The other members also notice that the member is
-/// slow, but start no immediate probe. With the `lan` profile, three failed probes shorten the suspicion to its minimum
-/// time: one member accuses the slow member, and two confirm the accusation.
+/// If a member is slow to answer on its connections, all its peers notice this. On average, only this many of them
+/// probe the member immediately. Three are enough, because with the `lan` profile, three failed probes shorten the
+/// suspicion to its minimum time: one member accuses the slow member, and two confirm the accusation.
 const DOUBT_ASKERS: usize = 3;
 
-/// The number of members that usually have a connection to a member of a large cluster.
+/// In a large cluster, each member usually has connections to about this many others. Only they can notice on a
+/// connection that the member is slow.
 const WATCHERS: usize = 8;
 
-/// If members answer this many consecutive probes only over connections, [`Swim::is_gossip_blocked`] returns `true`. A
-/// lower number would cause false reports for two reasons. Datagrams can get lost by chance. And in a small cluster,
-/// several consecutive probes can go to the same member. Then perhaps only the host of this member blocks gossip.
+/// If this many consecutive probes get an answer only over QUIC, and none by gossip datagram,
+/// [`Swim::is_gossip_blocked`] returns `true`. A lower number would cause false reports for two reasons. Datagrams can
+/// get lost by chance. And in a small cluster, several consecutive probes can go to the same member. Then perhaps only
+/// the host of this member blocks gossip.
 const MIN_UNHEARD: u32 = 5;
 
 /// The maximum number of timers that fire in one `handle_timeout` call. The other due timers fire in the next call.
@@ -167,8 +169,9 @@ pub struct Swim {
     sync_after_signing: Option<NodeId>,
     /// The time when this node last sent news to random members.
     gossiped_at: Option<Instant>,
-    /// The time when `introduce` last handled a member with a new certificate in a large cluster. If the next such
-    /// member comes too soon after this time, this node does not spread its record by gossip.
+    /// The time when this node, in a large cluster, last learnt of a new member or of a member's new certificate.
+    /// Gossip has little room for certificates. So if the next such record comes soon after this time, `introduce` does
+    /// not gossip it, and the other members get it in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
@@ -190,7 +193,7 @@ pub struct Swim {
     cases: Cases,
     /// The time when this node last received anything from another member, by datagram or over a connection.
     heard_at: Option<Instant>,
-    /// The number of consecutive probes that members answered only over connections. An answer by datagram resets this
+    /// The number of consecutive probes that members answered only over QUIC. An answer by gossip datagram resets this
     /// number to 0.
     unheard: u32,
     /// Shows how slow or unreliable this node itself seems to be. 0 is healthy, and a higher score is worse.
@@ -261,9 +264,9 @@ impl Swim {
 
     // ---- inputs from members
 
-    /// Handles the message from one datagram. The caller has checked the datagram's seal, which proves that `from` sent
-    /// the datagram. The caller has also verified the signatures of the records in the message. `records` contains the
-    /// valid records, in any order.
+    /// Handles the message from one datagram. The caller has decrypted and authenticated the datagram, which proves
+    /// that `from` sent the datagram. The caller has also verified the signatures of the records in the message.
+    /// `records` contains the valid records, in any order.
     ///
     /// This node always answers to the address in the sender's record, and not to the source address of the datagram.
     /// Otherwise a false source address could make this node send datagrams to other hosts.
@@ -315,8 +318,8 @@ impl Swim {
     /// member in the view of `from`. The effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
-    /// - Suspect or dead: this node begins or shortens a suspicion. If this node does not know a dead member yet, it
-    ///   only stores that member as dead.
+    /// - Suspect or dead: this node begins or shortens a suspicion. But if the entry says "dead" and the member is new
+    ///   to this node, this node only stores a tombstone.
     /// - Left: the member has left if its own record says so. Otherwise the entry counts as "dead".
     pub fn handle_sync(&mut self, now: Instant, from: &NodeId, entries: Vec<SyncEntry>) {
         let known = self.members.live();
@@ -512,9 +515,9 @@ impl Swim {
             if let Some(suspicion) = member.suspicion_mut() {
                 let before = suspicion.deadline();
                 suspicion.is_refused = true;
-                // Sets the timer only if this report has changed the end of the suspicion. The end can already be in
-                // the past. The timer then fires immediately and can start a probe. So without this check, each further
-                // report of the closed port could start another probe.
+                // Resets the suspicion's timer only if this report of a closed port has changed the deadline. The
+                // deadline can already be in the past. The timer then fires immediately and can start a probe. So
+                // without this check, each further report of the closed port could start another probe.
                 if suspicion.deadline() != before {
                     self.plan_verdict(now, node);
                 }
@@ -539,9 +542,10 @@ impl Swim {
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // If a member is slow, all other members notice this at the same time. If all of them probed the slow member,
-        // one lost answer would be enough to begin a suspicion. So only a few random members start a probe. This also
-        // limits the number of probes. In a large cluster, only the few members that have a connection notice anything.
+        // If a member is slow, all other members notice this at the same time. If all of them probed the slow member, a
+        // lost answer to any one of these many probes would begin a suspicion. So only a few random members start a
+        // probe. This also limits the number of probes. In a large cluster, only the few members that have a connection
+        // notice anything.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {
@@ -634,8 +638,8 @@ impl Swim {
     /// This function removes the whole table entry. It does not mark the member as dead or left, because this node
     /// would then report that status to other members. Those members may still accept the removed member.
     ///
-    /// Returns `false` if the member was unknown or had left. Also returns `false` if this node knew only from other
-    /// members that the member was dead. In all other cases, returns `true`.
+    /// Returns `true` if the member was alive or suspect, or if this node had itself seen it die. Returns `false` if
+    /// the member was unknown, had left, or was already dead when this node first heard of it.
     pub fn expel(&mut self, now: Instant, node: &NodeId) -> bool {
         let Some(member) = self.members.get(node).filter(|_| *node != self.id) else {
             return false;
@@ -730,8 +734,8 @@ impl Swim {
         &self.strain
     }
 
-    /// Returns whether members answer this node's probes only over connections. In that case, this host or the other
-    /// hosts probably block the gossip port.
+    /// Returns whether members answer this node's probes only over QUIC, and never by gossip datagram. In that case,
+    /// this host or the other hosts probably block the gossip port.
     pub fn is_gossip_blocked(&self) -> bool {
         self.unheard >= MIN_UNHEARD
     }
@@ -769,8 +773,8 @@ impl Swim {
             let late = now.saturating_duration_since(due.max(looked_at));
             if self.config.rules.own {
                 self.strain.note(now, late);
-                // After a pause that is longer than the probe time-out, a probe can fail although its target answered
-                // in time. `on_late` prevents this.
+                // After this process was paused for longer than the probe time-out, a probe can fail although its
+                // target answered in time. `on_late` prevents this.
                 if late > self.config.probe_timeout {
                     self.on_late(now, late);
                 }
@@ -811,8 +815,8 @@ impl Swim {
         self.worsen_health(1);
         log::debug!(target: "swim", late:? = late; "this process stood still");
         for target in self.abandon_probes() {
-            // Plans a check of the target. When the timer fires, `on_check` probes the target only if there is a
-            // special reason, such as a suspicion. Otherwise the target waits for its next regular probe.
+            // Plans a replacement for the abandoned probe. When the timer fires, `on_check` probes the target only if
+            // there is a special reason, such as a suspicion. Otherwise the target waits for its next regular probe.
             let soon = self.rng.between(Duration::ZERO, self.config.probe_interval);
             self.timers.set(Timer::Check(target), now + soon);
         }

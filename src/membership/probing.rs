@@ -20,9 +20,9 @@
 //! Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many hasty
 //! checks.
 //!
-//! If the member's port is closed, a hasty check takes less time than a regular probe. But each answer has as much
-//! time as in a regular probe, because all pings of the check start at the same time. A closed port also means that
-//! the check usually needs no helpers: the other members notice the closed port on their own connections.
+//! If the member's port is closed, a hasty check ends sooner than a regular probe. This node still waits as long for
+//! the answer to each ping, because all pings of the check start at the same time. A closed port also means that the
+//! check usually needs no helpers: the other members notice the closed port on their own connections.
 //!
 //! **Patience.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
 //! a member one additional probe, up to four, before it becomes a suspect again. These probes follow each other
@@ -280,8 +280,9 @@ impl Swim {
             Belief::Left => (false, false),
         };
         if accuse_again {
-            // Too few members have confirmed the suspicion, so this node sends its accusation again. If a member has
-            // newer information about the suspect, that member answers with a correction.
+            // The member is still a suspect after this node's failed probe, because too few others have confirmed the
+            // suspicion. So this node sends its accusation again. A receiver that has newer information about the
+            // suspect sends that information back.
             self.accuse(now, &node);
         }
         if wanted && is_doubtful {
@@ -318,8 +319,9 @@ impl Swim {
         }
     }
 
-    /// Plans a hasty check, which uses the datagram, the helpers and the connection at the same time. Each member
-    /// gets at most one hasty check in each probe interval. Otherwise other members could cause many hasty checks.
+    /// Plans a *hasty check*: a probe that pings `node` directly, through other members and over the connection, all at
+    /// once. Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many
+    /// hasty checks.
     pub(super) fn ask_soon(&mut self, now: Instant, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -329,8 +331,9 @@ impl Swim {
         self.check_by(at, node);
     }
 
-    /// Returns the earliest time for the next hasty check of `node`. A hasty check uses the datagram, the helpers and
-    /// the connection at the same time. Returns `None` if `node` has not had a hasty check yet.
+    /// Returns the earliest time for the next hasty check of `node`. A hasty check is a probe that pings `node`
+    /// directly, through other members and over the connection, all at once. Returns `None` if `node` has not had a
+    /// hasty check yet.
     pub(super) fn may_hurry_at(&self, node: &NodeId) -> Option<Instant> {
         let hurried_at = self.members.get(node)?.rare().hurried_at?;
         Some(hurried_at + self.config.probe_interval)
@@ -338,8 +341,8 @@ impl Swim {
 
     // ---- probes
 
-    /// Makes a hasty check, which uses the datagram, the helpers and the connection at the same time. If a probe of
-    /// `node` is already running, this function turns that probe into a hasty check.
+    /// Starts a *hasty check*: a probe that pings `node` directly, through other members and over the connection, all
+    /// at once. If a probe of `node` is already running, this function turns that probe into a hasty check.
     pub(super) fn ask_at_once(&mut self, now: Instant, node: &NodeId) {
         if !self.probes.is_probing(node) {
             if !self.may_check(now, node) {
@@ -399,9 +402,9 @@ impl Swim {
         let seq = self.probes.next_seq();
         let interval = self.config.probe_interval;
         let longest = match self.is_probed_by_all(&target) {
-            // Another member has already accused the target, so this node's own health is not the reason for the
-            // silence. The health score therefore does not extend this probe. The probe lasts as long as the shortest
-            // suspicion.
+            // A node that seems slow itself normally waits longer for answers. But another member has already accused
+            // the target, so this node is not the reason for the silence, and does not wait longer. The probe lasts as
+            // long as the shortest suspicion.
             true => interval + self.slack(),
             false => self.scaled(interval),
         };
@@ -432,9 +435,9 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // If the target's port is closed, the other members notice the closed port on their own connections. They
-        // then probe the target themselves, so this node asks no helpers. But a very small cluster has too few other
-        // members for this. In that case, this node asks helpers anyway.
+        // If the target's port is closed, the other members notice the closed port on their own connections. They then
+        // probe the target themselves, so this node asks no helpers. But a very small cluster has too few other members
+        // to confirm a suspicion. There, this node asks helpers anyway.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let wanted = if (is_refused && others_confirm) || self.is_probed_by_all(&target) {
@@ -535,8 +538,8 @@ impl Swim {
         //
         // - The cluster is large, and this node has never had a connection to the member. A new member may not know
         //   this node yet, and then does not answer. So only the members that are connected to it begin a suspicion.
-        //   This rule ends after the time `tombstone`, because by then those members may have forgotten a member that
-        //   died.
+        //   This exception ends when the member has been alive in this node's table for `config.tombstone`. If it has
+        //   died, the connected members may have forgotten it by then, and nobody else would accuse it.
         // - This node is still joining and has not lost its connection to the member. The member may just be busy with
         //   other new nodes.
         let is_new = now < member.since + self.config.tombstone;
@@ -545,7 +548,7 @@ impl Swim {
             return;
         }
         // If the member has a newer record than at the start of the probe, the failure does not count. But other
-        // members may already suspect the member again. So this node plans another probe.
+        // members may already suspect that newer record too. So this node plans another probe.
         let is_outdated = member.incarnation() != probe.incarnation;
         let status = member.status();
         let may_be_tried_again = rules.own && !is_outdated && member.is_alive();
