@@ -27,7 +27,7 @@ pub(crate) fn full_name(node: &NodeId, cluster: &ClusterName) -> String {
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::from((ip, addr.port())),
-        // Returns `addr` itself, because the result of `to_canonical` has no scope id.
+        // Returns `addr` unchanged. Rebuilding it from the `IpAddr` would lose its IPv6 scope id.
         IpAddr::V6(_) => addr,
     }
 }

@@ -11,7 +11,7 @@
 //! **Restarts.** Each process of a node has its own boot id. After a restart, a new process replaces the old process.
 //! If the old process then signs a newer record, two running processes use the same name. This node then reports a
 //! conflict once. A record that another member passes on does not always show which process is newer. So this node
-//! trusts a handshake with a process more than such a record.
+//! trusts a process with which it has had a handshake more than a process that it knows only from such a record.
 //!
 //! **Limits.** A lying member can invent incarnations. Three limits keep incarnations so low that each member can
 //! always sign a higher one:
@@ -72,9 +72,9 @@ const MAX_STATEMENT_STEP: u64 = 1 << 20;
 /// members.
 const LEAVE_FANOUT: usize = 32;
 
-/// After this number of competing records from one other process, this node reports a name conflict. A competing record
-/// has this node's name, and is at least as new as this node's own record. If the other process has already ended,
-/// fewer such records arrive.
+/// This node reports a name conflict after this many competing records from one other process. A competing record has
+/// this node's name, and is at least as new as this node's own record. A process that has already ended leaves fewer
+/// such records behind, so a restart is not mistaken for a conflict.
 pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 
 /// After a name conflict, this node waits for this time before it again signs a newer record than the other process.
@@ -127,14 +127,14 @@ impl Swim {
         self.want_above(incarnation);
     }
 
-    /// Requests a signature for the record in `desired`, with a version number above `incarnation`. `incarnation` must
-    /// not be lower than the version number of this node's current record.
+    /// Asks the caller to sign `desired`, the next record of this node, with a version number above `incarnation`.
+    /// `incarnation` must not be lower than the version number of this node's current record.
     pub(super) fn want_above(&mut self, incarnation: u64) {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
         } else if self.signing {
-            // An unfinished `Action::Sign` can already use this incarnation for older content. So the new content gets
-            // the next incarnation.
+            // The caller may still be signing older content with this incarnation. Two different records must not share
+            // an incarnation, so the new content gets the next one.
             self.desired.incarnation = self.desired.incarnation.saturating_add(1);
         }
         if !self.signing {
@@ -149,10 +149,9 @@ impl Swim {
             self.spread_own_again(now);
             return;
         }
-        // Answers even if the incarnation of `claim` is much higher than that of this node's record. (`on_accused`
-        // ignores such a high incarnation.) The received record has a valid signature of this node, so it probably
-        // comes from an earlier process. This node may have restarted with incarnation 1, and must now sign a higher
-        // incarnation than that process.
+        // `claim` has a valid signature of this node, so it probably comes from an earlier process of this node. This
+        // process may have started again at incarnation 1, and must overtake that record. So, unlike in `on_accused`,
+        // there is no limit on how much higher the incarnation of `claim` may be.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -169,10 +168,11 @@ impl Swim {
         self.refute(claim.incarnation);
     }
 
-    /// Counts how often another process with this node's name signs a higher incarnation than this node. Returns
-    /// whether this node may now sign an even higher one. The count shows whether the other process still runs. An
-    /// ended process leaves at most one or two such records, but a running process outbids each new record of this
-    /// node.
+    /// Counts the competing records of a *rival*, which is another process with this node's name. Returns whether this
+    /// node may now answer `claim` by signing a record with a higher incarnation.
+    ///
+    /// The count shows whether the rival still runs. An ended process leaves at most one or two such records behind,
+    /// but a running process answers each new record of this node with a higher incarnation.
     fn may_answer_rival(&mut self, now: Instant, claim: &Record) -> bool {
         let rival = match &mut self.rival {
             Some(rival) if rival.boot == claim.boot => rival,
@@ -250,14 +250,16 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // The member was removed, and this record is not newer than its last one. If the sender reports the member
-            // as alive, this node stores the member as dead and probes it. The member may really be alive:
+            // This node has removed the member from its table, and this record is not newer than the last one that it
+            // had. If the sender reports the member as alive, this node adds the member as dead and probes it. The
+            // member may really be alive:
             //
             // - After a long network failure, two members may have forgotten each other.
             // - The member may have restarted without its state directory, and so with a low incarnation.
             //
-            // Without the probe, this node would reject the record for up to an hour. But an older record of the same
-            // process gets no probe, because the member may have left after it signed that record.
+            // Without the probe, this node would reject the record for up to an hour. One case gets no probe: the
+            // record comes from the same process as the last known record, but is older. That process may have left the
+            // cluster since.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -313,8 +315,8 @@ impl Swim {
         }
     }
 
-    /// Clears the doubts about a member that has answered. If another live member has the same address, this function
-    /// reports a conflict.
+    /// Handles an answer from `node`: clears the signs that it may be dead. If another live member has claimed the
+    /// gossip address of `node`, reports an address conflict.
     pub(super) fn clear_doubts(&mut self, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -350,8 +352,8 @@ impl Swim {
             Source::Connection if same && hearsay && !record.record.left => {
                 self.on_back(now, node);
             }
-            // Starts a sync with the member. The sync shows the member what this node has stored about it, so the
-            // member can then sign a newer record.
+            // The member is connected, but this node does not consider it alive, or has stored a different record of
+            // it. A sync shows the member what this node has stored, so that the member can sign a newer record.
             Source::Connection if doubted || !same => {
                 self.actions.push_back(Action::Sync { with: node.clone() });
             }
@@ -398,7 +400,7 @@ impl Swim {
             return;
         };
         member.is_proven |= source == Source::Connection;
-        // Clears the doubts, because they concern the old record.
+        // Clears the signs that the member may be dead, because they concern its old record.
         member.clear_doubts();
         member.drop_forced();
         member.hearsay = hearsay && claim.left;
@@ -558,14 +560,15 @@ impl Swim {
                 return;
             }
             self.suspect(now, &node, from.clone(), true);
-            // Notes that the accusation came in a sync. The sender may repeat an old accusation that the member has
-            // already refuted. If the member refutes it again, this does not count as a false alarm by the sender.
+            // Notes that the accusation came in a sync, where the sender may only repeat an old accusation that the
+            // member has already refuted. So if the member proves to be alive, this node does not blame the sender for
+            // a false alarm.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
         }
-        // Skips `condemn` if the rule `own` is off, because `condemn` would then immediately declare the member
-        // dead. A report in a sync is not enough for that.
+        // The sender reports the member as dead or left, so `condemn` shortens the suspicion. With `rules.own` off,
+        // `condemn` would declare the member dead at once, and a report in a sync is not enough for that.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

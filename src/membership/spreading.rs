@@ -1,8 +1,8 @@
 //! Spreading: this node sends its news to the other members.
 //!
-//! A piece of news is a record or a statement about a member. New pieces wait in a queue. Each datagram to a member
-//! contains as much news from the queue as fits. While the queue contains news, this node also runs *rounds of gossip*.
-//! In each round, a few random members get a datagram.
+//! A piece of news is a member's record, or a *statement* that a member is suspect, dead or forced out. New pieces wait
+//! in a queue. Each datagram to a member contains as much news from the queue as fits. While the queue contains news,
+//! this node also runs *rounds of gossip*. In each round, a few random members get a datagram.
 //!
 //! **Order.** For each member, the queue contains at most one record and one statement. A new piece replaces the
 //! older piece of the same kind. This node sends each piece a limited number of times. The pieces with the fewest
@@ -79,8 +79,8 @@ struct Piece {
 #[derive(Debug, Default)]
 pub(super) struct NewsQueue {
     pieces: BTreeMap<Rank, Piece>,
-    /// Finds the rank of a piece by the name of its member. A tree of names would need twice as much memory as this
-    /// table.
+    /// An index into `pieces`: finds the rank of a piece by the hash of its member's name. A `BTreeMap` with the names
+    /// as keys would need twice as much memory.
     ranks: HashTable<Rank>,
     serial: u64,
 }
@@ -154,7 +154,8 @@ impl NewsQueue {
     /// Appends news to the datagram `out`, which can have up to `max_bytes`. Returns the number of appended pieces.
     /// Each piece leaves the queue after `max_transmits` transmissions.
     fn fill(&mut self, out: &mut Vec<u8>, max_bytes: usize, max_transmits: u32) -> usize {
-        // The number of statements starts at 1, because `send` can already have added one statement to the datagram.
+        // `statements` starts at 1, because `Swim::send` may already have put a statement about the receiver into
+        // `out`.
         let (mut records, mut statements, mut passed_over) = (0, 1, 0);
         let mut taken = Vec::new();
         for (rank, piece) in &self.pieces {
@@ -233,8 +234,9 @@ impl Swim {
     /// from a handshake. This node therefore sends the certificate with the record, if both fit into one datagram. Such
     /// news is large, so it waits behind other news and is sent half as often.
     ///
-    /// A datagram has room for only one such member, but a sync carries many. So if the previous such member came less
-    /// than a probe interval ago, this node does not gossip the record. The other members then get it in a sync.
+    /// A datagram has room for only one record with its certificate, but a sync carries many. So in a large cluster,
+    /// this node does not gossip the record if the previous record with a new certificate arrived less than a probe
+    /// interval ago. The other members then get the record in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -309,8 +311,8 @@ impl Swim {
 
     pub(super) fn on_gossip_turn(&mut self, now: Instant) {
         if self.members.live() <= 1 {
-            // No other live member is left, so this node drops all events in the queue. Otherwise a full queue would
-            // refuse new events of this node.
+            // No other live member is left, so nobody can receive the queued events of applications. Drops them,
+            // because a full queue would refuse new events.
             self.user_events.queue.pieces.clear();
         }
         if !self.has_news() {
@@ -322,7 +324,8 @@ impl Swim {
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;
-            // Skips a member with a closed port. No process there receives the news, but the news would count as sent.
+            // Skips a member whose host has reported a closed port (ICMP). No process there would receive the news, but
+            // each piece would use up one of its limited transmissions.
             !member.is_refused() && (member.is_live() || is_newly_dead)
         });
         // No member is left that can receive news, so the rounds of gossip stop. The next member that joins starts
@@ -340,9 +343,10 @@ impl Swim {
         }
     }
 
-    /// Makes a pause between rounds of gossip or between syncs longer if the cluster is large and the host is busy. If
-    /// hundreds of nodes join on one host, each datagram and each sync takes processor time away from the seed node
-    /// through which they join. With longer pauses, fewer datagrams and syncs carry the same news.
+    /// Returns `pause`, made longer if the cluster is large and this host is short of CPU time. `pause` is the time
+    /// between two rounds of gossip or two syncs. If hundreds of nodes join on one host, their datagrams and syncs take
+    /// CPU time away from the seed node that they all need. With longer pauses, fewer datagrams and syncs carry the
+    /// same news.
     fn stretched(&self, pause: Duration) -> Duration {
         match self.is_large() {
             true => self.strain.longer(pause),
@@ -361,8 +365,8 @@ impl Swim {
         }
     }
 
-    /// Sends a message to a member, together with as much news as fits. If this node considers the member suspect,
-    /// dead or forced out, the message also says so. This rule is called Buddy in Lifeguard.
+    /// Sends a message to a member, together with as much news as fits. If this node considers the member suspect, dead
+    /// or forced out, the message also says so. The Lifeguard paper calls this the "Buddy System".
     pub(super) fn send(&mut self, to: &NodeId, body: &Body) {
         let Some(member) = self.members.get(to) else {
             return;
@@ -384,7 +388,8 @@ impl Swim {
                 payload.extend(statement);
             }
         }
-        // Adds no news if the member is probably gone, because the news would count as sent.
+        // Adds no news if the receiver is probably gone, because each piece would waste one of its limited
+        // transmissions.
         if !is_gone {
             let max_transmits = self.config.retransmits(self.members.live());
             let max_bytes = self.config.max_payload_bytes;
@@ -471,14 +476,14 @@ impl Swim {
         self.members.iter().map(Member::mark).collect()
     }
 
-    /// Returns all entries that this node sends in a sync to the member `with`, if `with` knows none of them.
+    /// Returns the entries for a full sync with the member `with`, as if that member knew none of them yet.
     pub fn sync_entries(&self, with: Option<&NodeId>) -> Vec<SyncEntry> {
         self.missing_entries(with, Vec::new()).0
     }
 
-    /// Returns the entries that the member `with` does not know. `marks` are the [`marks`](Self::marks) of that member.
-    /// The second result is true if `marks` contains a mark that this node does not have. This node can then learn
-    /// something from `with`.
+    /// Returns the entries that the member `with` does not know. `marks` are the fingerprints of the entries that
+    /// `with` has; see [`marks`](Self::marks). The returned flag is true if this node lacks one of those entries, and
+    /// so can learn something from `with`.
     ///
     /// The result does not contain members that had already died or left when this node first heard of them. The only
     /// exception is `with` itself. If `with` has restarted, it needs its last known record, so that it can sign a

@@ -15,9 +15,10 @@
 //!   have failed.
 //! - If another member declares the suspect dead, this node's suspicion lasts only for the time `min`. That other
 //!   member has already waited for its own suspicion time.
-//! - A suspicion can also last only for the time `floor`, which is even shorter than `min`. For this, the suspect's
-//!   host must have reported a closed port. In addition, a probe by this node must have failed, and enough members must
-//!   have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe replaces them.
+//! - A suspicion lasts only for the time `floor`, which is even shorter than `min`, if three things are true: the
+//!   suspect's host has reported a closed port (ICMP "port unreachable"), a probe by this node has failed, and enough
+//!   members have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe
+//!   replaces them.
 //! - In a large cluster, each node is connected to few members, so few members can accuse the suspect first-hand.
 //!   There, nobody waits for confirmations. If another member has declared the suspect dead, one failed probe by this
 //!   node shortens the suspicion to `floor`.
@@ -29,8 +30,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// The number of failed probes by this node that replace the confirmations by other members. This rule applies if the
-/// suspect's port is closed and the cluster is too small for confirmations.
+/// If the suspect's port is closed and the cluster is too small for confirmations by other members, this many failed
+/// probes by this node shorten the suspicion instead.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.
@@ -40,8 +41,8 @@ pub(super) struct Waits {
     pub(super) min: Duration,
     /// The duration if no member has confirmed the suspicion.
     pub(super) max: Duration,
-    /// The shortest duration. [`Suspicion::is_fast`] checks its conditions, for example that the accused member's port
-    /// is closed.
+    /// The shortest duration, below even `min`. It applies only with strong evidence of a crash, such as a closed port.
+    /// [`Suspicion::is_fast`] has the exact conditions.
     pub(super) floor: Duration,
     /// The number of confirmations that shorten the suspicion to `min`. The value is 0 if the cluster is too small
     /// or too large for confirmations.
@@ -128,8 +129,8 @@ impl Suspicion {
     /// check is at the end of the shortest possible suspicion. After that, the pause between two checks is as long as
     /// the shortest suspicion.
     ///
-    /// With each check, this node also sends its accusation again. If other members have already declared the suspect
-    /// dead, they answer with their verdict.
+    /// With each check, this node also gossips its accusation again. Members that have already declared the suspect
+    /// dead then tell this node so.
     pub(super) fn next_check(&self, now: Instant) -> Instant {
         let Waits { min, floor, .. } = self.waits;
         let shortest = if self.is_refused { floor } else { min };

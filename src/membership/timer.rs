@@ -38,7 +38,7 @@ pub(super) enum Timer {
     Sync,
     /// Remove the table entry of this member, which is dead or has left.
     Reap(NodeId),
-    /// Forget the last record version of this member, which is no longer in the table.
+    /// Forget the last incarnation of this removed member. This node has kept it to reject outdated records.
     Unretire(NodeId),
 }
 

@@ -162,14 +162,13 @@ pub struct Counters {
     pub probe_times: Durations,
     /// Probes that this node ended without a result, for example because the target left or this process was paused.
     pub probes_abandoned: u64,
-    /// Doubts about live members. A [`Doubt`](super::Doubt) is a sign that a member may be dead, for example a lost
-    /// connection.
+    /// Signs that a live member may be dead, for example a lost connection; see [`Doubt`](super::Doubt).
     pub doubts: u64,
     /// Accusations that this node rejected, because the accused member had answered over the connection within the last
     /// probe interval.
     pub vetoes: u64,
-    /// Accusations that began no suspicion, because the accuser had raised false alarms recently. This node probed the
-    /// accused member instead.
+    /// Accusations that began no suspicion, because members had recently refuted other accusations by the same accuser.
+    /// This node probed the accused member instead.
     pub disbelieved: u64,
     /// Changes of a member's status from alive to suspect.
     pub suspicions: u64,
@@ -189,13 +188,13 @@ pub struct Counters {
     pub misdirected: u64,
     /// Answers that belong to no running probe, or that come from a node that this node did not ask.
     pub stray_answers: u64,
-    /// Statements about members that are not in the member table. Also accusations that another member passed on, if
-    /// the accuser is dead, has left or is unknown.
+    /// Statements (that a member is suspect, dead or forced out) about nodes that are not in the member table. Also
+    /// counts forwarded accusations whose original accuser is dead, has left or is unknown.
     pub unknown_members: u64,
     /// Outdated records. Also statements about a record version that is not the version in the member table.
     pub stale: u64,
-    /// Record versions and event times that are too high to be true. Also statements that force a member out of the
-    /// cluster while it is alive.
+    /// Incarnations of records and Lamport times of events that are implausibly high. Also counts statements that try
+    /// to force a member out of the cluster while the member is alive.
     pub implausible: u64,
     /// Records with the same version number as the stored record, but with different content. Also records of a process
     /// that a newer process has replaced.
@@ -218,7 +217,7 @@ pub struct Counters {
     /// Events that are too old. There are three possible reasons: the sender's process has ended, this node joined
     /// after the event, or this node already has much newer events.
     pub events_stale: u64,
-    /// Events whose sender is not a live member.
+    /// Events that this node ignored, because their sender is not a live member.
     pub events_strangers: u64,
     /// Events that this node dropped before it had passed them on often enough. They were too large, or the queue was
     /// full.

@@ -37,13 +37,15 @@
 //!
 //! An attacker can invent accusations in the name of an honest member. The honest member then seems to raise false
 //! alarms, but the harm is small. Its accusations still confirm suspicions that other members began. Its accusations in
-//! a *sync* also still count. In a sync, a member sends entries of its member table. These entries show what the member
-//! believes, not what it has observed. So an accusation in a sync never counts as a false alarm.
+//! a *sync* also still count. In a sync, a member sends entries of its member table. These entries can repeat what the
+//! member has only heard from others. So an accusation in a sync never counts as a false alarm.
 //!
 //! **Large clusters.** A cluster is *large* if it has more members than this node can have connections. This node is
-//! then connected to few members, so it rarely sees a closed port itself. These rules apply:
+//! then connected to few members. So it rarely gets the ICMP "port unreachable" that shows that a crashed member's port
+//! is closed. These rules apply:
 //!
-//! - Only members that are or were connected to the suspect begin a suspicion. `on_probe_failed` has one exception.
+//! - Only members that are or were connected to the suspect begin a suspicion. The exception is a suspect whose status
+//!   has not changed for `Config::tombstone`: any member can accuse it (see `on_probe_failed`).
 //! - The few members that hear the accusation tell the suspect, but do not pass the accusation on.
 //! - Only a *verdict* spreads to all members. A verdict is the statement that the suspect is dead. A member sends it
 //!   when its suspicion time is over, or after one failed probe if the suspect's port is closed.
@@ -61,9 +63,9 @@
 //! - `D` is the time until all members have heard of a suspicion. `D` is a few gossip intervals long.
 //!
 //! The calculation assumes that all members are healthy, and that there were no recent refutations or false alarms.
-//! An unhealthy member's probes take longer: each point of its health score adds `P`. After refutations, the accused
-//! member gets up to four more probes. After false alarms, each member that hears of the accusation makes one more
-//! probe.
+//! An unhealthy member's probes take longer: each point of its health score (Lifeguard's local health multiplier) adds
+//! `P`. If the crashed member has recently refuted suspicions, it gets up to four more probes. If the accuser has
+//! recently raised false alarms, each member that hears of the accusation makes one more probe.
 //!
 //! The members detect a crash in three steps:
 //!
@@ -88,8 +90,8 @@
 //! # How long it takes if the port is closed
 //!
 //! If a process crashes but its host continues to run, the process's port is closed. Other members continue to send
-//! pings over their connections to the crashed process. The host answers each ping with a report that the port is
-//! closed. The detection then has four steps:
+//! pings over their connections to the crashed process. The host answers each ping with an ICMP "port unreachable",
+//! called a *report* below. The detection then has four steps:
 //!
 //! - The first member receives such a report within the time `H`. Each connection has a ping in every ping interval,
 //!   which is 1 s with up to 10 peers, and 5 s with 50 or more. With 10 peers, `H` is usually 0.1 s, and at most about
@@ -166,8 +168,8 @@ impl Swim {
             self.counters.unknown_members += 1;
             return false;
         };
-        // Uses the name from the table, because timers and news store a clone of it. These clones then share their
-        // memory with the table. The name from the message is a separate allocation.
+        // Takes the name from the member table, not from the message. Timers and news store clones of the name, which
+        // then share the table's allocation instead of keeping a second one alive.
         let node = &member.node().clone();
         let memory = self.config.refutation_memory();
         let is_doubtful = own && by.is_some_and(|by| by.raises_false_alarms(now, memory));
@@ -205,8 +207,9 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // With the rule `own`, a confirmation counts only if it comes from the accuser itself. So this node
-                // passes confirmations on only if that rule is off.
+                // Passes the accusation on if a report of death has shortened the suspicion. A mere confirmation is
+                // passed on only with `rules.own` off. With it on, other members would not count a forwarded
+                // confirmation.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -273,8 +276,8 @@ impl Swim {
             }
             return false;
         }
-        // Without the rule `own`, this node believes the report and makes no probe of its own. Only experiments switch
-        // that rule off.
+        // With `rules.own` off, this node takes the word of `by` that the suspect is dead, and makes no probe of its
+        // own. Only experiments switch that setting off.
         if !self.config.rules.own {
             let ending = Ending::TakenOver { from: by.clone() };
             self.declare_dead(now, node, by.clone(), ending);
@@ -343,8 +346,8 @@ impl Swim {
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
             for piece in self.correction(node, *known).into_iter().flatten() {
-                // If the record does not fit into the datagram, this function also leaves out the statement that the
-                // member is dead. The accuser would ignore that statement without the record.
+                // If a member's record does not fit into the datagram, `break` also skips the statement that the member
+                // is dead. The accuser would ignore that statement without the record.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
                     break;
                 }
@@ -471,8 +474,8 @@ impl Swim {
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
-        // The answer shows that the suspect's port is open. So the suspicion may now have a later deadline. If this
-        // deadline has also passed, this node sets the timer to the time `again` instead. Otherwise, the timer would
+        // The answer shows that the suspect's port is open, so a suspicion that a closed port had shortened now lasts
+        // longer. If even the new deadline has passed, the timer is set to `again` instead. Otherwise, the timer would
         // fire immediately after each answer, and this node would probe the suspect without a pause.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
         if deadline.is_none() && self.config.rules.own {
@@ -531,8 +534,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node may already have passed on another member's statement that `node` is dead.
-        // Those transmissions count for this node's own statement, so it is sent fewer times.
+        // In a large cluster, this node may already have passed on another member's statement that `node` is dead. This
+        // node then sends its own statement that many times fewer.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,
@@ -590,7 +593,7 @@ impl Swim {
         self.timers.set(Timer::Reap(node.clone()), end);
     }
 
-    /// Cancels the timers of a suspicion. Also removes this node's statement about the member from the news.
+    /// Cancels the timers of a suspicion of `node`. Also stops gossiping that `node` is suspect, dead or forced out.
     pub(super) fn forget_doubts(&mut self, node: &NodeId) {
         self.timers.cancel(&Timer::Suspicion(node.clone()));
         self.timers.cancel(&Timer::Check(node.clone()));

@@ -17,8 +17,9 @@
 //! **Late frames.** Two USE frames on different connections can arrive in the wrong order. For
 //! example, node A decides and node B follows. A first chooses a connection that B dialled. Then A
 //! chooses a connection that A dialled. The second USE arrives before the first USE. B must then
-//! ignore the first USE, because it is out of date. B recognises it by the last rule above: for the
-//! time [`DIAL_GRACE`], A never goes back to an older connection that B dialled.
+//! ignore the first USE, because it is out of date. B can tell, because A prefers the connection
+//! that A dialled (see the last rule above). For the time [`DIAL_GRACE`] after that choice, A never
+//! switches to an older connection that B dialled.
 
 use std::time::Instant;
 
@@ -39,9 +40,10 @@ use crate::{
 /// this node refuses further connections to the peer.
 pub(super) const MAX_LINKS: usize = 4;
 
-/// The maximum number of replaced connections to one peer that still finish their work. At the
-/// limit, this node closes the oldest one. A healthy connection with open streams is replaced only
-/// when it has carried about 275 GB. So this limit cuts no stream in practice.
+/// The maximum number of drained connections to one peer: connections that have been replaced, but
+/// still finish their work. Above the limit, this node closes the oldest one, with any streams on
+/// it. That does not happen in practice, because a healthy connection with open streams is replaced
+/// only after about 275 GB.
 pub(super) const MAX_DRAINING: usize = 16;
 
 impl Mesh {
@@ -85,10 +87,10 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Dials the peer again, so that a new connection can replace `connection`. The keys of a
-    /// connection can encrypt only a limited number of packets. Repeat this call while `connection`
-    /// stays in use, because the new connection can fail. If a newer connection is already up,
-    /// nothing changes.
+    /// Dials the peer again, so that a new connection can replace `connection`. This is needed
+    /// because the keys of a connection may encrypt only a limited number of packets (the AEAD
+    /// limit). Repeat this call while `connection` stays in use, because the new connection can
+    /// fail. Does nothing if a newer connection is already up.
     pub fn replace(&mut self, now: Instant, connection: ConnectionId) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
@@ -126,8 +128,8 @@ impl Mesh {
         let is_crowded = peer.links.len() >= MAX_LINKS && !is_of_other;
         let is_counted = peer.links.is_empty() && !self.clingy.contains(node);
         // The peer may already be sending requests on the new connection, and a refusal would end
-        // them. So at the limit, this node refuses the connection only if it needs all its other
-        // peers. A peer that it does not need can make room, now or soon.
+        // them. So at `max_connections`, this node refuses only if it must stay connected to all
+        // its present peers. Otherwise it accepts, and ends another peer's connection now or soon.
         let can_make_room = || self.linked().iter().any(|other| !self.is_needed(other));
         let is_full = is_counted && self.has_reached_limit(0) && !can_make_room();
         Err(if *node == self.me && boot == self.boot {
@@ -163,7 +165,8 @@ impl Mesh {
         self.connections.insert(connection, Phase::Up(link));
         self.up += 1;
         let begun = self.last_connection;
-        // Strangers need no limit of their own, because the number of connections is limited.
+        // Adds an unknown peer regardless of `max_peers`. Such a peer is stored only while it is
+        // connected, and the number of connections is limited.
         let peer = self.peers.entry(node.clone()).or_default();
         if peer.kind == PeerKind::Hint {
             peer.kind = PeerKind::Stranger;
@@ -174,9 +177,10 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // Newer connections have higher ids. Up to the id `met`, `check` accepts only
-            // connections to the new process, because others may lead to an earlier process. The
-            // value depends on the node that dialled `connection`:
+            // The handshake shows a new process of the peer. Other connections that are still in
+            // their handshake may lead to an earlier process, and must not replace this one. So up
+            // to the id `met` (ids rise with time), `check` accepts only connections to the new
+            // process. The value of `met` depends on who dialled `connection`:
             //
             // - The peer: the new process was already running when `connection` began. So only
             //   older connections can lead to an earlier process.
@@ -242,9 +246,9 @@ impl Mesh {
         link.is_some_and(|link| link.side == Side::Dialed)
     }
 
-    /// Reports that `connection` is now in use. If the peer has left the cluster, the report waits
-    /// until `member_up` finds the peer alive again. The reason is that a node that has left can
-    /// still run, and then closes each connection at once.
+    /// Emits the event that `connection` is now in use. If the peer has left the cluster, the event
+    /// is held back until `member_up` finds the peer alive again. A node that has left can still be
+    /// running, but it closes each new connection at once.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
@@ -277,10 +281,12 @@ impl Mesh {
         }
     }
 
-    /// Asks for room if this node is connected to too many peers. Two nodes that dial each other
-    /// have two connections for a moment, which count as one. Neither connection can make room
-    /// before the nodes agree which one stays. So this node checks again whenever it drains a
-    /// connection.
+    /// Asks the caller to end a connection if this node is connected to more peers than
+    /// `max_connections` allows.
+    ///
+    /// Two nodes that dial each other have two connections for a moment, which count as one peer.
+    /// The caller may end neither of them until the nodes agree which one stays. So `drain` calls
+    /// this function again.
     fn make_room(&mut self) {
         if self.has_reached_limit(1) {
             self.actions.push_back(Action::MakeRoom);
@@ -300,8 +306,8 @@ impl Mesh {
         self.is_small() || self.clingy.contains(node) || self.near.contains(node)
     }
 
-    /// Returns the connections that can make room for others, the oldest first. There are none while
-    /// this node can be connected to all members.
+    /// Returns the connections that this node may end to stay within `max_connections`, the oldest
+    /// first. There are none while that limit allows a connection to every member.
     pub fn spare(&self) -> impl Iterator<Item = ConnectionId> {
         let links = self.connections.iter();
         links.filter_map(|(connection, phase)| match phase {
@@ -313,8 +319,8 @@ impl Mesh {
         })
     }
 
-    /// Drains a connection to make room, without a new one to replace it. `reason` tells which node
-    /// has too many connections: this node (`Local`) or the peer (`Peer`).
+    /// Drains a connection without replacing it, because one of its two nodes has too many
+    /// connections. `reason` tells which one: this node (`Local`) or the peer (`Peer`).
     pub fn give_way(&mut self, now: Instant, connection: ConnectionId, reason: CloseReason) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
@@ -334,9 +340,11 @@ impl Mesh {
         self.drop_if_unneeded(&node);
     }
 
-    /// Notes whether a peer that has just finished its handshake runs an old version of nodosum. An
-    /// old version does not know that a connection can end to make room; see
-    /// [`give_way`](Self::give_way).
+    /// Notes whether a peer that has just finished its handshake runs an old version of nodosum.
+    ///
+    /// A node with too many connections normally ends an unused one, and the peer does not dial
+    /// again until it needs to; see [`give_way`](Self::give_way). An old version does not know this
+    /// rule and would dial again. So this node keeps its connections to such peers.
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
         self.clingy.remove(node);
         if is_old {

@@ -45,7 +45,8 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// The maximum pause before the first dial of a peer that has moved or restarted.
+/// The maximum pause before the first dial of a peer that has moved to another address or has
+/// restarted.
 pub(super) const SOON: Duration = Duration::from_millis(200);
 
 /// The maximum pause before the first dial of a peer that has died or left.
@@ -59,16 +60,17 @@ pub const DEAD_RETRY: Duration = Duration::from_secs(30);
 /// cluster that shrinks can have thousands of them.
 const LEFT_RETRY: Duration = Duration::from_secs(60 * 60);
 
-/// After a failed dial, this node waits for a random time below a limit. This constant is the limit
-/// after the first failure. The limit doubles with every further failure, up to [`BACKOFF_MAX`].
+/// Dials use exponential backoff with full jitter: after a failed dial, this node waits for a
+/// random time below a limit. This constant is the limit after the first failure. The limit doubles
+/// with every further failure, up to [`BACKOFF_MAX`].
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
 
 /// The highest limit for the random pause after a failed dial. It is also the minimum pause after a
 /// failure that a quick retry cannot mend, for example a bad certificate.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// Peers with at least this number of failed dials can together use only half of the dial slots. A
-/// single failure does not count, because the peer may be starting.
+/// After this many failed dials, a peer counts as failing. All failing peers together may use only
+/// half of `max_dials`. A single failure is not enough, because the peer may just be starting.
 const FAILING: u32 = 2;
 
 /// While an application waits for a peer, the pause between dials stops growing after this number
@@ -76,7 +78,7 @@ const FAILING: u32 = 2;
 const FAILURES_WHILE_ASKED: u32 = 3;
 
 /// The maximum number of dials for applications that run at the same time. Each dial needs a
-/// thread.
+/// socket.
 const MAX_ASKED: usize = 256;
 
 /// A dial in progress.
@@ -88,8 +90,8 @@ pub(super) struct Dial {
     pub(super) class: DialClass,
 }
 
-/// The class of a dial. It limits how many dials of this class can run at the same time. Dials of
-/// seeds have no such limit, because the number of seeds is limited.
+/// The class of a dial. Each class has a limit on how many of its dials can run at the same time.
+/// Only `Seed` has none, because the number of seeds is limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DialClass {
     Fresh,
@@ -137,8 +139,8 @@ impl Peer {
         } else if self.asked_until.is_some() {
             DialClass::Asked
         } else if self.failures >= FAILING || self.kind == PeerKind::Hint {
-            // A hint is an address that nobody has verified. In the class `Fresh`, false hints
-            // could delay the dials of members.
+            // A hint is an address that nobody has verified. It counts as failing from the start,
+            // so that false hints cannot take the dial slots of healthy members.
             DialClass::Failing
         } else {
             DialClass::Fresh
@@ -218,7 +220,7 @@ impl Mesh {
             // Uses the short pause only for a peer without failures. Otherwise, this node would
             // constantly dial a peer that closes every connection.
             Pace::Soon if peer.failures == 0 => rng.between(Duration::ZERO, SOON),
-            // An application waits, so the pauses stay short.
+            // An application is waiting for this connection, so the backoff stays short.
             Pace::Soon | Pace::Backoff if peer.asked_until.is_some() => {
                 backoff(rng, peer.failures.min(FAILURES_WHILE_ASKED))
             }
@@ -258,9 +260,9 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Limits the dials for applications to half of `max_connections`. With more dials than
-        // room, this node would end each new connection before its first use, to make room for the
-        // next ones.
+        // Limits the concurrent dials for applications to half of `max_connections`. If more dials
+        // finished together than that limit has room for, each new connection would push out
+        // another one before its first use.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,
@@ -272,9 +274,9 @@ impl Mesh {
         open.filter_map(|(index, _)| index.first())
     }
 
-    /// Returns true if this node has no room for another connection, and can spare none of its
-    /// connections. Dials in progress do not count. Otherwise, a dial to a crashed node could take
-    /// the room for which an application waits.
+    /// Returns true if this node has reached `max_connections`, and may end none of its connections
+    /// to make room. Dials in progress do not count. Otherwise, a hopeless dial to a crashed node
+    /// could block a connection that an application is waiting for.
     pub(super) fn is_full(&self) -> bool {
         self.is_too_many(self.up) && self.spare().next().is_none()
     }
@@ -429,7 +431,8 @@ impl Mesh {
     }
 }
 
-/// Returns a random pause below a limit. The limit doubles with every failure.
+/// Returns a pause for exponential backoff with full jitter: a random time below a limit that
+/// doubles with every failure.
 pub(super) fn backoff(rng: &mut Rng, failures: u32) -> Duration {
     let factor = 1_u32.checked_shl(failures).unwrap_or(u32::MAX);
     let bound = BACKOFF_MIN.saturating_mul(factor);

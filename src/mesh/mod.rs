@@ -59,8 +59,8 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The time between two health pings on one connection is this value, multiplied by the number of
-/// living members. If each of 30 members has a connection to all others, each node sends ten pings
-/// per second. In a large cluster, it sends fewer, because it has few connections.
+/// living members. So a node that is connected to all members, for example to 30, sends ten pings
+/// per second in total. In a large cluster, a node sends fewer, because it has few connections.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -73,15 +73,14 @@ pub struct Config {
     /// than most outages. The time counts only while this node runs.
     pub remember_for: Duration,
     /// The maximum number of open connections. If the cluster has more members, this node keeps
-    /// connections only to the near ones, and opens others when applications need them. At the
-    /// limit, this node ends the one that applications have not used for the longest time. If it
-    /// can spare no connection, this node refuses connections from new peers with
-    /// `CloseCode::Overloaded`.
+    /// connections only to its near members, and opens others when applications need them. At the
+    /// limit, this node ends the on-demand connection that has been unused for the longest time. If
+    /// there is no such connection, this node refuses new peers with `CloseCode::Overloaded`.
     pub max_connections: usize,
     /// The maximum number of peers that [`Mesh`] stores. At this limit, this node neither stores
     /// nor dials further former members and hints (unverified addresses). It always stores living
-    /// members. The default has room for all members, and for all former members that the roster
-    /// remembers.
+    /// members. The default has room for a full member table, and for as many former members as a
+    /// node remembers.
     pub max_peers: usize,
     /// The maximum number of hints. A hint is the address of a node that this node has heard about,
     /// but cannot verify yet. At this limit, this node ignores new hints, because it will hear them
@@ -144,8 +143,9 @@ pub enum Action {
         /// The code to send to the peer.
         code: CloseCode,
     },
-    /// There are too many connections. Choose the one in [`Mesh::spare`] that applications have not
-    /// used for the longest time, and pass it to `Cluster::give_way`.
+    /// This node has too many connections and must end one. Among the connections in
+    /// [`Mesh::spare`], choose the one that has been unused by applications for the longest time.
+    /// Pass it to `Cluster::give_way`, which drains it.
     MakeRoom,
 }
 
@@ -268,10 +268,10 @@ pub struct Mesh {
     /// The number of members that are alive, without this node.
     living: usize,
     near: Near,
-    /// The peers that run an old version of nodosum, which dials every member again and again. So
-    /// connections to them do not count towards `max_connections`, and this node never ends one to
-    /// make room. Strangers cannot fill this set, because each peer needs a certificate of the
-    /// cluster.
+    /// The peers that run an old version of nodosum. That version wants a connection to every
+    /// member, and would dial again if this node ended the connection. So this node never ends
+    /// these connections to stay within `max_connections`, and they do not count towards that
+    /// limit. Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
     clingy: BTreeSet<NodeId>,
     connections: BTreeMap<ConnectionId, Phase>,
     /// The number of links to all peers together. A link is an open connection that can get new
@@ -327,7 +327,7 @@ impl Mesh {
         }
     }
 
-    // ---- inputs (`peers`, `choice` and `seeds` contain more)
+    // ---- inputs (the modules `peers`, `choice` and `seeds` have further input functions)
 
     /// Sets the address that this node advertises.
     pub fn set_addr(&mut self, addr: SocketAddr) {
@@ -373,8 +373,8 @@ impl Mesh {
             && is_connected
         {
             // The seed leads to a peer that is already connected, so the new connection is not
-            // needed. Closing it loses no data: a dialled peer uses a connection only after this
-            // node has accepted it.
+            // needed. Closing it loses no data: this node has dialled, and the peer uses such a
+            // connection only after this node has agreed to it.
             self.close(connection, CloseCode::Duplicate);
             self.seed_answered(now, seed, node, false);
         } else if let Err((code, reason)) = self.check(node, connection, boot) {
@@ -456,8 +456,9 @@ impl Mesh {
         self.changed.pop_first()
     }
 
-    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Some planned dials wait until
-    /// another dial or connection ends. They start at that moment, so the result ignores them.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout). The result ignores planned
+    /// dials that are blocked by the limit on dials or on connections. These need no timer, because
+    /// they start when another dial or connection ends.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let dials = self.next_dials().map(|(at, _)| *at);
         dials.chain(self.next_seed()).min()
@@ -503,7 +504,8 @@ impl Mesh {
         links.map(|link| &link.node).collect()
     }
 
-    /// Returns the living members that are near to `node`.
+    /// Returns the living members to which `node` always keeps a connection in a large cluster: its
+    /// near members.
     pub fn near_members_of(&self, node: &NodeId) -> BTreeSet<NodeId> {
         let mut near = Near::new(node, self.config.max_connections);
         let others = self.peers.iter().filter(|(other, _)| *other != node);

@@ -1,11 +1,12 @@
 //! Chooses the members to which a node of a large cluster always keeps a connection: the *near*
 //! members.
 //!
-//! All living members stand on several rings, in a different order on each. The place of a member
-//! follows from its name, so all nodes find the same order. On each ring, a node is near to the
-//! member before it and to the member after it. So two members agree on whether they are near to
-//! each other. One ring is enough to connect the whole cluster. The other rings shorten the paths
-//! between members, and keep the cluster connected when several members fail together.
+//! All living members are placed on several hash rings, as in consistent hashing, in a different
+//! order on each ring. A member's places are a hash of its name, so all nodes find the same order.
+//! On each ring, a node is near to the member before it and to the member after it. So two members
+//! agree on whether they are near to each other. One ring is enough to connect the whole cluster.
+//! The other rings shorten the paths between members, and keep the cluster connected when several
+//! members fail together.
 
 use crate::{names::NodeId, pure::Rng};
 
@@ -18,7 +19,7 @@ const RINGS: usize = 4;
 /// The place of a node on each ring.
 type Places = [u32; RINGS];
 
-/// The members next to this node.
+/// The near members of this node: its neighbours on each hash ring.
 #[derive(Debug)]
 pub(super) struct Near {
     own: Places,
@@ -38,7 +39,8 @@ impl Near {
         }
     }
 
-    /// Returns true if no living member stands between this node and `node` on at least one ring.
+    /// Returns true if `node` is near: on at least one ring, no living member lies between this
+    /// node and `node`.
     pub(super) fn contains(&self, node: &NodeId) -> bool {
         let mut sides = self.next.iter().flatten().zip(self.distances(node));
         sides.any(|(next, there)| next.as_ref().is_none_or(|(nearest, _)| there <= *nearest))
@@ -64,8 +66,8 @@ impl Near {
         displaced
     }
 
-    /// Removes a member that is gone. Returns true if it stood next to this node. The caller must then
-    /// [`add`](Self::add) all living members again.
+    /// Removes a member that is gone. Returns true if it was a neighbour of this node on a ring.
+    /// The caller must then [`add`](Self::add) all living members again, to find the new neighbour.
     pub(super) fn remove(&mut self, node: &NodeId) -> bool {
         let sides = self.next.iter_mut().flatten();
         let left = sides.filter_map(|next| next.take_if(|(_, it)| it == node));

@@ -30,14 +30,15 @@ pub(super) const HINT_DIALS: u64 = 3;
 /// the oldest entry.
 const MAX_SUPERSEDED: usize = 8;
 
-/// Why this node knows a peer. The description of this module explains these kinds.
+/// Why this node knows a peer: it is only connected (`Stranger`), this node has heard an unverified
+/// address of it (`Hint`), or it is a member (`Alive` or `Gone`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum PeerKind {
     #[default]
     Stranger,
     Hint,
     Alive,
-    /// The peer will probably not answer when this node dials it.
+    /// A member that has died or left. It will probably not answer when this node dials it.
     Gone,
 }
 
@@ -71,11 +72,11 @@ pub(super) struct Peer {
     /// Until this time, this node does not dial the peer, because the peer has the lower id and
     /// dials first.
     pub(super) grace_until: Option<Instant>,
-    /// True if the peer has ended the last connection to make room. This node then dials the peer
-    /// only for an application.
+    /// True if the peer has ended the last connection to this node, because the peer had too many
+    /// connections. This node then dials the peer only when an application needs it.
     pub(super) has_given_way: bool,
-    /// `None` until one of its fields is first changed. This saves memory, because most members of
-    /// a large cluster are never dialled.
+    /// Allocated on the first write to one of its fields. This saves memory, because most members
+    /// of a large cluster are never dialled.
     contact: Option<Box<Contact>>,
 }
 
@@ -85,10 +86,9 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// After the peer has restarted, this node can still get connections to the peer's old process.
-    /// This field is the highest id that such a connection can have, because newer connections get
-    /// higher ids. With this id or a lower id, a connection must lead to the process `boot`.
-    /// Otherwise, this node refuses the connection.
+    /// The highest connection id that may have begun before the peer's process `boot` started. (Ids
+    /// rise with time.) If a connection with this id or a lower one leads to another process of the
+    /// peer, that process may be the older one. So this node refuses the connection.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -99,13 +99,14 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// The peer sends the frame USE to choose a connection. These values belong to the latest USE
-    /// on a connection that the peer had dialled: the time when the frame arrived, and the highest
-    /// connection id at that time. With these values, `Mesh::handle_used` recognises an older USE
-    /// that arrives later.
+    /// Set when the peer chooses a connection that it has dialled itself, by sending the frame USE.
+    /// Contains the time when that frame arrived, and this node's highest connection id at that
+    /// time. `Mesh::handle_used` needs both to recognise an outdated USE that arrives out of order
+    /// on another connection.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
-    /// The earliest time for the next exchange of member lists, while the peer is considered dead.
+    /// If the peer is considered dead but answers pings, this node syncs with it. This is the
+    /// earliest time for the next such sync.
     pub(super) ask_at: Option<Instant>,
     /// The connected node that now uses this peer's address. This node sets the field when it dials
     /// the peer and another node answers.
@@ -182,8 +183,9 @@ impl Mesh {
         peer.has_given_way &= !is_news;
         peer.addr = Some(addr);
         peer.recorded_boot = Some(boot);
-        // Cancels a dial that was requested before the member came back. Requests a dial if a
-        // connection may lead to the member's old process or old address.
+        // `verify` requests a dial although the peer is connected. A request from before the member
+        // came back is out of date. A new one is needed if a connection may lead to the member's
+        // old process or old address.
         peer.verify &= !came_back;
         peer.verify |= !peer.links.is_empty() && (restarted || (moved && is_dialled_here));
         if came_back || restarted {
@@ -209,9 +211,11 @@ impl Mesh {
     }
 
     /// Handles a member that died or left. This node dials the member soon, and then again after
-    /// growing pauses. It also dials a member that left, because leaving only means that nobody
-    /// needs to wait for the member. If all nodes stop together, each of them hears that the others
-    /// left. They must still find each other when they start again.
+    /// growing pauses.
+    ///
+    /// That includes a member that left, because it may come back. For example, if all nodes stop
+    /// together, each of them hears that the others left. They must still find each other when they
+    /// start again.
     pub fn member_gone(&mut self, now: Instant, node: &NodeId, has_left: bool) {
         let kind = self.kind_of(node);
         if !kind.is_member() {
@@ -229,8 +233,9 @@ impl Mesh {
         self.schedule(now, node, Pace::Backoff);
     }
 
-    /// Handles a member that has become alive, or is no longer alive. The change can make other
-    /// members near or far, so this function plans their dials again.
+    /// Handles a member that has become alive, or is no longer alive. That can change which other
+    /// members are near, and so to which ones this node must stay connected. So this function plans
+    /// the dials of those members again.
     fn on_population(&mut self, now: Instant, node: &NodeId, is_alive: bool) {
         let was_small = self.is_small();
         let mut affected = Vec::new();
@@ -255,8 +260,8 @@ impl Mesh {
         }
     }
 
-    /// Returns true if this node can be connected to all living members, with room for one more
-    /// node. Without this room, two parts of a cluster could refuse each other's connections when a
+    /// Returns true if `max_connections` allows a connection to every living member, and one more.
+    /// Without that extra connection, two parts of a cluster could refuse each other when a network
     /// partition ends.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
@@ -281,7 +286,8 @@ impl Mesh {
         is_due
     }
 
-    /// Stops the dials of a peer that is neither in the list of members nor remembered any more.
+    /// Stops dialling a former member. Call this function when the member is no longer in the
+    /// member table, and this node no longer remembers it as a former member either.
     pub fn member_forgotten(&mut self, now: Instant, node: &NodeId) {
         let kind = self.kind_of(node);
         if kind.is_member() {
@@ -358,8 +364,9 @@ impl Mesh {
         has_room
     }
 
-    /// Removes the peer if this node has no connection to it and no longer needs it. This node
-    /// needs no strangers, and drops a hint after [`HINT_DIALS`] dials.
+    /// Removes the peer if it is neither connected nor being dialled, and is not worth keeping.
+    /// That applies to a peer that is no member (`Stranger`), and to an unverified address (`Hint`)
+    /// after [`HINT_DIALS`] dials.
     pub(super) fn drop_if_unneeded(&mut self, node: &NodeId) {
         let Some(peer) = self.peers.get(node) else {
             return;

@@ -31,8 +31,8 @@ use crate::{
     wire::close::CloseReason,
 };
 
-/// The mean time between two attempts that one seed gets from the whole cluster. The more nodes
-/// there are, the longer each of them pauses.
+/// The mean time between two attempts to reach one seed, counted over all nodes of the cluster
+/// together. So the more nodes there are, the longer each node pauses between its own attempts.
 pub const SEED_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The time limit for the look-up of a seed's host name. After this time, the attempt to reach the
@@ -54,9 +54,9 @@ const MAX_ROUNDS: usize = 64;
 /// can try every seed several times.
 const ALONE_AFTER: Duration = Duration::from_secs(15);
 
-/// A connection that ends within this time counts as a refusal, so it does not delay
-/// [`Event::Alone`]. For example, the other node may refuse this one because a second process uses
-/// the same node id.
+/// A connection that ends within this time counts as refused, so it does not restart the wait for
+/// [`Event::Alone`]. For example, a peer closes the connection at once if a second process uses
+/// this node's id.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a node that stays without peers waits before it reports [`Event::Alone`] again.
@@ -92,9 +92,9 @@ struct Seed {
     /// The last error in the current attempt.
     error: Option<String>,
     node: Option<NodeId>,
-    /// The number of failed attempts since a connection to `node` last proved stable. A connection
-    /// that soon ended also counts. Otherwise, if a node closed every connection, this node would
-    /// dial it many times a second.
+    /// The number of failed attempts since the last stable connection to `node`. A connection that
+    /// ends before it is stable also counts as a failure. Otherwise, if the seed's node closed
+    /// every connection, this node would dial it many times a second.
     failures: u32,
     last_error: Option<String>,
 }
@@ -142,7 +142,7 @@ impl Seeds {
         }
     }
 
-    /// Returns a seed that this node is trying to reach. The seed is always in the table, because
+    /// Returns a seed that has an attempt in progress. Such a seed is always in the table, because
     /// removing a seed ends its attempt.
     fn seed_mut(&mut self, name: &str) -> &mut Seed {
         let seed = self.table.get_mut(name);
@@ -150,8 +150,8 @@ impl Seeds {
     }
 
     /// Makes room for one more seed. If the table is full, removes the seed that failed most often.
-    /// Keeps the seeds in `names`, seeds without failures, and seeds that this node is trying to
-    /// reach. Returns `false` if no seed can be removed.
+    /// Never removes the seeds in `names`, seeds without failures, or seeds with an attempt in
+    /// progress. Returns `false` if the table stays full.
     fn make_room(&mut self, max_seeds: usize, names: &BTreeSet<String>) -> bool {
         if self.table.len() < max_seeds {
             return true;
@@ -276,9 +276,10 @@ impl Mesh {
             peer.is_some_and(|peer| self.is_reached(node, peer))
         };
         self.seeds.table.iter().map(move |(name, seed)| {
-            // A seed also counts as connected if a reached peer has its address. The dial of a seed
-            // can fail while the first nodes of a cluster start, and the seed's node can then dial
-            // this node. The earlier failure no longer matters.
+            // A seed also counts as connected if a connected peer has the seed's address. For
+            // example, while a cluster starts, this node's dial of the seed can fail, and the
+            // seed's node then dials this node. The failed dial no longer matters. (A member that
+            // is connected on demand counts too; see `is_reached`.)
             let there = || self.peer_at(name.parse().ok()?);
             let connected = seed.node.as_ref().filter(is_connected).cloned();
             let connected = connected.or_else(there);
@@ -326,9 +327,10 @@ impl Mesh {
         Some(seed.since? + pause)
     }
 
-    /// Returns true if this node may soon be connected without its seeds. In a large cluster, a
-    /// seed ends its connection to a new node as soon as it has sent the members. The new node then
-    /// has no peer for a moment, but is about to dial these members.
+    /// Returns true if this node may soon have a connection without dialling its seeds again. In a
+    /// large cluster, a seed ends its connection to a joining node as soon as it has sent the
+    /// member list. The joining node then has no peer for a moment, but is about to dial members
+    /// from that list.
     fn has_prospects(&self) -> bool {
         let is_draining = |phase: &Phase| matches!(phase, Phase::Draining(_));
         let fresh = DialClass::Fresh as usize;
@@ -367,7 +369,8 @@ impl Mesh {
             if seed.node.as_ref() == Some(node) {
                 let count = seed.failures.saturating_add(1);
                 seed.failures = if is_stable { 0 } else { count };
-                // So the status can say why a seed that answers is not connected.
+                // Keeps the reason, so that the node's status can show why a seed that answers is
+                // not connected.
                 seed.last_error = (!is_stable).then(|| reason.to_string());
             }
         }
@@ -385,7 +388,8 @@ impl Mesh {
     }
 
     /// Handles the answer of `node` at an address of a seed. `is_new` is true if this node was not
-    /// connected to `node`. The attempt then ends, because gossip will soon bring the other nodes.
+    /// connected to `node` before. In that case, this node skips the seed's remaining addresses,
+    /// because gossip will soon tell it about the other nodes.
     pub(super) fn seed_answered(&mut self, now: Instant, name: &str, node: &NodeId, is_new: bool) {
         let seed = self.seeds.seed_mut(name);
         if is_new {
@@ -413,8 +417,8 @@ impl Mesh {
     /// Handles the failure of one address of a seed. Dials the next address, or ends the attempt if
     /// there is none.
     pub(super) fn seed_address_failed(&mut self, now: Instant, name: &str, reason: String) {
-        // An address of this node itself is not an error. So it does not replace the error of
-        // another address.
+        // `ITSELF` means that the address leads to this node itself. That is no real error, so it
+        // must not overwrite the error of another address.
         if reason != ITSELF {
             self.seeds.seed_mut(name).error = Some(reason);
         }
@@ -499,8 +503,8 @@ impl Mesh {
         }));
     }
 
-    /// Returns the peer that has this address, if [`is_reached`](Self::is_reached) is true for that
-    /// peer.
+    /// Returns the peer that has this address, if that peer is connected or can be connected on
+    /// demand; see [`is_reached`](Self::is_reached).
     pub(super) fn peer_at(&self, addr: SocketAddr) -> Option<NodeId> {
         let mut peers = self.peers.iter();
         let there = peers.find(|(node, it)| it.addr == Some(addr) && self.is_reached(node, it));

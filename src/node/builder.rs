@@ -47,10 +47,10 @@ use crate::{
 /// thread sends one call and then waits for the result.
 const COMMAND_CAPACITY: usize = 64;
 
-/// The maximum number of reports from connections that wait for the reactor. If there are more, the connections keep
-/// their reports, and read less from their peers.
+/// The maximum number of notices from connections that can be queued for the reactor. While the queue is full, each
+/// connection holds its notices back, and reads less from its peer (backpressure).
 ///
-/// The channel allocates memory for all its slots at the start. So each slot contains only a `Box` with the report.
+/// The channel allocates memory for all its slots at the start. To keep the slots small, each notice is boxed.
 const NOTICE_CAPACITY: usize = 4_096;
 
 /// The maximum size of a gossip datagram in bytes, without the IP and UDP headers. Every path that QUIC can use carries
@@ -60,7 +60,8 @@ const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 /// The shortest lease time. A busy host could not renew a shorter lease before it expires.
 const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 
-/// The longest lease time. If a holder crashes, the other nodes must wait this long, and nobody would accept more.
+/// The longest lease time. If the holder of a lease crashes, the other nodes must wait for the lease time before they
+/// can take over. A longer wait would be of no use.
 const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
@@ -106,7 +107,7 @@ pub struct Builder {
     http_names: Vec<String>,
 }
 
-/// Ends the applications of a node that does not start.
+/// A drop guard for the applications that were registered on the builder. It ends them if the node never starts.
 #[derive(Debug)]
 struct Unstarted {
     home: Arc<Home>,
@@ -128,8 +129,8 @@ impl Builder {
     /// `127.0.0.1:0`.
     ///
     /// Other nodes dial this address, so they must be able to reach it. With an unspecified address such as `0.0.0.0`,
-    /// this node tells others the address from which it reaches its seeds. Before it has reached one, it tells them the
-    /// address of the default route.
+    /// this node advertises the local IP address from which it reaches its seeds. Until it has reached a seed, it
+    /// advertises its local IP address on the default route.
     ///
     /// With the address `[::]`, the node accepts both IPv4 and IPv6. But the node can advertise only one address. If
     /// the advertised address is an IPv6 address, nodes with only IPv4 cannot dial this node. So this node must be able
@@ -227,8 +228,9 @@ impl Builder {
     /// connects to any other member when an application sends something there. To make room, it closes the connection
     /// that has been unused for the longest time, after the work on that connection is done.
     ///
-    /// Connections to nodes that run the first release of nodosum do not count. The minimum is 1, and a limit below 24
-    /// leaves few connections for applications. Default: 256.
+    /// Connections to nodes that run the first release of nodosum do not count towards the limit, because those nodes
+    /// insist on a connection to every member. The minimum is 1. With a limit below 24, the permanent connections leave
+    /// little room for others. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
         self.mesh.max_connections = count.max(1);
         self
@@ -290,7 +292,7 @@ impl Builder {
 
     /// Adds a host name under which clients can reach the HTTP server. Clients can always use an IP address or
     /// `localhost`. If the `Host` header of a request contains another name, the server refuses the request. This check
-    /// protects the server against web sites that send requests through the browser of a visitor.
+    /// protects against DNS rebinding, in which a web site reaches the server through a visitor's browser.
     #[cfg(feature = "http")]
     pub fn http_name(mut self, name: impl Into<String>) -> Self {
         self.http_names.push(name.into());
@@ -333,8 +335,8 @@ impl Builder {
     /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
     /// has its own thread, and all other connections share two threads. Default: 0.
     ///
-    /// The default is best for up to about eight busy peers. For dozens of busy peers, shared
-    /// threads are faster and need less memory. In that case, use one thread, or one thread for each processor. But a
+    /// The default is best for up to about eight busy peers. For dozens of busy peers, shared threads are faster and
+    /// need less memory. In that case, set `workers` to 1 or to the number of processors. The drawback is that a
     /// handler from [`App::on_request_inline`](crate::App::on_request_inline) then delays all connections that share
     /// its thread.
     pub fn workers(mut self, workers: usize) -> Self {
@@ -342,7 +344,7 @@ impl Builder {
         self
     }
 
-    /// Sets whether the node uses X25519MLKEM768 to agree on the keys of a connection. This method protects against
+    /// Sets whether the node uses the post-quantum key exchange X25519MLKEM768 for its connections. It protects against
     /// somebody who records a connection now and decrypts it with a quantum computer later.
     ///
     /// With `false`, the node uses only X25519, which needs less computing time. Two nodes with different settings also
@@ -378,7 +380,8 @@ impl Builder {
         let offload = self.transport.offload.granted();
         let listener = bind("QUIC", self.bind, |addr| udp::listen(addr, offload))?;
         let gossip_bind = self.gossip_bind.unwrap_or_else(|| {
-            // After 65,535, the next number is 0. With port 0, the system chooses a free port.
+            // Gossip uses the port after the QUIC port. Port 0 stays 0, and 65,535 wraps to 0. In both cases, the
+            // system chooses a free port.
             let port = self.bind.port();
             with_port(self.bind, port.wrapping_add(u16::from(port > 0)))
         });
@@ -449,7 +452,7 @@ impl Builder {
             timer: Arc::clone(&timer.timer),
             config: Arc::new(self.transport),
         });
-        // A node starts only once, so the waker is not set yet.
+        // Sets the waker of the reactor. That cannot fail, because a node starts only once.
         let _ = home.snapshot.reactor.set(Arc::downgrade(&context.reactor));
         log::debug!(target: "node", "start: TLS ready");
         let reset_key = self.identity.derive_key("stateless reset");
@@ -568,7 +571,8 @@ impl Builder {
         count_seeds(self.seeds.iter()).map_err(|error| error.to_string())
     }
 
-    /// Returns the part of the node that decides about leases, if there are voters.
+    /// Creates the state machine for leases, or returns `None` if there are no voters. `process` is a random number
+    /// that identifies this process.
     fn leases(&self, process: u64) -> Result<Option<Core>, StartError> {
         let voters = self.voters.iter().map(|voter| NodeId::new(voter));
         let voters = voters.collect::<Result<BTreeSet<_>, _>>();
@@ -696,8 +700,8 @@ fn reachable(addr: SocketAddr) -> Result<SocketAddr, StartError> {
         ip if ip.is_unspecified() => {
             format!("others cannot reach {addr}; bind to an address or advertise one")
         }
-        // A link-local address is valid only together with a network interface of this host. Other hosts have other
-        // interfaces.
+        // A link-local address is usable only with a scope id, which names a network interface of this host. That id
+        // means nothing on other hosts.
         IpAddr::V6(ip) if ip.is_unicast_link_local() => {
             format!("{addr} is link-local: others would not know on which link")
         }
@@ -706,7 +710,7 @@ fn reachable(addr: SocketAddr) -> Result<SocketAddr, StartError> {
     Err(StartError::Config(why))
 }
 
-/// Returns the address with another port. Keeps the network interface that belongs to a link-local IPv6 address.
+/// Returns the address with another port. Keeps the scope id of an IPv6 address.
 pub(super) fn with_port(mut addr: SocketAddr, port: u16) -> SocketAddr {
     addr.set_port(port);
     addr

@@ -47,7 +47,8 @@ impl Node {
         self.handle.shared.subscribers.subscribe()
     }
 
-    /// Returns the events that the node remembers, and subscribes to all later ones. For the program `nodosum`.
+    /// Returns the past events that the node has kept, and subscribes to all later ones. Only the program `nodosum`
+    /// uses this call.
     #[doc(hidden)]
     pub fn replay(&self) -> (VecDeque<Arc<Event>>, Events) {
         self.handle.shared.subscribers.replay()
@@ -71,7 +72,8 @@ impl Node {
         self.handle.shared.home.register(name)
     }
 
-    /// Returns an application that only sends, for the commands of the program `nodosum`.
+    /// Returns an application that can send but receives no messages or requests. The commands of the program `nodosum`
+    /// use it.
     #[doc(hidden)]
     pub fn register_sender(&self, name: &str) -> Result<App, RegisterError> {
         self.handle.shared.home.sender(name)
@@ -314,12 +316,14 @@ impl Node {
         self.handle.shared.queries.on_query(name, Arc::new(handler))
     }
 
-    /// Waits until this node holds the lease `name`, but not longer than `patience`. At most one node of the cluster
-    /// holds a lease, whatever the network, the hosts and the processes do. So use leases for jobs that only one node
-    /// may do. With a `patience` of zero, this function fails as soon as it learns that another node holds the lease.
+    /// Waits until this node holds the lease `name`, but not longer than `patience`. A lease is a cluster-wide lock
+    /// that expires unless its holder renews it. At most one node holds it at a time, even if the network, hosts or
+    /// processes fail. So use leases for jobs that only one node may do. With a `patience` of zero, this function fails
+    /// as soon as it learns that another node holds the lease.
     ///
-    /// The node renews the lease until you drop the returned [`Lease`]. The next node then gets it at once. The node
-    /// loses the lease if it cannot reach a majority of the [voters](crate::Builder::voters), and when it stops.
+    /// This node renews the lease until you drop the returned [`Lease`]. Another node that waits for the lease then
+    /// gets it at once. This node loses the lease if it cannot reach a majority of the
+    /// [voters](crate::Builder::voters), or if it stops.
     ///
     /// ```
     /// # use std::time::Duration;

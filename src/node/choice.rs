@@ -1,4 +1,4 @@
-//! Chooses members: those that a program needs, and those that are responsible for a key.
+//! Finds the members that a program needs, and the members that are responsible for a key.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -44,8 +44,9 @@ impl Node {
     ///
     /// With [`usize::MAX`] as `count`, the result contains every living member for which `may_own` returns true.
     ///
-    /// Every node that sees the same members returns the same result, whatever its version. If a member dies, only its
-    /// own keys move. For some seconds after a change, two nodes can return different results.
+    /// Every node that sees the same members returns the same result, whichever version of nodosum it runs. If a member
+    /// dies, only the keys that it owned get new owners. For some seconds after a change, two nodes can return
+    /// different results.
     ///
     /// The owners change only when a member comes, dies or leaves
     /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
@@ -70,7 +71,8 @@ impl Node {
     /// `count`. During a network partition, each side has its own responsible member; see [`majority`](Self::majority).
     ///
     /// Let `may_own` depend only on what all nodes see in the same way, for example on the tags or the name of the
-    /// member. `connected` and [`apps`](MemberInfo::apps) are different on each node.
+    /// member. Do not use the fields `connected` and [`apps`](MemberInfo::apps), because nodes can see different values
+    /// there.
     ///
     /// **Method** (rendezvous hashing): the value of a member is the SHA-256 hash of the key, a zero byte and the name
     /// of the member. The members with the highest values are responsible. All versions of nodosum use this method.
@@ -95,15 +97,15 @@ impl Node {
     ///
     /// - A node notices a partition only after some seconds. During this time, both sides can have a majority in their
     ///   own view. At other times, no side has one.
-    /// - A node that starts during a partition knows the other members only from its
-    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it has a majority of one. While it still
-    ///   tries to join, the result is always false.
+    /// - A node that starts during a partition knows the members on the other side only from its
+    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them, and can be a
+    ///   majority all by itself. While a node still tries to join, the result is always false.
     pub fn majority(&self) -> bool {
         self.handle.shared.snapshot.has_majority()
     }
 }
 
-/// Returns up to `count` nodes, the one with the highest value for the key first.
+/// Ranks the nodes for `key` by rendezvous hashing, and returns the first `count`. The highest hash comes first.
 fn rank(key: &[u8], count: usize, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
     let mut begun = digest::Context::new(&digest::SHA256);
     begun.update(key);

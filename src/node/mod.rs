@@ -47,7 +47,8 @@ pub use stop::ShutdownReport;
 /// Call [`shutdown`](Self::shutdown) before the end of `main`. Rust never drops a `Node` in a `static`, or a clone that
 /// another thread still has. Messages that are waiting to be sent would then be lost.
 ///
-/// A handler of the node must not own a clone, because the node would then never stop. Give it a [`WeakNode`].
+/// A handler that runs on this node must not own a clone of the `Node`, because the last clone would then never be
+/// dropped. Give the handler a [`WeakNode`].
 ///
 /// Every function of `Node` that waits has a time-out.
 #[derive(Clone)]
@@ -92,7 +93,8 @@ struct Handle {
     shared: Arc<Shared>,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
-    /// The report of the call that has stopped the node. That call holds the lock until the node has ended.
+    /// The report of the first shutdown. That shutdown holds this lock until the node has ended, so further calls wait
+    /// for it.
     ended: Mutex<Option<ShutdownReport>>,
     #[cfg(feature = "http")]
     http: Mutex<Option<http::Server>>,

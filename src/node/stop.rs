@@ -53,11 +53,12 @@ impl Node {
 
     /// Leaves the cluster, waits until open requests are finished, closes all connections and ends all threads.
     ///
-    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. In a handler of
-    /// this node, a second call returns immediately, because the first one waits for the handler.
+    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. But if a handler of
+    /// this node makes the second call, it returns immediately, because the first call is waiting for that handler to
+    /// end.
     ///
-    /// Messages that are under way have about a second to reach the inboxes of the peers. For a stream that you have
-    /// finished, the shutdown waits longer: if the peer reads slowly, the wait can take nearly the whole `timeout`.
+    /// Messages that are still in flight get about a second to reach the inboxes of the peers. A stream whose sending
+    /// side you have finished gets longer: if the peer reads slowly, the wait can take nearly the whole `timeout`.
     ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
     /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that
@@ -133,7 +134,8 @@ impl Handle {
         };
         connections(soon);
         if self.shared.home.await_idle(last) {
-            // A handler of a request from this node to itself may have sent something to a peer in the meantime.
+            // This node may have been handling a request to itself, and that handler may have sent something to a peer
+            // since the first wait. So waits for the connections once more.
             connections(Instant::now() + spare);
         }
     }
