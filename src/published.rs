@@ -3,8 +3,8 @@
 //! The reactor writes copies of its state into this module. Other threads read these copies. So neither side has to
 //! wait for the other.
 //!
-//! The table of nodes has one [`Row`] for each node. When a node changes, the reactor replaces only the row
-//! of that node. The reactor copies the whole table only if another thread is reading it at that moment.
+//! A table has one [`Row`] for each known node. When the state of one node changes, the reactor replaces only that row.
+//! The reactor copies the whole table only if another thread is reading it at that moment.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -38,16 +38,17 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ready {
-    /// The node has tried to join the cluster: a configured address has answered, or all of them have failed.
-    /// After an answer, the node has also waited a short time for the list of members.
+    /// The node has tried to join the cluster: a seed has answered, or all seeds have failed. After an answer, the node
+    /// has also waited a short time for the list of members.
     Started,
     /// The node is connected to at least this number of peers.
     Peers(usize),
     /// At least this number of members is alive, including this node.
     Members(usize),
-    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is alive. A
-    /// node with seeds is connected to at least one peer. If the cluster has more members than
-    /// [`max_connections`](crate::Builder::max_connections), the node needs only the connections that it keeps.
+    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is alive. A node
+    /// with seeds is connected to at least one peer. If the cluster has more members than
+    /// [`max_connections`](crate::Builder::max_connections), the node needs only its permanent connections, not those
+    /// that it opens on demand.
     FullMesh,
 }
 
@@ -116,12 +117,13 @@ type Rows = BTreeMap<NodeId, Arc<Row>>;
 /// a request for metrics takes only milliseconds, even in a large cluster.
 const MAX_PEERS_COUNTED: usize = 1_000;
 
-/// A waiting thread checks its condition at least this often, because nothing wakes it when the applications of a
-/// member change. A thread that waits for a connection also repeats its request at this interval.
+/// A thread that waits for a change of the published state checks its condition at least this often. The condition can
+/// depend on which applications a member has registered, and a change of that list wakes no thread. A thread that waits
+/// for a connection also asks the reactor for it again at this interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// If an application needs a connection but does not wait for it, this node still tries to connect for this time.
-/// So the next call finds the connection.
+/// When an application needs a connection on demand, this node tries to connect for at least this long, even if the
+/// call does not wait. So the application's next call can find the connection open.
 const ASKED_FOR: Duration = Duration::from_secs(5);
 
 /// The maximum number of ended connections that this node remembers. At this limit, a new entry replaces the
@@ -177,11 +179,11 @@ pub(crate) struct Snapshot {
     stage: Mutex<Stage>,
     /// Wakes waiting threads when the stage, a row or a connection in `peers` changes.
     changed: Condvar,
-    /// The number of such changes.
+    /// How often `changed` has been notified. A waiting thread compares this number to detect a change.
     changes: AtomicU64,
     rows: RwLock<Arc<Rows>>,
-    /// The number of members in `rows` that are alive, including this node. Threads that wait for a number of members
-    /// check it after every change, so they should not have to count the rows.
+    /// The number of members in `rows` that are alive, including this node. A thread that waits for `Ready::Members`
+    /// needs this number after every change, and should not have to count the rows each time.
     alive: AtomicUsize,
     seeds: Mutex<Vec<SeedInfo>>,
     links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
@@ -191,8 +193,8 @@ pub(crate) struct Snapshot {
     closed: Mutex<VecDeque<ClosedConnection>>,
     /// The members to which applications need a connection, and until when.
     asked: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Wakes the reactor, so that it takes `asked`. The reference is weak, because an application can outlive the
-    /// reactor, and must not keep the waker's file descriptor open.
+    /// Wakes the reactor, so that it dials the members in `asked`. The reference is weak, because an application can
+    /// outlive the reactor, and must not keep the waker's file descriptor open.
     pub(crate) reactor: OnceLock<Weak<Waker>>,
 }
 
@@ -201,7 +203,7 @@ impl Snapshot {
 
     pub(crate) fn set_stage(&self, stage: Stage) {
         let mut current = self.stage.lock();
-        // Keeps the final stage. Otherwise, a late event could make a stopped node look started.
+        // `Failed` and `Stopped` are final. Otherwise, a late event could make a stopped node look started.
         if !matches!(*current, Stage::Failed(_) | Stage::Stopped) {
             *current = stage;
         }
@@ -232,8 +234,8 @@ impl Snapshot {
         *connection.counted.lock() = totals.admit(peer);
     }
 
-    /// Adds the traffic of a forgotten member to the counters that many peers share. Does nothing while the
-    /// member is still connected.
+    /// Removes the traffic counters of a member that this node has forgotten, and adds their values to the counters
+    /// that all peers without their own share. Does nothing while the member is still connected.
     pub(crate) fn dismiss(&self, peer: &NodeId) {
         if !self.peers.read().contains_key(peer) {
             self.totals.lock().dismiss(peer);
@@ -255,7 +257,7 @@ impl Snapshot {
         // replace all other rows.
         if closed.up.is_none() {
             let key = |it: &ClosedConnection| {
-                // If the peer dials, it has another port each time.
+                // A peer that dials uses a new source port each time, so the key leaves that port out.
                 let port = (it.side == Side::Dialed).then_some(it.addr.port());
                 (it.up, it.peer.clone(), it.kind, it.side, it.addr.ip(), port)
             };
@@ -270,7 +272,7 @@ impl Snapshot {
         kept.push_back(closed);
     }
 
-    /// Adds a new connection or dial.
+    /// Adds a connection to the published list. Its handshake may still be in progress.
     pub(crate) fn add_link(&self, link: &Arc<Connection>) {
         self.links.write().insert(link.id, Arc::clone(link));
     }
@@ -296,9 +298,8 @@ impl Snapshot {
         self.wake();
     }
 
-    /// Wakes all waiting threads. Takes the lock `stage` first, so that no thread misses the change. A thread
-    /// that waits for a change holds this lock while it checks the state. The thread releases the lock only
-    /// when it falls asleep.
+    /// Wakes all waiting threads. Increments `changes` under the lock `stage` to prevent a lost wake-up: a waiting
+    /// thread holds that lock from its check of `changes` until it sleeps.
     pub(crate) fn wake(&self) {
         let stage = self.stage.lock();
         self.changes.fetch_add(1, Relaxed);
@@ -308,8 +309,8 @@ impl Snapshot {
 
     // ---- for all threads
 
-    /// Waits while `current` is the connection on which this node sends to the peer. Returns `false` if this has not
-    /// changed by `deadline`.
+    /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false` if it still does at
+    /// `deadline`.
     pub(crate) fn await_other(
         &self,
         node: &NodeId,
@@ -351,8 +352,8 @@ impl Snapshot {
         self.peers.read().get(node).cloned()
     }
 
-    /// Asks the reactor for a connection to a member, if the member is not connected and this node connects to it only
-    /// on demand. Returns true in this case.
+    /// If this node connects to the member `to` only on demand and has no connection to it now, asks the reactor to
+    /// dial it and returns true.
     pub(crate) fn ask(&self, to: &NodeId, deadline: Instant) -> bool {
         let is_missing = !self.peers.read().contains_key(to) && self.is_on_demand(to);
         if is_missing {
@@ -423,9 +424,9 @@ impl Snapshot {
         found.map_or_else(|| self.connection(to), Ok)
     }
 
-    /// Returns true if a connection to `to` may come by `deadline`. If the time `ask_at` has come, asks the reactor for
-    /// the connection, and sets `ask_at` to the time for the next request. One request is not enough, because a new
-    /// connection can end to make room before the caller has used it.
+    /// Returns true if this node may still get a connection to `to` before `deadline`. If the time `ask_at` has come,
+    /// also asks the reactor to dial, and sets `ask_at` to the time at which to ask again. Asking once is not enough:
+    /// if either node has too many connections, it can close the new one before the caller has used it.
     pub(crate) fn may_come(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
         if now >= *ask_at && now < deadline {
@@ -441,8 +442,8 @@ impl Snapshot {
         matches!(self.stage(), Stage::Joining | Stage::Started) && self.row(to).is_some_and(is_here)
     }
 
-    /// Calls `look` after each change until it returns a value, but not after `deadline`. `look` can need the locks of
-    /// this module, so this function holds none meanwhile.
+    /// Calls `look` now and after each change of the published state, until `look` returns a value or `deadline` has
+    /// passed. Holds no lock while `look` runs, because `look` may take the locks of this module.
     pub(crate) fn await_change<T>(
         &self,
         deadline: Instant,
@@ -458,15 +459,16 @@ impl Snapshot {
         }
     }
 
-    /// Returns the number of changes so far.
+    /// Returns how often the published state has changed so far.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Relaxed)
     }
 
-    /// Waits until there are more changes than `seen`, but not after `deadline`. Can return earlier.
+    /// Waits until the published state changes, or until `deadline`. `seen` is the value of `changes` that the caller
+    /// last read. Can return early, so the caller must check its condition again.
     pub(crate) fn await_news(&self, seen: u64, deadline: Instant) {
-        // Nobody wakes this thread when the list of applications of a node changes. So the wait is short, and the
-        // caller then checks again.
+        // The caller may be waiting for a member to register an application. Such a change does not notify `changed`,
+        // so this thread sleeps for at most `LOOK_AGAIN`.
         let until = deadline.min(now() + LOOK_AGAIN);
         let mut stage = self.stage.lock();
         if self.changes() == seen {
@@ -575,8 +577,8 @@ impl Snapshot {
         !is_joining && 2 * alive > all
     }
 
-    /// Waits until this node can reach at least `count` wanted members, and returns them. The application provides
-    /// the function `is_wanted`, which may call functions of the node.
+    /// Waits until this node can reach at least `count` members for which `is_wanted` returns true, and returns them.
+    /// `is_wanted` is application code and may call the node, so it must run without a lock.
     pub(crate) fn wait_for(
         &self,
         count: usize,
@@ -659,7 +661,8 @@ impl Snapshot {
         missing
     }
 
-    /// Returns one sentence for each seed while this node is joining the cluster or has no peer.
+    /// Describes the state of each seed in one sentence, for an error message. Returns nothing unless this node is
+    /// joining the cluster or has no peer.
     fn unreached(&self) -> Vec<String> {
         let seeds = self.seeds();
         let is_alone = self.peers.read().is_empty() && !seeds.is_empty();
@@ -689,7 +692,7 @@ impl Snapshot {
     }
 }
 
-/// Adds what the mesh knows about the dials of a peer.
+/// Fills in the fields of `info` about dialling the peer: the number of dials, the last error and the next dial.
 pub(crate) fn add_dials(info: &mut ConnectionInfo, peer: &PeerView, now: Instant) {
     let is_stable = info.up.is_some_and(|up| up >= mesh::STABLE_AFTER);
     info.dials = if is_stable { 0 } else { peer.dials };
@@ -697,7 +700,8 @@ pub(crate) fn add_dials(info: &mut ConnectionInfo, peer: &PeerView, now: Instant
     info.next_dial = peer.next_dial.map(|at| at.saturating_duration_since(now));
 }
 
-/// Returns one sentence for each seed of a node that is joining the cluster or is alone.
+/// Describes the state of each seed in one sentence. The sentences explain why this node is still joining the cluster
+/// or has no peer.
 pub(crate) fn seeds_in_words(seeds: &[SeedInfo]) -> Vec<String> {
     if seeds.is_empty() {
         return vec!["the first join round is under way".to_owned()];

@@ -1,17 +1,17 @@
-//! A random generator and a function for output queues. The modules `membership`, `mesh` and
-//! `cluster` use both.
+//! A seeded pseudo-random number generator, and a function that pops from a queue and frees its
+//! unused memory. The modules `membership`, `mesh` and `cluster` use both.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// If an empty queue has room for more than this number of items, [`pop`] frees its memory.
+/// If an empty queue has a capacity of more than this number of items, [`pop`] frees its memory.
 const KEPT: usize = 64;
 
 /// Removes and returns the first item of an output queue. An output queue contains results, such as
 /// events, that wait for the caller of a module.
 ///
-/// If the queue is then empty but needs much memory, this function frees the memory. Output queues
-/// are nearly always empty. They grow only for a moment, for example when this node learns of a
-/// thousand members at the same time.
+/// If the queue is then empty but has a large capacity, this function frees the memory. Output
+/// queues are nearly always empty. They grow only for a moment, for example when this node learns
+/// of a thousand members at the same time.
 pub(crate) fn pop<T>(queue: &mut VecDeque<T>) -> Option<T> {
     let next = queue.pop_front();
     if queue.is_empty() && queue.capacity() > KEPT {
@@ -20,7 +20,7 @@ pub(crate) fn pop<T>(queue: &mut VecDeque<T>) -> Option<T> {
     next
 }
 
-/// A random generator with a seed: SplitMix64 by Steele, Lea and Flood.
+/// A seeded pseudo-random number generator: SplitMix64 by Steele, Lea and Flood.
 ///
 /// The same seed always gives the same random numbers. The node uses this generator for decisions,
 /// such as which member to probe next. The node never uses it for keys, because anybody who knows

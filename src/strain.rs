@@ -9,7 +9,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The length of a period. The strain is the longest delay of a timer in the current period and the previous one.
+/// Timer delays are measured in periods of this length. The strain is the longest delay of a timer in the current
+/// period and the previous one.
 ///
 /// `PERIOD` is also the maximum strain. If a timer is even later, the process was probably paused. A pause tells little
 /// about the next seconds, so its exact length does not matter.
@@ -22,7 +23,7 @@ const HALVES: Duration = Duration::from_millis(50);
 /// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual work.
 const MAX_SLOWDOWN: u32 = 8;
 
-/// Tells how short of processor time the host of this node is.
+/// Measures how overloaded this node's host is, by how late this node's timers fire.
 #[derive(Debug, Clone, Copy)]
 pub struct Strain {
     /// The longest delay of a timer in the current period, and in the previous period.
@@ -31,7 +32,7 @@ pub struct Strain {
 }
 
 impl Strain {
-    /// Creates a measurement without any delay.
+    /// Starts a measurement in which no timer has been late yet.
     pub fn new(now: Instant) -> Self {
         Self {
             worst: [Duration::ZERO; 2],

@@ -62,8 +62,8 @@ impl Durations {
         Duration::from_nanos(self.sum_nanos)
     }
 
-    /// Returns all intervals. Each entry has the upper limit of the interval and the number of durations in it. The
-    /// last interval has no upper limit.
+    /// Returns the histogram's intervals (buckets). Each entry has the upper limit of the interval and the number of
+    /// durations in it. The last interval has no upper limit.
     pub fn intervals(&self) -> impl Iterator<Item = (Option<Duration>, u64)> + '_ {
         let ends = BOUNDS.map(|end| Some(Duration::from_micros(end)));
         ends.into_iter().chain([None]).zip(self.counts)
@@ -120,7 +120,7 @@ named! {
         Abandoned = "abandoned",
     }
 
-    /// The reason why a node did not deliver data of an application.
+    /// The reason why a node dropped an application's message, datagram, request or reply.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     #[non_exhaustive]
     pub enum DropReason {
@@ -241,14 +241,14 @@ pub struct GossipFigures {
     /// - `failed`: there was no answer in time.
     /// - `abandoned`: the probe ended without a result, for example because the member left.
     pub probes: BTreeMap<&'static str, u64>,
-    /// How long members took to answer when this node checked whether they are alive. Checks without an answer do not
-    /// count.
+    /// The round-trip times of the probes, with which this node checks whether a member is alive. Probes without an
+    /// answer do not count.
     pub probe_times: Durations,
     /// The number of times that this node began to suspect a member.
     pub suspicions: u64,
     /// The number of times that this node declared a suspected member dead.
     pub deaths: u64,
-    /// The number of times that this node had to prove to other members that it is alive.
+    /// The number of times that this node had to refute a claim that it is suspect or dead.
     pub refutations: u64,
     /// The number of gossip messages that this node has sent, for each type.
     pub sent: BTreeMap<&'static str, u64>,
@@ -283,8 +283,8 @@ pub struct ConnectionFigures {
     pub opened_accepted: u64,
     /// The number of established connections that have ended, for each reason. The key is one word for the reason.
     pub closed: BTreeMap<&'static str, u64>,
-    /// The number of connections and handshakes that ended because of a fault. The keys are the same words as in
-    /// `closed`.
+    /// The number of connections and handshakes that ended because of a fault. The key is one word for the reason, as
+    /// in `closed`.
     pub errors: BTreeMap<&'static str, u64>,
     /// The number of finished attempts to connect, for each result. The key is `ok`, or one word for the reason of the
     /// failure.
@@ -328,7 +328,7 @@ pub(crate) struct SharedAppFigures {
     pub(crate) received: AtomicU64,
     pub(crate) requests_received: AtomicU64,
     pub(crate) handler_panics: AtomicU64,
-    /// All other counters.
+    /// The counters that have no atomic field above.
     others: Mutex<AppFigures>,
 }
 

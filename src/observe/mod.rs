@@ -1,6 +1,6 @@
 //! The state of a node as plain data. People and tools can read this data.
 
-/// Defines enums whose values have a name for people and tools.
+/// Defines enums in which each variant has a fixed name for JSON, metrics and logs. `as_str` returns that name.
 macro_rules! named {
     ($(
         $(#[$about:meta])*

@@ -26,11 +26,11 @@ named! {
         Left = "left",
     }
 
-    /// A sign on a connection that the peer may be dead.
+    /// Evidence from a connection that the peer may be dead.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Doubt {
-        /// The peer's host reported a closed port or sent a stateless reset. Normally, the peer's process has then
-        /// ended. But anybody can forge the report of a closed port.
+        /// The peer's host sent an ICMP "port unreachable" or a QUIC stateless reset. Normally, the peer's process has
+        /// then ended. But anybody can forge the ICMP message.
         Refused = "refused",
         /// The connection, or an attempt to connect, ended because of a time-out or a fatal error.
         Lost = "lost",
@@ -183,7 +183,8 @@ pub struct ConnectionInfo {
 #[cfg(feature = "http")]
 pub(crate) fn by_peer(rows: &[ConnectionInfo]) -> BTreeMap<&NodeId, &ConnectionInfo> {
     let (up, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_up());
-    // A later row replaces an earlier one in the map. So `rev` puts the established connections last.
+    // A later row replaces an earlier one in the map. So the established connections must come last, and `rev` moves
+    // them there.
     let rows = up.into_iter().chain(others).rev();
     rows.filter_map(|row| Some((row.peer.as_ref()?, row)))
         .collect()
@@ -322,8 +323,8 @@ pub struct RefusedCounts {
     pub statements: u64,
     /// Application events that were malformed or had an invalid signature.
     pub events: u64,
-    /// Application events that were too old. Also application events from a node that is unknown, has stopped or has
-    /// restarted. A small number is normal. A large number can mean that somebody records events and sends them again.
+    /// Application events that were too old, or that came from a node that is unknown, has stopped or has restarted. A
+    /// small number is normal. A large number can mean a replay attack.
     pub stale_events: u64,
     /// Nodes send each other the list of keys that encrypt gossip. This number counts lists with one of these problems:
     ///
@@ -331,22 +332,22 @@ pub struct RefusedCounts {
     /// - Too many lists with new keys arrived at once, so this node ignored the list.
     /// - The [`generation`](KeyInfo::generation) of a key in the list was too high.
     pub keyrings: u64,
-    /// In a sync, two nodes send each other their lists of members. This number counts syncs that this node refused,
-    /// because too many were in progress. It also counts connections that this node closed, because the peer started
-    /// too many syncs.
+    /// In a sync, a node asks a peer for the member records that it lacks. This number counts syncs that this node
+    /// refused, because too many were in progress. It also counts connections that this node closed, because the peer
+    /// started too many syncs.
     pub syncs: u64,
     /// Data from other nodes that cannot be true, for one of these reasons:
     ///
     /// - The version number of a member's data is much too high.
-    /// - The logical time of an event is much too high.
-    /// - A statement removes a member as dead, but this member is alive.
+    /// - The Lamport time of an application event is much too high.
+    /// - A signed statement tries to remove a member as dead, but that member is alive.
     pub implausible: u64,
     /// Each member describes itself in a record with a version number. This field counts records that have the same
     /// version number as the stored record, but different content. After a restart of a member, this field also counts
     /// records of the member's old process.
     pub conflicting: u64,
-    /// Messages that refer to another version of a member's data than this node has. Usually, the network has delayed
-    /// such a message, and this node already has a newer version.
+    /// Messages about a member whose incarnation (the version number of the member's record) differs from the one that
+    /// this node has. Usually, the network has delayed the message, and this node already has a newer record.
     pub stale: u64,
     /// Probes check whether a member is alive. This number counts answers without a matching probe of this node. It
     /// also counts probes that were meant for another node.
@@ -366,9 +367,9 @@ pub struct EventCounts {
     pub received: u64,
     /// Copies of events and queries that this node had already received.
     pub copies: u64,
-    /// Each node passes on the events and queries of other nodes several times. This number counts the events and
-    /// queries that this node dropped before it had passed them on often enough. Either the queue was full, or the
-    /// event was too large for a datagram. Usually no event is lost, because other nodes pass it on too.
+    /// Events and queries spread by gossip: each node forwards each of them several times. This number counts those
+    /// that this node dropped before it had forwarded them often enough. Either the gossip queue was full, or the event
+    /// was too large for a datagram. Usually no event is lost, because other nodes pass it on too.
     pub dropped: u64,
     /// Queries that this node did not answer. Either too many queries were waiting, or the time-out had passed.
     pub unanswered: u64,
@@ -385,8 +386,8 @@ pub struct EventCounts {
 #[cfg_attr(feature = "http", serde(default))]
 #[non_exhaustive]
 pub struct LostCounts {
-    /// Gossip datagrams that this node could not send. The system refused the datagram, this node had no key yet, or
-    /// the receiver was no longer a member.
+    /// Gossip datagrams that this node could not send. The operating system refused the datagram, this node had no key
+    /// yet, or the receiver was no longer a member.
     pub gossip: u64,
     /// News about members that this node did not pass on by gossip. Either too much news was waiting, or the news was
     /// too large for a datagram.
@@ -396,8 +397,9 @@ pub struct LostCounts {
     /// A member can ask this node to check whether a third member is alive. This number counts such requests that this
     /// node refused, because there were too many.
     pub probes: u64,
-    /// Each member describes itself in a signed record. If this node does not know the member's certificate yet, the
-    /// record must wait. This number counts waiting records that this node dropped to make room for others.
+    /// Each member describes itself in a signed record. If this node does not know the member's certificate yet, it
+    /// keeps the record in a buffer until it can verify the signature. This number counts records that this node
+    /// dropped from the buffer to make room for others.
     pub waiting_records: u64,
     /// Former members that this node forgot, because it already remembered too many.
     pub remembered: u64,
@@ -415,7 +417,7 @@ pub struct TransportCounts {
     /// Requests that timed out, or that the application gave up, after this node had sent a part of them. The peer has
     /// possibly carried out these requests.
     pub requests_given_up: u64,
-    /// Requests from peers that this node did not answer, because the peer had given them up.
+    /// Requests from peers that this node did not answer, because the peer had cancelled them.
     pub requests_withdrawn: u64,
     /// Requests from peers that this node did not handle, because their time-out had passed.
     pub requests_expired: u64,
@@ -431,7 +433,8 @@ pub struct TransportCounts {
     /// full, or the datagram had become too large for the network path. This number does not include datagrams that an
     /// application did not read in time; see [`App::dropped_datagrams`](crate::App::dropped_datagrams).
     pub datagrams_dropped: u64,
-    /// UDP datagrams that this node dropped, because too many earlier datagrams were waiting for the same connection.
+    /// Incoming UDP datagrams that this node could not hand to their connection, because the connection's queue was
+    /// full.
     pub injections_dropped: u64,
     /// UDP datagrams that arrived at the socket of the wrong connection. The node then looked for the correct
     /// connection.
@@ -443,7 +446,7 @@ pub struct TransportCounts {
     pub worker_panics: u64,
 }
 
-/// The `last_error` of a seed that leads to this node itself.
+/// The text in `SeedInfo::last_error` if the seed's address belongs to this node itself.
 pub(crate) const ITSELF: &str = "is this node itself";
 
 /// A seed: an address through which a node joins its cluster. After a network failure, the node also rejoins the
@@ -520,8 +523,8 @@ pub struct Status {
     /// the UDP port for gossip. News about members then spreads slowly. This node then sends its own events also over
     /// its connections.
     pub gossip_blocked: bool,
-    /// The health score of this node itself. 0 means healthy. With a higher score, this node is probably slow, so it
-    /// waits longer for the answers of other members.
+    /// This node's estimate of its own health ("local health" in Lifeguard). 0 means healthy. With a higher score, this
+    /// node is probably slow, so it waits longer for the answers of other members.
     pub health_score: u32,
     /// The longest delay with which a timer of this node fired in the last two seconds. More than about 0.1 s means
     /// that the host is short of processor time. The node then does fewer things at the same time, and waits longer for
@@ -542,7 +545,7 @@ pub struct Status {
     pub roster_failures: u64,
     /// The address of the HTTP server, if the node has one.
     pub http_addr: Option<SocketAddr>,
-    /// The address that this node advertises: other nodes connect to it there.
+    /// The QUIC address that this node advertises. Other nodes dial this address.
     pub quic_addr: SocketAddr,
     /// The time from which this node's certificate is valid.
     pub certificate_begins: SystemTime,
@@ -575,7 +578,8 @@ pub struct Keys {
     /// True if the node has a single key that never changes. In this version, the value is always false, because no
     /// setting creates such a key.
     pub fixed: bool,
-    /// The number of alive and suspected members, including this node. Each of these members should have every key.
+    /// The number of alive and suspected members, including this node. Each of these members should have every key. In
+    /// a large cluster, other members count only if they are connected.
     pub members: usize,
     /// All keys, the newest first.
     pub keys: Vec<KeyInfo>,

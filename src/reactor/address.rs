@@ -1,6 +1,6 @@
 //! Keeps this node's advertised address up to date, unless the settings contain a fixed address.
 //!
-//! If the node is bound to an unspecified address such as `0.0.0.0`, it first tells others a guess. The first
+//! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed address. The first
 //! connection *settles* the address: this node takes the local address from which it reaches that peer. If the host
 //! later loses this address, the next connection settles it again. If the settings name a host instead, the node looks
 //! up this name again and again.
@@ -12,8 +12,8 @@ use std::{
 
 use crate::{names::canonical, reactor::Reactor, sys::address};
 
-/// The time between two look-ups of this node's own name. If the name gets a new address, other nodes dial the old
-/// address until the next look-up.
+/// The time between two DNS look-ups of the host name that this node advertises. If the name gets a new address, other
+/// nodes dial the old address until the next look-up.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The origin of the address that this node advertises.
@@ -23,14 +23,15 @@ pub(crate) enum Source {
     #[default]
     Settings,
     Routes {
-        /// True if this node has reached a peer from this address.
+        /// The address comes from the host's routing table. True if this node has reached a peer from it; false while
+        /// it is only a guess.
         is_settled: bool,
     },
     Name {
         /// `HOST:PORT`
         name: String,
         next: Instant,
-        /// True if the last look-up has failed.
+        /// True if the last DNS look-up of `name` has failed.
         is_lost: bool,
     },
 }
@@ -38,13 +39,13 @@ pub(crate) enum Source {
 #[derive(Debug, Default)]
 pub(crate) struct Advertised {
     pub(crate) source: Source,
-    /// True if the settings contain the address for gossip.
+    /// True if the settings fix the advertised gossip address. Otherwise, its IP address follows the QUIC address.
     pub(crate) is_gossip_fixed: bool,
 }
 
 impl Reactor {
-    /// Advertises the local address from which this host reaches `peer`. Does so only if the current address is a
-    /// guess, or if the host has lost it.
+    /// Advertises the local address from which this host reaches `peer`. Does so only if the advertised address is
+    /// still a guess, or if this host no longer has that address.
     pub(super) fn settle_address(&mut self, now: Instant, peer: SocketAddr) {
         let own = self.cluster.swim.me().record.quic_addr;
         if let Source::Routes { is_settled } = &mut self.advertised.source
@@ -56,7 +57,7 @@ impl Reactor {
         }
     }
 
-    /// Looks up this node's own name if that is due.
+    /// Starts a DNS look-up of the host name that this node advertises, if the next look-up is due.
     pub(super) fn look_up_own_name(&mut self, now: Instant) {
         if let Source::Name { name, next, .. } = &mut self.advertised.source
             && *next <= now
@@ -73,7 +74,8 @@ impl Reactor {
         }
     }
 
-    /// Handles the answer to any look-up. Does nothing unless `found` is this node's own name.
+    /// Updates the advertised address with the result of a DNS look-up of the name `found`. The results for seeds
+    /// arrive here too, so this function ignores every name except the one that this node advertises.
     pub(super) fn on_own_name(
         &mut self,
         now: Instant,
@@ -89,8 +91,8 @@ impl Reactor {
         match result {
             Ok(addrs) => {
                 let same = addrs.iter().find(|addr| addr.is_ipv4() == own.is_ipv4());
-                // Keeps the current address as long as the name has it. The name can have several addresses, in a new
-                // order each time.
+                // Keeps the current address as long as the name resolves to it. DNS can return several addresses, in a
+                // new order each time.
                 if let Some(addr) = same.or_else(|| addrs.first())
                     && !addrs.contains(&own)
                 {

@@ -22,12 +22,12 @@ use crate::{
     trust::Identity,
 };
 
-/// The maximum time in one turn of the reactor's loop for calls from other threads, and for reports from connections.
-/// Without this limit, many of them could delay gossip.
+/// The maximum time that one turn of the reactor's loop spends on each of its two queues: calls from other threads, and
+/// reports from connections. Without this limit, a long queue could delay gossip.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 
-/// The maximum number of peers that get this node's new certificate immediately. Each of them also gets the whole
-/// member list, which costs time. The other peers get the certificate later.
+/// After a renewal of its certificate, this node starts a sync with at most this many peers to give them the new
+/// certificate. The number is limited, because each sync costs time. The other peers get the certificate later.
 const MAX_RENEWAL_SYNCS: usize = 16;
 
 /// How long a shutdown waits at most until all connections have ended.
@@ -109,8 +109,8 @@ impl Reactor {
         leaving.map_or(Ok(()), |_| Err(CommandError::Left))
     }
 
-    /// Sends an event to every member. If `query` is set, the event asks the members a question. The [`Slot`] in `query`
-    /// collects their answers.
+    /// Sends an event to every member. If `query` is set, the event asks the members a question. The [`Slot`] in
+    /// `query` collects their answers.
     pub(crate) fn emit_event(
         &mut self,
         now: Instant,
@@ -156,8 +156,8 @@ impl Reactor {
         let mut tags = self.cluster.swim.me().record.tags.clone();
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
-        // Tags and the names of applications share the room in the record. Names that did not fit may fit now, so this
-        // makes `serve_far_members` set them again.
+        // Tags and the names of applications share the room in the record. Names that did not fit may fit now.
+        // Resetting `told_apps` makes `serve_far_members` put the names into the record again.
         self.told_apps = 0;
         // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
         self.carry_out_all(now);
@@ -177,8 +177,8 @@ impl Reactor {
         Ok(())
     }
 
-    /// Replaces the certificate and the key of this node. Then exchanges member lists with some peers. The lists
-    /// contain the new certificate, which the peers need to verify this node's signatures.
+    /// Replaces the certificate and the key of this node. Then starts a sync with some peers. The syncs carry the new
+    /// certificate, which the peers need to verify this node's signatures.
     pub(crate) fn renew(&mut self, now: Instant, identity: Identity) {
         self.verifier.certificates.renew(&identity);
         let is_same = identity.fingerprint() == self.identity.fingerprint();
@@ -231,7 +231,8 @@ impl Reactor {
         log::debug!(target: "node", node:% = self.shared.node; "closing connections");
         self.endpoint.stop_accepting();
         self.cluster.mesh.stop();
-        // Passes on the waiting events first, so that the saved roster contains the members that died or left just now.
+        // Lets `cluster` process its pending membership events first, so that the saved roster shows the members that
+        // died or left just now.
         self.cluster.pass_on(now);
         self.shutdown = Some((now + CLOSE_PATIENCE, reply));
         if !silently && self.cluster.roster.is_changed() {

@@ -36,8 +36,7 @@ impl Reactor {
                 let fingerprint = Fingerprint(trust::fingerprint(&certificate));
                 self.endpoint.handle_up(connection, fingerprint);
                 if trust::is_denied(&certificate, &self.shared.context.denied.lock()) {
-                    // The certificate was not denied yet during the handshake. An operator has denied it in the
-                    // meantime.
+                    // An operator has put the peer's certificate on the deny-list after the handshake checked it.
                     let close = WorkerCommand::Close(CloseCode::Denied);
                     self.endpoint.command(connection, close);
                     return;
@@ -55,7 +54,8 @@ impl Reactor {
                 cluster.mesh.handle_version(&peer, is_old);
                 let is_kept =
                     cluster.handle_up(now, connection, &peer, boot, side, addr, rings_differ);
-                // These records arrived earlier, and could not be verified without the peer's certificate.
+                // Handles the peer's records that arrived before this handshake. They had to wait for the peer's
+                // certificate, which this node needs to verify them.
                 for record in self.verifier.take_verified(&fingerprint.0) {
                     cluster.swim.handle_heard(now, &peer, record);
                 }
@@ -109,8 +109,8 @@ impl Reactor {
         let member = self.cluster.swim.member(peer);
         if member.is_some_and(|member| member.status == MemberStatus::Dead) {
             // The member has just completed a handshake, but this node still considers it dead. Perhaps only some
-            // threads of the member work, and others hang. So `doubt` makes the connection end as soon as the member
-            // stops answering.
+            // threads of the member work, and others hang. So this call marks the connection: it closes as soon as the
+            // member stops answering.
             self.doubt(peer, true);
         }
         if self.cluster.mesh.links(peer) == [connection] {
@@ -161,8 +161,8 @@ impl Reactor {
             count: 1,
         });
         let is_alarming = matches!(reason.kind(), "tls" | "identity" | "denied");
-        // Logs no warning for the old address of a member that is gone. Another node may use the address now, so a
-        // wrong certificate is normal there.
+        // Logs no warning if this node has dialled the last address of a dead or former member. Another node may use
+        // the address now, so a wrong certificate is normal there.
         if is_alarming && !self.cluster.mesh.is_long_shot(connection) {
             self.identity_line(now, addr, side, reason);
         }
@@ -268,8 +268,8 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
-    /// Ends the spare connection that applications have not used for the longest time. A new connection counts as just
-    /// used.
+    /// Ends one connection, because this node has too many. Among the connections that the mesh can do without, chooses
+    /// the one that applications have used least recently. A new connection counts as just used.
     fn make_room(&mut self, now: Instant) {
         let unused_for = |id: &ConnectionId| {
             let link = self.endpoint.connection(*id);
@@ -290,7 +290,7 @@ impl Reactor {
                 };
                 let old = self.shared.snapshot.peer(&node).map(|old| old.past());
                 let name = full_name(&node, &self.shared.cluster);
-                // Connections on demand get only the level DEBUG, because they come and go all the time.
+                // Logs on-demand connections only at level DEBUG, because they come and go all the time.
                 let is_kept = self.cluster.mesh.peer(&node).is_some_and(|it| it.is_kept);
                 let level = match is_kept && old.is_none() {
                     true => log::Level::Info,

@@ -1,8 +1,8 @@
 //! Explains why this node considers a member alive, suspect or dead.
 //!
-//! The module [`membership`] knows the reasons, but nothing about connections. So this module adds the state of this
-//! node's connection to the member at three times: now, when the suspicion began, and when this node declared the
-//! member dead.
+//! The module [`membership`] knows why a member has its status, but knows nothing about connections. So this module
+//! adds the state of this node's connection to the member at three times: now, when the suspicion began, and when this
+//! node declared the member dead.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Instant};
 
@@ -21,7 +21,8 @@ const MAX_MOMENTS: usize = 256;
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Explanation {
-    /// The accusations against the member, the probes by this node, and the decision.
+    /// What the failure detector knows: who has accused the member of being dead, how this node's probes of it ended,
+    /// and what this node decided.
     pub membership: membership::Explanation,
     /// The current state of the connection to the member.
     pub connection: ConnectionInfo,
@@ -98,8 +99,8 @@ impl Reactor {
         info
     }
 
-    /// Returns why this node has declared a member dead. Either the member's host reported closed ports, or the member
-    /// did not prove in time that it was alive.
+    /// Returns why this node has declared a member dead. Either the member's host reported closed ports (ICMP "port
+    /// unreachable"), or the member did not prove in time that it was alive.
     pub(super) fn why_dead(&self, node: &NodeId) -> &'static str {
         let explained = self.cluster.swim.explain(node);
         let verdict = explained.and_then(|explained| explained.case?.verdict);

@@ -27,11 +27,11 @@ const LISTENER_BUDGET: usize = 64;
 const MAX_GOSSIP_BYTES: usize = 2_048;
 
 /// The maximum time for gossip in one turn of the reactor's loop. Verifying a signature is slow. So without this limit,
-/// a member could block the reactor by sending many signatures.
+/// a member could block the reactor by sending many signed records or events.
 const GOSSIP_TIME: Duration = Duration::from_millis(10);
 
 /// The maximum number of forced leaves that this node verifies from one datagram. A *forced leave* is a signed
-/// statement that removes a dead member. Normal datagrams have room for about eight.
+/// statement that removes a dead member. A normal datagram has room for about eight such statements.
 const MAX_FORCED_LEAVES: usize = 8;
 
 /// If a member's gossip is encrypted with an unknown key, this node starts a sync to get the key. It does so at most
@@ -86,8 +86,8 @@ impl Reactor {
     }
 
     /// Handles forced leaves, which are signed statements that remove dead members. Verifying a signature is slow, so
-    /// this function first skips every statement that would change nothing. Refuses all statements after the first
-    /// `most`.
+    /// this function first skips every statement that would change nothing. Verifies at most `most` of the other
+    /// statements, and refuses the rest.
     pub(super) fn handle_forced_leaves(
         &mut self,
         now: Instant,
@@ -153,15 +153,15 @@ impl Reactor {
             && from == gossip_addr
             && self.is_rare(now, &sender, KEY_SYNCS)
         {
-            // In a sync, two nodes also send each other their gossip keys.
+            // This node lacks the key of the datagram. A sync fetches it, because a sync also carries the gossip keys.
             self.cluster.sync_with(now, &sender);
         }
         let message = membership::Message::decode(&sender, &payload?)?;
         Ok((sender, message))
     }
 
-    /// Stores the certificate of a member that another member has passed on. Returns the valid records that have waited
-    /// for it.
+    /// Stores a member's certificate that did not come from a handshake with that member. Then verifies the records
+    /// that arrived before this certificate and need it, and returns the valid ones.
     pub(super) fn learn(&mut self, certificate: &[u8]) -> Vec<Arc<VerifiedRecord>> {
         let certificates = &mut self.verifier.certificates;
         match certificates.insert_claimed(certificate, SystemTime::now()) {
@@ -253,8 +253,8 @@ impl Reactor {
 }
 
 /// Returns true if the caller can read the socket again immediately after this error. Either a signal has interrupted
-/// the read, or an earlier datagram from this node has reached a closed port. Logs every other error, unless it only
-/// means that no datagram is waiting.
+/// the read, or an earlier datagram from this node has caused an ICMP "port unreachable". Logs every other error,
+/// unless it only means that no datagram is waiting.
 fn is_passing(target: &str, error: &io::Error) -> bool {
     match error.kind() {
         io::ErrorKind::Interrupted | io::ErrorKind::ConnectionRefused => return true,

@@ -27,8 +27,9 @@ use crate::{
 /// this key while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// How long this node distrusts new gossip keys after the denial of a certificate. A key that arrives within this time
-/// may be older than the denial. The denied node may then know the key. So this node still makes another key.
+/// After this node has denied a certificate, it needs a gossip key that the denied node does not know. A key that
+/// arrives within this time after the denial may have been made before it, so the denied node may know it. Such a key
+/// therefore does not cancel this node's plan to make a new one.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// In one second, peers can change this node's set of gossip keys at most eight times.
@@ -39,7 +40,7 @@ const REKEY_DOUBT: Duration = Duration::from_secs(1);
 const RING_CHANGES: Limit = ("ring change", Duration::from_secs(1), 8);
 
 /// If a peer sends different gossip keys, this node answers with its own keys. In one second, it sends at most 64 such
-/// answers. Above this limit, the peer gets the keys later.
+/// answers. A peer that gets no answer because of this limit gets the keys later.
 const RING_ANSWERS: Limit = ("ring answer", Duration::from_secs(1), 64);
 
 /// The maximum number of names in [`KeyInfo::missing`].
@@ -49,7 +50,8 @@ const MAX_MISSING_NAMED: usize = 32;
 /// 256 members takes a few milliseconds.
 const MAX_EXPELLED: usize = 256;
 
-/// The plan to make a new gossip key, because this node has denied a certificate.
+/// A scheduled rotation of the gossip key. It follows the denial of a certificate, because the denied node knows the
+/// current key.
 pub(super) struct Rekey {
     pub(super) at: Instant,
     denied_at: Instant,
@@ -75,8 +77,8 @@ impl Reactor {
             return;
         };
         self.merges += 1;
-        // Always accepts the first keys, because this node cannot send gossip without a key.
-        // `RING_CHANGES` limits only later changes.
+        // While this node has no key, it always accepts the peer's keys, because it cannot send gossip without one. The
+        // rate limit `RING_CHANGES` applies only to later changes.
         let is_first = self.keyring.is_empty();
         if !is_first && offer.moves(&self.keyring) && !self.is_rare(now, self.merges, RING_CHANGES)
         {
@@ -236,8 +238,8 @@ impl Reactor {
         });
     }
 
-    /// Makes the planned gossip key if its time has come. Makes no key if this node already has a key that the denied
-    /// nodes do not know.
+    /// Rotates the gossip key if the rotation that was scheduled after the denial of a certificate is due. Makes no key
+    /// if this node already has a key that the denied nodes do not know.
     pub(super) fn rekey_if_due(&mut self, now: Instant) {
         let Some(rekey) = self.rekey.take_if(|rekey| rekey.at <= now) else {
             return;
@@ -259,7 +261,7 @@ impl Reactor {
         Control::KeysHeld(self.keyring.ids().iter().flat_map(|id| id.0).collect())
     }
 
-    /// Chooses the key with which this node encrypts gossip: the newest key that all connected members have confirmed.
+    /// Chooses the key with which this node encrypts gossip: the newest key that all connected members say they have.
     /// Disconnected members do not count, because they get the key when they connect again.
     pub(super) fn select_key(&mut self) {
         let Cluster { swim, mesh, .. } = &self.cluster;

@@ -16,13 +16,13 @@ use crate::{
     wire::record::Record,
 };
 
-/// The maximum number of saved members that the reactor verifies in one turn of its loop. Verifying 16 members takes a
-/// few milliseconds.
+/// The maximum number of members from the roster file whose signatures the reactor verifies in one turn of its loop.
+/// Verifying 16 members takes a few milliseconds.
 const SAVED_BUDGET: usize = 16;
 
 impl Reactor {
-    /// Prepares to dial the members that the previous process of this node has saved. Their signatures are verified
-    /// later, a few at a time, because verifying all of them together would take too long.
+    /// Prepares to dial the members in the roster file, which this node saved before its restart. Their signatures are
+    /// verified later, a few at a time, because verifying all of them together would take too long.
     pub(super) fn remember(&mut self, now: Instant, image: Image) {
         log::info!(target: "node", members = image.entries.len(),
             incarnation = image.incarnation; "members remembered from an earlier life");
@@ -40,8 +40,8 @@ impl Reactor {
         }
     }
 
-    /// Verifies the records of some saved members. Keeps their certificates, so that this node can immediately verify
-    /// gossip from these members. Returns `false` if no saved member remains.
+    /// Verifies the records of the next few members from the roster file. Keeps their certificates, so that this node
+    /// can immediately verify gossip from these members. Returns `false` if no saved member remains.
     ///
     /// If a valid record says that a member has left the cluster, this node remembers that.
     pub(super) fn verify_saved(&mut self, now: Instant) -> bool {
@@ -68,8 +68,7 @@ impl Reactor {
 
     /// Deletes the certificates of nodes that are neither members nor connected.
     ///
-    /// Does nothing while a member list is arriving, because the list brings certificates of nodes that will soon be
-    /// members.
+    /// Does nothing while a sync is arriving, because a sync brings certificates of nodes that will soon be members.
     pub(super) fn forget_strangers(&mut self) {
         let cluster = &self.cluster;
         if self.syncs.is_empty() && std::mem::take(&mut self.has_strangers) {
@@ -181,7 +180,8 @@ impl Reactor {
     /// Returns the log level for a line which says that a node is gone. The first line about a node has level INFO.
     /// Further lines have level DEBUG until the node comes back.
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
-        // If the node is not a member, no other log line says that it is gone. So this line has level INFO.
+        // A peer that is not a member gets no line "member dead" or "member left". So its disconnection is always
+        // logged at level INFO.
         if self.cluster.swim.member(node).is_some() && !self.gone.insert(node.clone()) {
             log::Level::Debug
         } else {

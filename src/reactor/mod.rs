@@ -68,21 +68,21 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// The queue for look-ups of host names must have room for all configured addresses at the same time.
+/// The queue for look-ups of host names must have room for all seeds at the same time.
 const _: () = assert!(resolver::CAPACITY >= mesh::MAX_SEEDS);
 
 /// The size of the buffer for one datagram from the QUIC listener. Every UDP datagram fits into this buffer.
 const MAX_LISTENED_BYTES: usize = 65_536;
 
-/// A node logs refusals of the same host or node at most once in a minute. So strangers cannot fill the log. If there
-/// are more than 1,024 hosts or nodes in a minute, refusals of the others do not appear in the log.
+/// Limits the warnings about handshakes in which a certificate was refused, so that strangers cannot fill the log. Each
+/// remote address causes at most one warning in a minute, and at most 1,024 addresses do so in that time.
 const REFUSAL_LINES: Limit = ("refusal", Duration::from_secs(60), 1_024);
 
-/// A node logs at most once in a minute that an earlier process of a node came back.
+/// Limits the warning that two running processes use the same node id: at most one in a minute for each id.
 const SUPERSEDED_LINES: Limit = ("superseded", Duration::from_secs(60), 1_024);
 
 /// A rate limit for `Reactor::is_rare`: the name of the action, the pause before the action may be repeated for the
-/// same key, and the maximum number of keys within such a pause.
+/// same key (such as a node or an address), and the maximum number of keys within such a pause.
 type Limit = (&'static str, Duration, usize);
 
 pub(crate) struct Reactor {
@@ -96,23 +96,24 @@ pub(crate) struct Reactor {
     commands: Receiver<Command>,
     resolver: Resolver,
     verifier: Verifier,
-    /// The members that the previous process of this node has saved. Their signatures are not verified yet.
+    /// The members that this node has loaded from its roster file, and whose signatures it has not verified yet.
     unverified: VecDeque<roster::Entry>,
     keyring: Keyring,
     sealer: Sealer,
     opener: Opener,
     joins: BTreeMap<u64, Sender<Result<usize, CommandError>>>,
-    /// The member lists that peers are sending to this node.
+    /// The syncs (questions and answers) that this node is receiving from peers.
     syncs: BTreeMap<SyncKey, Incoming>,
-    /// The connections that this node is closing, because the peer has sent too many member lists at the same time.
+    /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
     overloading: BTreeSet<ConnectionId>,
     /// The rate-limited actions that this node has done lately, by name and key, each with the end of its pause; see
     /// [`is_rare`](Self::is_rare).
     lately: BTreeMap<(&'static str, String), Instant>,
-    /// The version of the list of applications that this node last put into its record. 0 if the list must be put there
-    /// again.
+    /// In a large cluster, this node's record lists the names of its applications. This field is the version of the
+    /// application registry from which the names were last copied. 0 forces a new copy.
     told_apps: u64,
-    /// How many sets of gossip keys peers have sent. The number gives each set its own key in `is_rare`.
+    /// Counts the keyrings that peers have sent. The count serves as a unique rate-limit key for `is_rare`, so that the
+    /// limit applies to the total number of keyrings and not to each peer.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
@@ -121,8 +122,8 @@ pub(crate) struct Reactor {
     /// Information about the earlier connections to each disconnected member. The next connection to the member gets
     /// this information. So [`App::flush`](crate::App::flush) can still report messages that were lost earlier.
     pasts: BTreeMap<NodeId, Past>,
-    /// When a member is gone, the node logs this once with level INFO. This set contains the members that have had this
-    /// line. Further lines about such a member's absence have level DEBUG until the member comes back.
+    /// The members for which this node has already logged at level INFO that they disconnected, died or left. Further
+    /// such lines have level DEBUG until the member comes back.
     gone: BTreeSet<NodeId>,
     moments: Moments,
     /// The threads that wait until this node has left the cluster. Each entry has a deadline and a channel for the
@@ -131,7 +132,7 @@ pub(crate) struct Reactor {
     /// The deadline of the shutdown, and the channel for the reply. The reply contains the names of the connection
     /// threads that are still running at the deadline.
     shutdown: Option<(Instant, Sender<Vec<String>>)>,
-    /// True if this node may still store certificates of former members.
+    /// True if a member was forgotten, and `forget_strangers` has not deleted its certificate yet.
     has_strangers: bool,
     /// True if this node must still remove members with denied certificates.
     is_expelling: bool,
@@ -221,7 +222,7 @@ impl Reactor {
             notices,
             commands,
         };
-        // Publishes now, so that the list of members contains this node as soon as the node exists.
+        // Publishes this node's own row now, so that applications find it in the list of members from the start.
         reactor.publish_changes();
         reactor
     }
@@ -376,7 +377,8 @@ impl Reactor {
     }
 
     /// Applies a rate limit to the action `what`. Returns true, and notes the action, if the caller may do it now for
-    /// `key`. Returns false if it was done for this key within the last `pause`, or for `most` keys in that time.
+    /// `key`. Returns false if, within the last `pause`, the action was already done for this key or for `most`
+    /// different keys.
     fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
         self.lately.retain(|_, until| now < *until);
         let key = (what, key.to_string());

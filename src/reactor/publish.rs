@@ -85,9 +85,9 @@ impl Reactor {
     }
 
     pub(super) fn on_started(&mut self, now: Instant) {
-        // Makes the first gossip key only if this node has no seeds, or is itself the first seed by name. All other
-        // nodes get the key from a seed. If each of many new nodes made a key, their peers would have to merge all
-        // these keys.
+        // Makes the first gossip key only if this node has no seeds, or is itself the first seed in alphabetical order.
+        // All other nodes get the key from a seed. If each of many new nodes made a key, their peers would have to
+        // merge all these keys.
         let first_seed = self.cluster.mesh.seeds().next();
         if first_seed.is_none_or(|seed| seed.is_this_node()) {
             self.ensure_key(now);

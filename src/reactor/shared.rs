@@ -53,7 +53,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Mutex<ConnectionFigures>,
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) queries: Arc<Queries>,
-    /// Asks other nodes for their round-trip times, and tells other nodes the times of this node.
+    /// Asks other nodes for the round-trip times that they have measured, and answers the same question from them.
     pub(crate) rtts: Rtts,
     /// `None` if the node has no list of voters.
     pub(crate) leases: Option<Arc<Leases>>,
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) writer: Option<disk::Writer>,
     pub(crate) commands: Sender<Command>,
     pub(crate) http_addr: Option<SocketAddr>,
-    /// The addresses for QUIC and for gossip that this node tells others.
+    /// The QUIC address and the gossip address that this node advertises.
     pub(crate) told: Mutex<(SocketAddr, SocketAddr)>,
 }
 

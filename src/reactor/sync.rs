@@ -20,18 +20,18 @@ use crate::{
 /// question or answer of a sync. Verifying this many takes some tens of milliseconds. The next sync brings the others.
 const MAX_FORCED: usize = 256;
 
-/// The maximum number of member lists that this node receives at the same time. This limits the memory for the lists,
-/// because each list can keep up to [`MAX_FORCED`] statements in memory, and 8 bytes for each member that the peer knows.
+/// The maximum number of member lists (questions or answers of syncs) that this node receives at the same time. This
+/// limits the memory for the lists, because each list can keep up to [`MAX_FORCED`] statements in memory, and 8 bytes
+/// for each member that the peer knows.
 const MAX_SYNCS: usize = 128;
 
-/// The maximum number of unfinished member lists from one connection. Normally, there is only one. But if an exchange
-/// takes too long, the peer starts another one.
+/// The maximum number of unfinished syncs that the peer may have started on one connection. Normally, there is only
+/// one. But if a sync takes too long, the peer starts another one.
 ///
-/// The peer can also send a list as an answer to a list from this node. This node counts such answers separately, with
-/// the same limit.
+/// The peer's unfinished answers to this node's syncs are counted separately, with the same limit.
 const MAX_SYNCS_PER_CONNECTION: usize = 2;
 
-/// The connection and the QUIC stream on which a member list arrives.
+/// The connection and the QUIC stream on which the question or the answer of a sync arrives.
 pub(super) type SyncKey = (ConnectionId, u64);
 
 /// A member list that is arriving: the question or the answer of a sync. This node handles each entry immediately. If
@@ -42,9 +42,10 @@ pub(super) struct Incoming {
     is_untaken: bool,
     members: usize,
     /// The forced leaves that this node has not verified yet. A forced leave is a signed statement that removes a dead
-    /// member. They wait for the end of the list, because a later entry can contain the certificate of the signer.
+    /// member. They are verified at the end of the list, because a later entry can contain the certificate of the
+    /// signer.
     forced: Vec<membership::ForcedLeave>,
-    /// What the peer knows already, if it asks.
+    /// If this list is a question: the records that the peer already has, which the answer leaves out.
     known: Known,
 }
 
@@ -99,7 +100,7 @@ impl Reactor {
             return;
         };
         if let SyncFrame::Keyring(bytes) = frame {
-            // Always accepts gossip keys, because they are small, and because this node cannot send gossip without a key.
+            // Always accepts gossip keys, because they are small and this node cannot send gossip without a key.
             self.merge_keyring(now, connection, &peer, &bytes);
             return;
         }
@@ -127,8 +128,8 @@ impl Reactor {
             released = self.learn(&entry.certificate);
         }
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
-        // `released` contains records that arrived before the certificate in this entry, and had to wait for it. Drops
-        // those that are not newer than the record in this entry.
+        // `released` contains earlier records that this node could verify only now, with this entry's certificate.
+        // Drops those that describe the same node as this entry's record and are not newer.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
             released.retain(|it| {
                 it.record.node != record.node || it.record.incarnation > record.incarnation
@@ -159,8 +160,8 @@ impl Reactor {
         self.cluster.handle_entries(now, connection, entries);
     }
 
-    /// Returns true if this node can receive another member list. Closes the connection if the peer has too many
-    /// unfinished ones.
+    /// Returns true if this node has room to receive one more question or answer of a sync. Closes the connection if
+    /// the peer has too many unfinished ones.
     fn admit_sync(&mut self, key: SyncKey, peer: &NodeId) -> bool {
         let (connection, _) = key;
         let is_alike = |other: &&SyncKey| {
@@ -178,8 +179,8 @@ impl Reactor {
         let taken = self.syncs.values().filter(|sync| !sync.is_untaken);
         let has_room = taken.count() < MAX_SYNCS;
         if !has_room {
-            // Marks this list, so that its later entries are also ignored. Otherwise, the rest would look like a
-            // complete list.
+            // Marks this sync, so that its later frames are ignored too. Otherwise, this node could accept them once
+            // there is room, and mistake them for a complete sync.
             self.syncs.entry(key).or_default().is_untaken = true;
             self.shared.counts.lock().refused.syncs += 1;
             log::debug!(target: "swim", peer:%; "too many syncs at once; this one is not taken");
@@ -187,7 +188,7 @@ impl Reactor {
         has_room
     }
 
-    /// Returns true if this node has started the exchange on this stream. The peer's list is then an answer.
+    /// Returns true if this node has started the sync on this stream. What the peer sends on it is then the answer.
     fn is_own_sync(&self, (connection, stream): SyncKey) -> bool {
         let link = self.endpoint.connection(connection);
         let is_dialler = link.is_some_and(|link| link.side == Side::Dialed);
@@ -206,7 +207,8 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // If the peer has started the exchange, it gets an answer, even if this node has ignored the peer's list.
+        // If the peer has started the sync, it gets an answer even if this node had no room for the question and
+        // ignored its content (`is_untaken`).
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -3,9 +3,9 @@
 //!
 //! Only one process can use a directory at a time, because the process locks a file in the
 //! directory. The system releases the lock when the process ends, even after a crash. The node
-//! never changes the roster file. Instead, it writes a new file, syncs the new file to the disk,
-//! and then replaces the old file. So after a crash, the directory contains either the old file or
-//! the new file.
+//! never changes the roster file in place. Instead, it writes a new file, calls `fsync`, and
+//! renames the new file over the old one. So after a crash, the directory contains either the old
+//! file or the new file.
 //!
 //! A user who can write to the directory could give the node a false roster. So the node refuses a
 //! directory that other users can write to. There is one exception: a group can have write access
@@ -57,7 +57,7 @@ const LOCK: &str = "lock";
 /// The flag with which the system refuses to open a symbolic link.
 const NO_LINKS: i32 = OFlags::NOFOLLOW.bits().cast_signed();
 
-/// How long the thread waits before it repeats a failed write. If a newer copy of the roster
+/// How long the writer thread waits before it repeats a failed write. If a newer copy of the roster
 /// arrives earlier, the thread writes that copy immediately.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -90,7 +90,7 @@ impl StateDir {
             .create(path)
             .map_err(|error| failed("cannot make it", error))?;
         let found = fs::metadata(path).map_err(|error| failed("cannot look at it", error))?;
-        // Also accepts a directory of root, because volumes often belong to root. This is no
+        // Also accepts a directory that root owns, because volumes often belong to root. This is no
         // additional risk, because root can write to every directory.
         if ![0, geteuid().as_raw()].contains(&found.uid()) {
             return Err(refuse(path, "it belongs to another user"));
@@ -183,7 +183,7 @@ impl StateDir {
                 file.sync_all()
             })
             .and_then(|()| fs::rename(&temporary, self.path.join(ROSTER)))
-            // The rename changes the directory, so the node must also sync the directory.
+            // The rename survives a crash only after an `fsync` of the directory.
             .and_then(|()| File::open(&self.path)?.sync_all());
         if written.is_err() {
             // Removes the incomplete file to free its space, because the disk may be full.
@@ -253,8 +253,8 @@ impl Writer {
     }
 }
 
-/// The main function of the thread. It writes the newest copy of the roster to the disk. If this fails, it tries again
-/// after [`RETRY_INTERVAL`].
+/// The main function of the thread `nd-roster`. It writes the newest copy of the roster to the disk. If this fails, it
+/// tries again after [`RETRY_INTERVAL`].
 fn write(images: &Receiver<Image>, counters: &Counters, dir: StateDir) {
     let mut unsaved: Option<Vec<u8>> = None;
     let (mut has_warned, mut is_closed) = (false, false);

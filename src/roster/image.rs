@@ -32,8 +32,8 @@ pub const MAX_ENTRIES: usize = 16_384;
 /// fields of later versions.
 const MAX_FRAME_BYTES: usize = 4_096;
 
-/// The maximum size of a file in bytes, if every frame has its maximum size. The node refuses
-/// larger files.
+/// The size in bytes of a roster file with the most members and the largest frames. The node
+/// refuses larger files.
 pub const MAX_FILE_BYTES: usize =
     (MAX_ENTRIES + 1) * (MAX_FRAME_BYTES + 4) + HEAD_BYTES + HASH_BYTES;
 
@@ -70,8 +70,8 @@ pub struct Entry {
     pub certificate: Arc<[u8]>,
     /// The status of the member, as the node that wrote this file saw it.
     pub status: MemberStatus,
-    /// How long the member has been dead or left. This time grows only while the node that wrote
-    /// this file is running. The value is zero if the member is alive or suspect.
+    /// The time since the member died or left. This time grows only while the node that wrote this
+    /// file is running. The value is zero if the member is alive or suspect.
     pub gone_for: Duration,
 }
 

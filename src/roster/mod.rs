@@ -13,8 +13,8 @@
 //! - If the network splits the cluster, both sides continue to dial each other. So they find each
 //!   other again after the failure.
 //!
-//! **An entry is a hint.** An entry shows only at which address a member was. So this node dials
-//! that address. The other node becomes a member again only if it answers and sends its own record.
+//! **An entry is a hint.** It only gives a member's last known address, which this node then dials.
+//! The other node becomes a member again only if it answers and sends its own record.
 //!
 //! If a member has left, the roster also keeps its last signed record. After a restart, this node
 //! gives the record to `membership`, which then refuses older records. Otherwise, an older record
@@ -91,8 +91,8 @@ impl Last {
 struct Gone {
     last: Last,
     left: bool,
-    /// How long the member had already been gone when the roster created this entry. `since` is the
-    /// time of the creation.
+    /// How long the member had already been gone (dead or left) at the time `since`, when the
+    /// roster created this entry.
     before: Duration,
     since: Instant,
 }
@@ -104,9 +104,9 @@ impl Gone {
     }
 }
 
-/// The members that are gone, which means dead or left, and the time of the next save. The caller
-/// reports each change of a member to the roster. When a save is due, the caller calls
-/// [`entries`](Self::entries) and saves the result.
+/// Remembers the members that are dead or have left, and decides when the roster file must be
+/// saved. The caller reports each change of a member to the roster. When a save is due, the caller
+/// calls [`entries`](Self::entries) and saves the result.
 #[derive(Debug)]
 pub struct Roster {
     retention: Duration,
@@ -123,7 +123,8 @@ pub struct Roster {
 
 impl Roster {
     /// Creates an empty roster that remembers members for `retention`. The first save is due
-    /// immediately, because the file must contain the version number of this node's new record.
+    /// immediately: this node signs a record with a new incarnation at each start, and the file
+    /// must contain that incarnation.
     pub fn new(retention: Duration, now: Instant) -> Self {
         Self {
             retention,

@@ -22,7 +22,7 @@ pub(super) fn any_like(peer: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Returns a socket that exchanges datagrams only with `peer`. Sends nothing yet.
+/// Returns a UDP socket that is connected to `peer`. Connecting sends nothing.
 pub fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(any_like(peer))?;
     socket.connect(peer)?;
@@ -69,7 +69,7 @@ fn networks() -> impl Iterator<Item = SocketAddr> {
     networks.collect::<Vec<_>>().into_iter()
 }
 
-/// Returns true if this host has the address, so that a socket can use it.
+/// Returns true if `ip` is a local address of this host, so that a socket can bind to it.
 pub fn is_here(ip: IpAddr) -> bool {
     let socket = UdpSocket::bind((ip, 0));
     !socket.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)

@@ -12,7 +12,8 @@ pub fn read(controller: &str, file: &str) -> Option<String> {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
         if controllers.is_empty() {
-            // Tries the top folder too. A container can see its own group there, even if `path` names another folder.
+            // With cgroup v2, also tries `/sys/fs/cgroup` itself. A container can have its own cgroup mounted there,
+            // even if `path` names another folder.
             folders.extend([path.to_owned(), String::new()]);
         } else if controllers.split(',').any(|it| it == controller) {
             folders.extend([format!("/{controller}{path}"), format!("/{controller}")]);

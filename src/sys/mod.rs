@@ -17,7 +17,7 @@ pub(crate) mod threads;
 pub(crate) mod udp;
 pub(crate) mod waker;
 
-/// Returns bytes that nobody can guess.
+/// Returns cryptographically secure random bytes.
 pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     let filled = SystemRandom::new().fill(&mut bytes);
@@ -25,7 +25,7 @@ pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Returns true if the node must not use the feature `what` of the operating system.
+/// Returns true if the node must not use the feature `what` of the operating system, such as `gso` or `gro`.
 ///
 /// The environment variable `NODOSUM_WITHOUT` contains a list of such features, separated by commas. Tests set this
 /// variable. Users can also set it if a network card or a sandbox does not support a feature properly.

@@ -43,7 +43,8 @@ impl Resolver {
             look_up,
             waiting: VecDeque::new(),
             in_flight: BTreeSet::new(),
-            // One half of the queue is for the answers to look-ups. The other half is for answers that need no look-up.
+            // One half of the queue is for the results of look-up threads. The other half is for immediate answers,
+            // such as for a seed that is already an IP address.
             answers: crossbeam_channel::bounded(2 * CAPACITY),
         }
     }

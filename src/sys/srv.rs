@@ -39,7 +39,7 @@ const MAX_SEARCHES: usize = 6;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The maximum size of an answer over UDP, in bytes. Each query with EDNS tells the server this limit. On normal paths,
-/// routers do not split datagrams of this size (DNS Flag Day 2020).
+/// this size avoids IP fragmentation (DNS Flag Day 2020).
 const MAX_UDP_BYTES: u16 = 1_232;
 
 /// The maximum size of an answer that this module can read. Some servers send answers that are longer than
@@ -48,8 +48,9 @@ const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 const MIN_RECORD_BYTES: usize = 11;
 
-/// The maximum number of hosts that this module looks up for one name. If there are more, it looks up the preferred
-/// hosts. The limit is high enough, because a node dials fewer addresses than this in one attempt.
+/// The maximum number of hosts that this module looks up for one name. If there are more, it takes those with the best
+/// SRV priority and weight. The limit is high enough, because a node dials fewer addresses than this each time it tries
+/// a seed.
 const MAX_TARGETS: usize = 16;
 
 const MAX_RESOLV_CONF_BYTES: u64 = 64 * 1024;
@@ -68,7 +69,7 @@ pub(crate) fn is_srv(seed: &str) -> bool {
         && Name::new(seed).is_ok()
 }
 
-/// Returns the addresses of the hosts in the SRV records of `name`. Preferred hosts come first.
+/// Returns the addresses of the hosts in the SRV records of `name`, ordered by SRV priority and weight.
 pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     let text = resolv_conf(Path::new("/etc/resolv.conf"));
     let targets = targets(&servers(&text), &names(name, &text), PATIENCE)?;
@@ -133,8 +134,8 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     servers
 }
 
-/// Returns the hosts and their ports for the first of `names` that has SRV records. Preferred hosts come first. Each
-/// host is an absolute name with a final dot.
+/// Returns the hosts and their ports for the first of `names` that has SRV records, ordered by SRV priority and weight.
+/// Each host is an absolute name with a final dot.
 fn targets(
     servers: &[SocketAddr],
     names: &[String],
@@ -156,13 +157,14 @@ fn targets(
     Err(error)
 }
 
-/// An answer that ends the search: the hosts, or why there are none.
+/// A name server's final answer about one name, after which no other server is asked: the hosts with their ports, or
+/// why there are none.
 type Answer = Result<Vec<(String, u16)>, String>;
 
 fn ask(server: SocketAddr, name: &str, with_edns: bool, patience: Duration) -> io::Result<Answer> {
     let question = question(name, with_edns)?;
-    // The kernel drops datagrams from all other addresses. To forge an answer, an attacker must fake the server's
-    // address, and guess both the port of this socket and the random id.
+    // The socket is connected, so the kernel drops datagrams that do not come from `server`. To forge an answer, an
+    // attacker must fake the server's address, and guess both the port of this socket and the random id of the query.
     let socket = connected(server)?;
     socket.set_read_timeout(Some(patience))?;
     socket.send(&question)?;
@@ -215,8 +217,8 @@ fn read(bytes: &[u8], question: &[u8], name: &str) -> io::Result<Option<Answer>>
     match header_buffer::rcode(bytes).map_err(io::Error::other)? {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Some(Err("no such name".into()))),
-        // An answer with an error does not always contain the question. So this function returns the error before it
-        // checks the question.
+        // An error response does not always repeat the question section. So this function returns the error here,
+        // before it compares the name in that section with `name`.
         other => return Err(io::Error::other(format!("it answers {other:?}"))),
     }
     // The parser allocates memory for all records that the header declares. So this function first checks that the
