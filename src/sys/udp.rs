@@ -3,8 +3,8 @@
 //!
 //! **Batches.** Linux can split one large send into datagrams of equal size (GSO, `UDP_SEGMENT`). Linux can also join
 //! several datagrams from one sender into one receive (GRO, `UDP_GRO`). Both features save most of the CPU time that a
-//! datagram needs. This module sets the size for GSO as a socket option. If each send contained the size instead, the
-//! kernel would have to find the network route each time.
+//! datagram needs. This module sets the GSO segment size as a socket option. With the size in a control message
+//! instead, the kernel would have to look up the route for each send.
 //!
 //! When a node starts, this module tests both features on a separate socket. If a feature is not
 //! supported or [`Offload`] switches it off, this module handles datagrams one by one.
@@ -49,20 +49,19 @@ pub(crate) const MAX_BATCH_BYTES: usize = 65_507;
 /// have more bytes than this.
 pub(crate) const RECEIVE_BYTES: usize = 65_536;
 
-/// The maximum duration of a blocking receive on a connection's own socket. Most replies arrive
-/// within this time. If the worker thread waits in a receive, it notices commands only afterwards. So
-/// the duration must not be much longer.
+/// The read time-out of a connection's own socket. Most replies arrive within this time. The time-out must not be much
+/// longer, because a worker that is blocked in a receive does not notice the reactor's commands.
 pub(crate) const RECEIVE_PATIENCE: Duration = Duration::from_millis(20);
 
 /// The maximum number of datagrams in one send. Kernels before 6.10 do not accept more.
 pub(crate) const MAX_SEGMENTS: usize = 64;
 
-/// Prevents the network from splitting datagrams into fragments. If a datagram is too large for the
-/// network path, the kernel refuses it or the network drops it.
+/// Turns off IP fragmentation for this socket (Don't Fragment). If a datagram exceeds the path MTU, the kernel refuses
+/// it or the network drops it.
 ///
-/// With this setting, the kernel ignores the path MTU that ICMP messages report, and still sends larger datagrams. It
-/// only reports each such ICMP message once, as an error of the socket. Each connection finds out the size by itself
-/// (RFC 9000 §14).
+/// In the mode `PMTUDISC_PROBE`, the kernel ignores the path MTU that ICMP messages report, and still sends larger
+/// datagrams. It only reports each such ICMP message once, as an error of the socket. Each connection does its own path
+/// MTU discovery (RFC 9000 §14).
 pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
     if socket.local_addr()?.is_ipv6() {
         let (option, value) = (libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE);
@@ -126,15 +125,14 @@ impl Default for Offload {
 }
 
 /// Returns true if a kernel with this version can use GSO. Before Linux 5.4, a socket with GSO loses all datagrams that
-/// are shorter than the configured size, if a real network device sends them.
+/// are shorter than the segment size, if a real network device sends them.
 fn is_sound(release: &str) -> bool {
     let mut numbers = release.split('.').map(|part| part.parse::<u32>().ok());
     [numbers.next(), numbers.next()] >= [Some(Some(5)), Some(Some(4))]
 }
 
-/// A socket that receives datagrams from all addresses. A socket on `[::]` also receives datagrams
-/// from IPv4 peers. The system then returns the peer's address as an IPv6 address, and this type
-/// converts it to IPv4.
+/// An unconnected UDP socket, which receives from any sender. A socket on `[::]` is dual-stack. The system reports its
+/// IPv4 peers with IPv4-mapped IPv6 addresses, and this type converts those to plain IPv4.
 #[derive(Debug)]
 pub(crate) struct BoundSocket {
     socket: UdpSocket,
@@ -172,7 +170,7 @@ impl BoundSocket {
                 (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, source)
             }
         };
-        // A control message is a `cmsghdr`, which contains the whole length, and then the value.
+        // Builds the control message by hand: a `cmsghdr` (total length, level and type), followed by `source`.
         let length = size_of::<libc::cmsghdr>() + source.len();
         let (level, option) = (level.to_ne_bytes(), option.to_ne_bytes());
         let control = [&length.to_ne_bytes()[..], &level, &option, &source].concat();
@@ -192,8 +190,8 @@ impl AsFd for BoundSocket {
     }
 }
 
-/// Returns the address of `peer` in the form that a socket on `local` needs. An IPv6 socket needs
-/// IPv4 addresses in their IPv6 form.
+/// Returns the address of `peer` in the form that a socket bound to `local` needs. An IPv6 socket needs an IPv4 address
+/// as an IPv4-mapped IPv6 address.
 fn as_seen_from(local: SocketAddr, peer: SocketAddr) -> SocketAddr {
     match (local, peer) {
         (SocketAddr::V6(_), SocketAddr::V4(peer)) => {
@@ -230,7 +228,7 @@ pub(crate) fn listen(addr: SocketAddr, offload: Offload) -> io::Result<Listener>
     Ok(Listener { socket, guarded })
 }
 
-/// Opens a socket that receives datagrams from all addresses.
+/// Opens an unconnected, non-blocking UDP socket at `addr`, for gossip or for the QUIC listener.
 pub(crate) fn gossip(addr: SocketAddr) -> io::Result<BoundSocket> {
     let socket = open(addr, false)?;
     socket.set_nonblocking(true)?;
@@ -258,10 +256,10 @@ pub(crate) fn accept(
         connected(socket, as_seen_from(listener, peer))
     };
     let socket = at(listener)?;
-    // The kernel has chosen the source address by its routes. If the peer has sent to another address, this code opens
-    // a socket on that address instead. The BPF program of `guard` does not cover a socket that is bound to another
-    // address than the listener. So until `connect`, that socket can get datagrams of other senders. The connection
-    // passes them to the reactor.
+    // `connect` has chosen the source address from the routing table. The peer accepts answers only from `asked`, so if
+    // the two differ, this code opens a socket bound to `asked` instead. That socket is outside the listener's
+    // reuseport group, whose BPF program steers unknown senders to the listener. So between `bind` and `connect`, it
+    // can get datagrams of other senders. The connection passes them to the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),
@@ -285,8 +283,8 @@ fn open(addr: SocketAddr, is_shared: bool) -> io::Result<Socket> {
         socket.set_reuse_port(true)?;
     }
     if addr.is_ipv6() {
-        // A socket on `[::]` must also accept IPv4, even if the system setting
-        // `net.ipv6.bindv6only` is 1. A socket can also have an IPv4 address in its IPv6 form.
+        // Turns `IPV6_V6ONLY` off in two cases, whatever the system setting `net.ipv6.bindv6only` says: for `[::]`,
+        // which must also accept IPv4, and for an IPv4-mapped address.
         let is_v6 = addr.ip().to_canonical().is_ipv6();
         socket.set_only_v6(is_v6 && !addr.ip().is_unspecified())?;
     }
@@ -325,15 +323,15 @@ fn steer_to_first(listener: &BoundSocket) -> io::Result<()> {
     unsafe { set_option(listener, libc::SOL_SOCKET, option, filter) }
 }
 
-/// Makes the kernel split each send into datagrams of `bytes` bytes. The last datagram may be
-/// shorter. If a send is not larger than `bytes`, the kernel does not split it.
+/// Sets the GSO segment size: the kernel then splits each send into datagrams of `bytes` bytes. The last datagram may
+/// be shorter. If a send is not larger than `bytes`, the kernel does not split it.
 pub(crate) fn segment_to(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
     set_int(socket, libc::SOL_UDP, libc::UDP_SEGMENT, bytes)
 }
 
-/// Lets the kernel return several datagrams in one receive. After this call, threads must read the
-/// socket with [`receive`], which finds out where each datagram ends.
+/// Turns on GRO, so that one receive can return several datagrams. After this call, threads must read the socket with
+/// [`receive`], which finds out where each datagram ends.
 pub(crate) fn gather(socket: &UdpSocket) -> io::Result<()> {
     set_int(socket, libc::SOL_UDP, libc::UDP_GRO, 1)
 }
@@ -368,7 +366,7 @@ unsafe fn set_option<T>(socket: &impl AsFd, level: i32, option: i32, value: T) -
     }
 }
 
-/// Sends on a connection's own socket. If the socket has no room, returns an error without waiting.
+/// Sends on a connection's own socket. If the send buffer is full, returns `WouldBlock` without waiting.
 pub(crate) fn send(socket: &UdpSocket, bytes: &[u8]) -> io::Result<usize> {
     SockRef::from(socket).send_with_flags(bytes, libc::MSG_DONTWAIT)
 }
@@ -387,9 +385,8 @@ pub(crate) fn wake_readers(socket: &UdpSocket) {
     let _ = SockRef::from(socket).shutdown(std::net::Shutdown::Read);
 }
 
-/// Returns true if a send may have failed because it contained several datagrams. Either the
-/// network device cannot compute the checksums of these datagrams, or they are too large for the
-/// network path.
+/// Returns true if GSO may be the reason why a send has failed: either the network device has no checksum offload, or
+/// the segments exceed the path MTU.
 pub(crate) fn is_about_batches(error: &io::Error) -> bool {
     let batch_errors = [libc::EIO, libc::EINVAL, libc::EMSGSIZE, libc::EOPNOTSUPP];
     error
@@ -401,7 +398,8 @@ pub(crate) fn is_about_batches(error: &io::Error) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Received {
     pub(crate) bytes: usize,
-    /// The size of each datagram. The last datagram may be shorter.
+    /// The size of each datagram, if the kernel has joined several (GRO). The last datagram may be shorter. For a
+    /// single datagram, this equals `bytes`.
     pub(crate) segment: usize,
     pub(crate) from: SocketAddr,
     /// The address of this host to which the datagram was sent. `None` if the socket has only one address.

@@ -54,8 +54,8 @@ pub(crate) struct Woken {
 }
 
 impl Woken {
-    /// Both flags are true. A thread that has not slept yet uses this value, so that it checks the socket and the
-    /// waker.
+    /// The value for a thread that has not slept yet. Both flags are true, so that the thread checks both the socket
+    /// and the waker.
     pub(crate) const BY_ALL: Self = Self {
         by_socket: true,
         by_waker: true,
@@ -77,8 +77,8 @@ thread_local! {
     static NEXT_REST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Notes that this thread could not read a socket, so that it pauses if this happens again. Ignores the error
-/// `WouldBlock`, which only means that there is no data.
+/// Notes that this thread could not read a socket. If the read fails again after the next wake-up, the thread backs off
+/// with a short pause. Ignores the error `WouldBlock`, which only means that there is no data.
 ///
 /// Some errors are permanent, for example because of a security policy. The socket then always seems to be ready.
 /// Without a pause, the thread would try again and again and use a whole CPU. A single error, for example from an ICMP
@@ -221,7 +221,7 @@ impl Poller {
     }
 }
 
-/// Returns the current time, for calls that wait.
+/// Returns the real current time, from which blocking calls compute their deadlines.
 #[expect(
     clippy::disallowed_methods,
     reason = "callers wait against the real clock"
@@ -237,7 +237,7 @@ pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     now.checked_add(timeout.min(YEARS)).unwrap_or(now)
 }
 
-/// The events of a descriptor that can end a sleep: `IN` for data, `OUT` for room, or both.
+/// The events of a descriptor that can end a sleep: `IN` (readable), `OUT` (writable), or both.
 pub(crate) use epoll::EventFlags as Interest;
 
 /// Sleeps until one of the descriptors is ready, or until `deadline`. The deadline has nanosecond precision.

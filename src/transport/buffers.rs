@@ -1,4 +1,4 @@
-//! Buffers for sending and receiving. All connections of the process share these buffers.
+//! A pool of buffers for sending and receiving. All connections of the process share the pool.
 //!
 //! A thread takes a buffer before it uses a socket, and returns the buffer afterwards. So an idle
 //! connection needs no buffer. A buffer has 64 KiB, because one send or receive can carry many
@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 
 use crate::sys::udp::RECEIVE_BYTES;
 
-/// The maximum number of unused buffers that this module keeps. These buffers use 4 MiB of memory.
-/// More buffers are rarely useful. By default, one busy stream needs fewer than 64. Most machines
-/// have fewer than 64 CPUs, so fewer than 64 threads need a buffer at the same time.
+/// The maximum number of unused buffers in the pool (4 MiB in all). More are rarely useful. With the default settings,
+/// one busy stream needs fewer than 64 buffers. And most machines have fewer than 64 CPUs, so fewer than 64 threads
+/// need a buffer at the same time.
 const MAX_KEPT: usize = 64;
 
 static KEPT: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
@@ -37,9 +37,9 @@ pub(super) fn take() -> Buffer {
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
-/// Copies `bytes`. Uses a buffer of this module (64 KiB) only if `bytes` fill at least 7/8 of it.
-/// With fewer bytes, much of the buffer would be wasted. The memory limit of a connection would not
-/// notice this waste, because it counts only the length of `bytes`.
+/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Otherwise, much of
+/// the buffer would be wasted, and a connection's memory limit would miss the waste, because it counts only the length
+/// of `bytes`.
 pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < RECEIVE_BYTES / 8 * 7 || bytes.len() > RECEIVE_BYTES {
         return Bytes::copy_from_slice(bytes);
@@ -56,9 +56,9 @@ pub(super) fn lent(bytes: Bytes) -> Bytes {
     Bytes::from_owner(Lent(bytes))
 }
 
-/// Wraps the last bytes of one direction of a stream. The result holds a clone of `under_way`. QUIC drops the result
-/// when the peer has acknowledged all bytes of this direction. So the reference count of `under_way` shows whether the
-/// bytes have arrived.
+/// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
+/// result holds a clone of `under_way`, and quiche drops the result when the peer has acknowledged all bytes of the
+/// stream. At that moment, the reference count of `under_way` falls.
 pub(super) fn end(bytes: &'static [u8], under_way: &Arc<()>) -> Bytes {
     Bytes::from_owner(End {
         bytes,

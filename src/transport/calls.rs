@@ -34,7 +34,7 @@ use crate::{
     wire::framing::{self, ReplyStatus, StreamKind},
 };
 
-/// The maximum time that a thread waits until it can send a reply. A thread must wait if the peer
+/// The maximum time that a handler's thread waits for room in the outbox for its reply. The outbox fills up if the peer
 /// does not read the earlier replies.
 const REPLY_PATIENCE: Duration = Duration::from_secs(15);
 
@@ -58,7 +58,7 @@ impl<E> From<E> for Untaken<E> {
     }
 }
 
-/// Who sends a request, and how long it may take.
+/// The application that sends a request, and the request's time limit.
 pub(crate) struct Terms<'a> {
     pub(crate) app: &'a Inbox,
     pub(crate) started_at: Instant,
@@ -108,8 +108,8 @@ pub(super) enum Waiter {
 }
 
 impl Waiter {
-    /// Returns the time at which the connection must end the request. Returns `None` if a thread
-    /// waits for the reply, because that thread checks the time itself.
+    /// Returns the time at which the connection must fail the request with a time-out. Returns `None` if a thread waits
+    /// for the reply, because that thread checks the deadline itself.
     pub(super) fn expires_at(&self) -> Option<Instant> {
         match self {
             Self::Slot(_) => None,
@@ -188,13 +188,13 @@ impl Connection {
         })
     }
 
-    /// Waits until both nodes have answered all requests, and the peer has acknowledged all messages
-    /// and the finished streams. Ignores requests that this node sends after the call. Returns at
-    /// `deadline` at the latest.
+    /// Lets a node that stops finish its work on this connection. Waits until both nodes have answered all requests,
+    /// and the peer has acknowledged all messages and all streams that this node has finished. Ignores requests that
+    /// this node sends after the call. Returns at `deadline` at the latest.
     ///
-    /// `soon` is a first, shorter time limit. At that time, the function stops waiting for acknowledgements of
-    /// messages, because the peer's application may never read them. It still waits for the finished streams. Whether
-    /// it still waits for replies depends on the peer:
+    /// `soon` is a first, shorter time limit. After it, the function no longer waits for acknowledgements of messages,
+    /// because the peer's application may never read them. It still waits for those of the finished streams. Whether it
+    /// still waits for requests to be answered depends on the peer:
     ///
     /// - The peer has reported how many replies it still expects. Such a peer sends no new
     ///   requests, so the function waits for the remaining replies.
@@ -218,7 +218,8 @@ impl Connection {
         SendErrorKind::NoApplication { peer, app }
     }
 
-    /// Returns the error for lost messages. `otherwise` is the reason if the connection has not ended.
+    /// Returns the error `Disconnected` for lost messages. The error says why the connection has ended. If the
+    /// connection has not ended, the error contains the text `otherwise` instead.
     fn lost(&self, session: &Session, otherwise: &str) -> SendErrorKind {
         let reason = match session.phase {
             Phase::Ended => session.reason.clone(),
@@ -272,9 +273,10 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages, but may have registered the application since then. The sender
-                // waits for the outcome of this message, and so would learn of a new refusal. So the message is sent,
-                // and `flush` reports the earlier ones as lost.
+                // The peer has refused earlier messages because it did not have the application, but may have it by
+                // now. This caller waits on `slot` for the outcome, and so would learn of a new refusal. So this
+                // message is sent anyway. The `untold` refused messages, of which no sender has been told yet, are
+                // recorded as lost, for `flush` to report.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -335,8 +337,8 @@ impl Connection {
         self.flush_own(app, told, deadline)
     }
 
-    /// Does the same as [`flush`](Self::flush), but only for this connection. `told` is the number
-    /// of lost messages that `flush` had reported before this call.
+    /// Does the same as [`flush`](Self::flush), but only for this connection. `told` is the number of lost messages
+    /// that earlier calls of `flush` had reported when this `flush` began. Only further losses cause an error.
     fn flush_own(&self, app: &Arc<str>, told: u64, deadline: Instant) -> Result<(), SendErrorKind> {
         let losses = self.losses();
         let mut awaited = None;
@@ -358,10 +360,9 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // The peer refuses messages if it does not have the application. On the current connection, every `flush`
-            // reports the refusal until the application sends its next message. A draining connection never gets a next
-            // message, so the reports would never stop. So on a draining connection, only the first `flush` reports the
-            // refusal.
+            // The peer refuses messages if it does not have the application. Normally, every `flush` reports the
+            // refusal until the application sends its next message. On a draining connection, no next message ever
+            // comes, and the reports would never stop. So there, only the first `flush` reports the refusal.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
@@ -443,8 +444,8 @@ impl Connection {
         })
     }
 
-    /// Sends a request. The thread that reads the reply calls `then`. If the connection does not
-    /// accept the request, the caller keeps `then`.
+    /// Sends a request, and takes the callback out of `then`. The thread that reads the reply calls the callback. If
+    /// the connection does not accept the request, the callback stays in `then`.
     pub(crate) fn request_then(
         &self,
         payload: &[u8],
@@ -470,8 +471,8 @@ impl Connection {
             };
             session.outbox.has_changed = true;
             counters.note_given_up(withdrawal);
-            // After the deadline, the request counts as timed out. Before it, `flight` is only dropped, which counts
-            // the request as abandoned.
+            // Updates the request statistics. After the deadline, the request counts as timed out. Before the deadline,
+            // `flight` is dropped without a call of `end`, which counts the request as abandoned.
             if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
                 flight.end(RequestEnd::Timeout, now);
             }
@@ -536,9 +537,9 @@ impl Connection {
 
     // ---- replies
 
-    /// Returns the status and the payload that the requester receives. If a reply is too large, the requester closes
-    /// the connection. So this function replaces such a reply with an error, and truncates an error message that is too
-    /// long.
+    /// Converts a handler's answer into the status and the payload of the reply. The requester would close the
+    /// connection on a reply above `max_message_bytes`. So this function replaces such a reply with an error, and
+    /// truncates an error message that is too long.
     fn reply_of(&self, app: &str, answer: Answer) -> (ReplyStatus, Vec<u8>) {
         let max = self.context.config.max_message_bytes;
         let (status, mut payload) = match answer {
@@ -622,7 +623,8 @@ impl Connection {
 
 /// A request whose reply the application has not read yet.
 pub(crate) struct SentRequest {
-    /// A weak reference is enough, because a connection that ends fills `slot` with an error.
+    /// A weak reference is enough: when the connection ends, it stores an error in `slot`, so the outcome is known
+    /// without the connection.
     connection: Weak<Connection>,
     peer: NodeId,
     id: u64,

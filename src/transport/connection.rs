@@ -47,8 +47,8 @@ use crate::{
 /// must not continue after it has lost a command. So if the queue is full,
 /// [`Connection::command`] closes the connection.
 const COMMAND_CAPACITY: usize = 256;
-/// The listener passes datagrams to a connection through its command queue. If the queue contains
-/// this many entries, the listener drops the datagrams. So there is always room for other commands.
+/// The reactor passes datagrams from the listener's socket to a connection through the command queue. If the queue
+/// already has this many entries, the datagram is dropped. So datagrams cannot crowd out other commands.
 const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 
 /// While a thread waits for room in the outbox, it checks at this interval whether there is room. The check is
@@ -64,9 +64,9 @@ pub(super) fn clock() -> Instant {
     Instant::now()
 }
 
-/// Says which counters include the traffic of a connection. The value changes only in the order of
-/// the variants, for example from `Peer` to `Folded`. If it changed back to `Not`, the counters
-/// would lose the traffic of the connection.
+/// Says which of the node's traffic counters include this connection. The value only moves down the list of variants,
+/// for example from `Peer` to `Folded`. If it went back to `Not`, the connection's traffic would vanish from the
+/// counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Counted {
     /// No counters, because the handshake is not complete.
@@ -74,7 +74,7 @@ pub(crate) enum Counted {
     Not,
     /// The counters of the peer.
     Peer,
-    /// The common counters of all peers that have no separate counters.
+    /// The counters that peers share if too many other peers already have counters of their own.
     Others,
     /// The totals of all connections that have ended.
     Folded,
@@ -85,9 +85,9 @@ pub(crate) struct Connection {
     pub(crate) side: Side,
     pub(crate) addr: SocketAddr,
     pub(super) context: Arc<Context>,
-    /// The replies to the peer's requests find the connection through this reference. It is weak, because an
-    /// application can keep a request after its node has stopped. With a strong reference, that request would keep the
-    /// connection's socket open, and the node's port occupied.
+    /// A reference to this connection. Each request from the peer carries a clone, through which the application sends
+    /// its reply. The reference is weak, because an application can keep a request after its node has stopped. A strong
+    /// reference would then keep the connection's socket open, and the node's port occupied.
     me: Arc<Weak<Self>>,
     pub(super) path: Path,
     pub(super) waker: Arc<Waker>,
@@ -98,7 +98,7 @@ pub(crate) struct Connection {
     /// Each stream of an application also holds this `Arc`. So the application can still read received bytes after the
     /// connection is gone.
     pub(super) state: Arc<Mutex<State>>,
-    /// Wakes the threads that wait for room or for acknowledgements.
+    /// Wakes the threads that wait for room in the outbox, or for acknowledgements from the peer.
     pub(super) changed: Condvar,
     pub(super) next_request: AtomicU64,
     /// The number of threads that wait for the peer, for example for a reply.
@@ -106,7 +106,7 @@ pub(crate) struct Connection {
     /// The statistics for the public API. They have their own lock, because the reactor reads them and must not wait
     /// for the lock of `state`.
     info: Mutex<Arc<ConnectionInfo>>,
-    /// True if the statistics are too old. The next turn then updates them.
+    /// True if a thread wanted fresh statistics while `state` was locked. The next turn then updates `info`.
     pub(super) wants_info: AtomicBool,
     /// Says which counters include the traffic of this connection. A thread that needs both this
     /// lock and the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
@@ -115,9 +115,9 @@ pub(crate) struct Connection {
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of
     /// nodosum never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
-    /// Measures how long no application has used this connection. When the node has too many connections, the reactor
-    /// adds 1 for each connection that it could close, and closes the one with the highest value. Each use sets the
-    /// value to 0.
+    /// Tells the reactor which connection is the least recently used. Each use by an application sets the value to 0.
+    /// Each time the node has too many connections, the reactor adds 1 to the value of each connection that it could
+    /// close, and closes the one with the highest value.
     pub(crate) unused_for: AtomicU64,
     /// The time at which the timer must check this connection.
     pub(super) due: Due,
@@ -138,7 +138,7 @@ pub(super) struct State {
     pub(super) poller: Poller,
     /// True after a panic has stopped a turn. No thread uses QUIC after that, because its state may be wrong.
     pub(super) is_broken: bool,
-    /// The datagram that closes the connection.
+    /// The datagram with this node's CONNECTION_CLOSE, kept so that the timer can repeat it. Empty until it is sent.
     pub(super) farewell: Vec<u8>,
     /// How often the timer has checked the connection since its end. The number decides whether the timer repeats
     /// `farewell`. `None` until the callers and the reactor have been told of the end.
@@ -148,8 +148,8 @@ pub(super) struct State {
 pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
 impl State {
-    /// Takes the lock for a call of an application. Returns `None` if the caller is a logger that quiche has called,
-    /// because quiche runs under the lock of a connection. Locking again could deadlock.
+    /// Takes the lock on behalf of application code. Returns `None` if that code is a logger that quiche has called.
+    /// quiche runs under the lock of a connection, so locking again could deadlock.
     pub(super) fn enter(state: &Mutex<Self>) -> Option<Guard<'_>> {
         (!holds_lock()).then(|| state.lock())
     }
@@ -158,14 +158,14 @@ impl State {
         self.is_broken || self.session.phase == Phase::Ended
     }
 
-    /// Returns true if datagrams wait for room in the socket.
+    /// Returns true if datagrams are waiting because the socket's send buffer was full.
     pub(super) fn is_socket_full(&self) -> bool {
         self.sender.as_ref().is_some_and(Sender::is_full)
     }
 }
 
-/// Creates a connection. Its worker thread waits for events from `set`, in which `key` identifies
-/// the connection. The worker thread first handles `commands`.
+/// Creates a connection, and registers its socket and its waker under `key` in `set`, the epoll set of its worker.
+/// `commands` are the first commands that the worker handles.
 pub(super) fn new(
     context: Arc<Context>,
     start: Start,
@@ -178,8 +178,7 @@ pub(super) fn new(
     let gso = context.offload.gso && path.cut_to(max);
     if let Some(socket) = path.own() {
         if max > MIN_DATAGRAM_BYTES {
-            // Ignores an error, because datagrams also arrive if the network splits them into
-            // fragments.
+            // Ignores an error, because the connection also works with IP fragmentation.
             let _ = udp::forbid_fragments(socket);
         }
         if context.offload.gro {
@@ -245,7 +244,7 @@ impl Connection {
 
     /// Notes that an application uses the connection now.
     pub(super) fn note_use(&self) {
-        // Writes only if necessary, because each write removes the value from the caches of the other CPUs.
+        // Writes only if necessary, because each write invalidates the cache line on the other CPUs.
         if self.unused_for.load(Relaxed) > 0 {
             self.unused_for.store(0, Relaxed);
         }
@@ -283,7 +282,7 @@ impl Connection {
         if is_datagram && commands.len() >= INJECT_CAPACITY {
             return false;
         }
-        // While other commands wait, the worker thread is already awake, or about to wake.
+        // Only the first command in the queue must wake the worker. For later ones, it has already been woken.
         let must_wake = commands.is_empty();
         let has_room = commands.len() < COMMAND_CAPACITY;
         if has_room {
@@ -319,8 +318,8 @@ impl Connection {
         self.last_info()
     }
 
-    /// Returns the statistics that were last published. Their field `state` is always current, because each change of
-    /// the phase publishes them. The numbers may be old.
+    /// Returns the statistics that `publish_info` has last stored. Their counters may be old. But
+    /// `ConnectionInfo::state` is always current, because `publish_info` runs whenever the session's phase changes.
     pub(crate) fn last_info(&self) -> Arc<ConnectionInfo> {
         Arc::clone(&self.info.lock())
     }

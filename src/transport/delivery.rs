@@ -132,8 +132,8 @@ impl Connection {
         state.delivery.is_running = false;
         state.delivery.effects.shrink_to(MAX_SPARE_EFFECTS);
         if state.session.is_stalled() {
-            // The session may have stopped reading requests because too many were unanswered. The worker can now read
-            // them.
+            // The session may have stopped reading the peer's requests because too many were waiting for inline
+            // handlers. Those are answered now, so the worker can continue to read.
             self.waker.wake();
         }
         state

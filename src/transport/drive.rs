@@ -56,13 +56,13 @@ const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 /// threads, and one connection could occupy the timer.
 const MAX_SENDS: usize = 64;
 
-/// If only a few bytes have arrived, the socket is probably empty. So the thread does not read the socket again. But
-/// after this many turns, the thread does read again, to check whether there is more data.
+/// After a receive of only a few bytes, the socket is probably empty, so a turn normally skips a second receive. After
+/// this many turns, one turn does receive again, to test that assumption.
 const LOOK_FOR_MORE: u32 = 16;
 
-/// If the peer has sent no message, request or datagram for this time, it will probably send none
-/// soon. A thread that sends requests in a loop can then leave the socket without a reader between
-/// two requests ([`Reader::Vacant`]).
+/// If the peer has sent no message, request or datagram for this time, it will probably send none soon. Only then may a
+/// caller that sends requests in a loop leave the socket unread between two requests ([`Reader::Vacant`]), instead of
+/// handing it back to the worker.
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
@@ -117,7 +117,8 @@ impl Connection {
         self.send_now(state, now);
     }
 
-    /// Sends what waits in the outbox on this thread. Unlike `send_queued`, does not leave a burst to the worker.
+    /// Makes this thread send what waits in the outbox. In contrast, `send_queued` may leave the sending to the worker
+    /// when calls follow each other within microseconds.
     pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
@@ -149,7 +150,7 @@ impl Connection {
     }
 
     /// Calls `act` with the session. If the session's phase has changed, publishes new statistics. Then wakes the
-    /// threads that wait for the outbox. The session uses `buffer` to read streams.
+    /// threads that wait for the outbox. `buffer` is scratch space, into which the session reads stream data.
     pub(super) fn begin_turn<T>(
         &self,
         state: &mut State,
@@ -218,8 +219,8 @@ impl Connection {
         now: Instant,
     ) {
         if state.session.is_closing() && state.farewell.is_empty() {
-            // Drops the unsent datagrams. They could fill the socket again, and then the loop below would never ask
-            // QUIC for the closing datagram.
+            // Drops the unsent datagrams. They could fill the socket's send buffer again, and then the loop below would
+            // never get as far as sending CONNECTION_CLOSE.
             sender.clear();
         }
         let mut was_refused = sender.is_full() && sender.retry(&self.path);
@@ -234,8 +235,8 @@ impl Connection {
             }
             was_refused |=
                 Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment));
-            // The sends of a closing connection do not count towards the limit. Otherwise, the worker could end the
-            // connection before the closing datagram is sent.
+            // The sends of a closing connection do not use up `sends_left`. Otherwise, this turn could stop before
+            // CONNECTION_CLOSE is sent, and the worker could end the connection without it.
             *sends_left -= usize::from(!state.session.is_closing());
             if batch.is_last {
                 break;
@@ -351,10 +352,11 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Sends the waiting data. Then reads the socket until `is_done` returns `true`. Returns earlier if the
-    /// connection's worker thread must read the socket instead. This thread does not read at all if another thread is
-    /// already waiting for the peer (`is_alone` is false), because passing the socket from one caller to the next would
-    /// be slower than leaving it to the worker.
+    /// Sends the waiting data. Then reads the socket until `is_done` returns `true`. Returns earlier, and leaves the
+    /// socket to the worker, if a receive times out or this thread may no longer block (`may_block`).
+    ///
+    /// `is_alone` is false if another thread already waits for the peer. This thread then does not read at all, because
+    /// passing the socket from one caller to the next would be slower than leaving it to the worker.
     fn send_and_read(
         &self,
         mut state: Guard<'_>,
@@ -381,9 +383,9 @@ impl Connection {
         });
     }
 
-    /// If a thread waits for room to write on a stream, moves data from the outbox to QUIC now, not only at the end of
-    /// the turn. The waiting thread may be this thread. It must learn of the new room now, or it would block in a
-    /// receive although it could write.
+    /// If a thread waits for room in the outbox to write on a stream, moves data from the outbox to QUIC now, not only
+    /// at the end of the turn. The waiting thread may be the current one. If it learnt of the free room only later, it
+    /// would block in a receive although it could write.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -420,8 +422,9 @@ impl Connection {
             let asked_at = state.delivery.asked_at;
             let is_quiet = asked_at.is_none_or(|at| now > at + QUIET_AFTER);
             let is_alone = self.waiting.load(SeqCst) == 1;
-            // Reads the clock again, because the time for handling the data must not count as a pause between two
-            // requests.
+            // `leave` notes when this caller stopped reading. A short pause until its next request shows that it sends
+            // requests in a loop. The time for handling the data must not count towards that pause, so this code reads
+            // the clock again.
             state.reading.leave(clock(), is_quiet && is_alone);
         } else if !has_received || !self.may_block(&state, now, deadline) {
             state.reading.give_back();
@@ -431,8 +434,7 @@ impl Connection {
         reads
     }
 
-    /// Checks again and again whether data has arrived, without sleeping. Stops after the time in
-    /// `Config::spin`.
+    /// Busy-polls the socket until it is readable, for at most `Config::spin`.
     fn spin(&self, socket: &UdpSocket) {
         let spin = self.context.config.spin;
         if !spin.is_zero() {
@@ -485,8 +487,9 @@ impl Connection {
             }
             received = udp::receive(socket, buffer, false);
         }
-        // `is_curious` is true if this turn has read the socket again even after a few bytes. If that read has found
-        // more data, the next turn reads again too. If not, the next `LOOK_FOR_MORE` turns skip the extra read.
+        // A turn normally stops reading after a receive of only a few bytes. A turn with `is_curious` reads once more.
+        // If it has found more data (`count > 1`), the next turn does the same. If not, the next `LOOK_FOR_MORE` turns
+        // skip the extra read.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -513,10 +516,11 @@ impl Connection {
     // ---- the worker
 
     /// Takes a turn for the worker, which has woken up for the reason `woken`. Returns `None` if the connection has
-    /// ended. Returns `Some(true)` if the peer seems to send requests in a loop.
+    /// ended. The meaning of `Some(true)` depends on `is_guest`:
     ///
-    /// `is_guest` is true on an `nd-idle` thread, which must not run application code. There, `Some(true)` means that
-    /// applications use the connection, so it must move to a thread of its own.
+    /// - If `is_guest` is false, it means that the peer seems to send requests in a loop.
+    /// - `is_guest` is true on an `nd-idle` thread, which must not run application code. There, `Some(true)` means that
+    ///   applications use the connection, so the connection must move to a thread of its own.
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
@@ -555,8 +559,9 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
         self.finish_turn(&mut state, buffer, now);
-        // Even a closed connection must move if applications use it. Ending the connection runs the callbacks of
-        // unanswered requests, and an `nd-idle` thread must not run application code.
+        // If applications use the connection, it must move off the `nd-idle` thread (`is_guest`), which must not run
+        // application code. This holds even for a closed connection, because ending it runs the callbacks of unanswered
+        // requests.
         let must_move = is_guest && (state.delivery.is_used() || state.session.is_used());
         // While another thread has the sender, the connection must not end. That thread sends the closing datagram, and
         // then wakes the worker again.
@@ -573,8 +578,8 @@ impl Connection {
     pub(super) fn move_to(&self, set: PollSet, key: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let socket = self.path.own().map(AsFd::as_fd);
-        // Leaves the old set before joining the new one. If a move has failed and the connection returns, both can be
-        // the same set.
+        // Leaves the old set before joining the new one, because both can be the same set. This happens when a move to
+        // another thread has failed, and the connection returns to its old thread.
         state.poller.leave(&self.waker, socket);
         state.poller = Poller::new(set, key, &self.waker, socket)?;
         self.watch(&mut state);

@@ -21,9 +21,9 @@ use super::sync::AtomicU64;
 /// A time in milliseconds after the start of the timer.
 pub(super) type Time = u64;
 
-/// The value of `look_at` while the timer checks the connection. No time is earlier than 0, so
-/// [`Due::set`] never returns `true` during the check. Nobody has to wake the timer then, because
-/// the timer reads `at` again after the check.
+/// The value of `Due::look_at` (the time of the timer's next check) while a check is running. No time is earlier than
+/// 0, so [`Due::set`] never asks its caller to wake the timer during a check. No wake-up is needed then, because the
+/// timer reads `Due::at` again after the check.
 const LOOKING: Time = 0;
 
 #[derive(Debug, Default)]
@@ -64,8 +64,8 @@ impl Due {
         loop {
             let at = self.at.load(SeqCst);
             self.look_at.store(at, SeqCst);
-            // Another thread may have stored an earlier time before `look_at` changed. That thread
-            // has not woken the timer, so this loop must run again.
+            // Another thread may have stored an earlier time in `self.at` just before the store above. That thread has
+            // seen the old `look_at`, and has not woken the timer. In that case, the loop runs again.
             if self.at.load(SeqCst) >= at {
                 return at;
             }

@@ -21,7 +21,7 @@ use crate::{observe::counts::DropReason, sys::udp, wire::close::CloseReason};
 /// The timer's thread waits at most this long for room in the reactor's queue.
 const GONE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The datagram that closes a connection can be lost, and the peer never acknowledges it. So this node sends it again
+/// The datagram with CONNECTION_CLOSE can be lost, and the peer never acknowledges it. So this node sends it again
 /// after each of these pauses.
 const CLOSE_REPEATS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(60)];
 
@@ -53,7 +53,7 @@ impl Connection {
             self.context.reactor.wake();
             let socket = self.path.own();
             if let Some(socket) = socket {
-                // A caller may still wait for data from this socket.
+                // Wakes a caller that may still be blocked in a receive on this socket.
                 udp::wake_readers(socket);
             }
             let mut state = self.state.lock();
@@ -78,13 +78,14 @@ impl Connection {
         all
     }
 
-    /// Repeats the closing datagram. The first call only sets the timer, because this node has just sent the datagram
-    /// for the first time. Returns `true` if the timer must call this function again.
+    /// Repeats the datagram with CONNECTION_CLOSE (`state.farewell`). The first call only sets the timer, because this
+    /// node has just sent the datagram for the first time. Returns `true` if the timer must call this function again.
     #[cold]
     pub(super) fn repeat_farewell(&self, state: &mut State, now: Instant) -> bool {
         let has_room = !self.context.notices.is_full();
         let Some(looks) = state.looks_after_end.filter(|_| has_room) else {
-            // Another thread is still ending the connection, or the reactor has no room for the last notice.
+            // Tries again later: either another thread is still ending the connection, or the reactor's queue has no
+            // room for `Notice::Gone`, which follows the last repeat.
             self.context.timer.set(self, now + RETRY_AFTER, false);
             return true;
         };

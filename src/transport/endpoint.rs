@@ -50,17 +50,16 @@ use crate::{
     wire::close::CloseCode,
 };
 
-/// The maximum number of handshakes in progress with senders that have not proved their source
-/// address.
+/// The maximum number of handshakes in progress with unvalidated source addresses. Above this limit, a sender must
+/// first validate its address with a Retry token (RFC 9000 §8.1).
 const MAX_UNPROVEN: usize = 32;
-/// The maximum number of handshakes in progress from one source address, if the senders have not
-/// proved this address.
+/// The maximum number of handshakes in progress from one IP address that no Retry token has validated.
 const MAX_UNPROVEN_PER_SOURCE: usize = 16;
 
-/// The maximum number of accepted handshakes in progress, with or without a proved source address.
+/// The maximum number of incoming handshakes in progress, with or without a validated source address.
 const MAX_HALF_OPEN: usize = 512;
-/// The maximum number of accepted handshakes in progress from one source address. So 64 nodes on
-/// one host can dial this node at the same time.
+/// The maximum number of incoming handshakes in progress from one IP address. The value lets 64 nodes on one host dial
+/// this node at the same time.
 const MAX_HALF_OPEN_PER_SOURCE: usize = 64;
 
 /// The minimum length of the connection id that a client chooses for its first Initial packet
@@ -118,8 +117,8 @@ impl PerSecond {
 struct Link {
     connection: Arc<Connection>,
     ids: Vec<Vec<u8>>,
-    /// The source address of an accepted handshake that is in progress. The flag is true if the
-    /// peer has proved this address.
+    /// The peer's IP address, while an incoming handshake is in progress. The flag is true if a Retry token has
+    /// validated this address.
     half_open: Option<(IpAddr, bool)>,
     /// The fingerprint of the peer's certificate. `None` until the handshake is complete.
     certificate: Option<Fingerprint>,
@@ -311,11 +310,13 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The peer's address seems to have changed, but this connection still sends to the old address. A
-                // stateless reset makes the peer open a new connection. But the datagram could also be an attacker's
-                // replay, and the real reset token would let the attacker end the connection. So this reset has a token
-                // that belongs to no connection. A real peer still takes it as a warning, and closes the connection if
-                // nothing else arrives (`Session::note_refused`).
+                // The connection id is known, but the source address is new. The peer's address may have changed (NAT
+                // rebinding), while this connection still sends to the old one. A stateless reset makes the peer open a
+                // new connection.
+                //
+                // But the datagram could also be an attacker's replay, and the real reset token would let the attacker
+                // end the connection. So this reset deliberately has a wrong token. A real peer still takes it as a
+                // warning, and closes the connection if nothing else arrives (`Session::note_refused`).
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);
@@ -329,7 +330,7 @@ impl Endpoint {
                 self.answer_by_version(now, &datagram, &header)
             }
             quiche::Type::Initial => self.admit(now, datagram, &header, allocate),
-            // Gets no answer, because two nodes could otherwise answer each other forever (RFC 9000 §6.1).
+            // This packet gets no answer, because two nodes could otherwise answer each other forever (RFC 9000 §6.1).
             quiche::Type::VersionNegotiation => None,
             // In an unknown QUIC version, the packet type can have another meaning. So the listener
             // answers with the supported version, as for an Initial packet.
@@ -511,8 +512,8 @@ impl Endpoint {
         Some(())
     }
 
-    /// Tells a client that its token is invalid. A second Retry would not help, because a client accepts only one (RFC
-    /// 9000 §17.2.5.2). So the client must start a new handshake.
+    /// Closes a handshake with INVALID_TOKEN, because the client's Retry token is invalid. A second Retry would not
+    /// help, because a client accepts only one (RFC 9000 §17.2.5.2). So the client must start a new handshake.
     fn answer_by_close(
         &mut self,
         now: Instant,
@@ -563,9 +564,8 @@ impl Endpoint {
         }
     }
 
-    /// Closes all connections to `nodes`, which must be sorted. Also closes all connections whose
-    /// peer uses a certificate in `denied`. These peers can connect again with a certificate that
-    /// is not denied.
+    /// Closes all connections to `nodes`, which must be sorted. Also closes all connections whose peer uses a
+    /// certificate in `denied`. A peer can connect again with a certificate that is not denied.
     pub(crate) fn close_denied(&self, denied: &DenyList, nodes: &[NodeId]) {
         for link in self.links.values() {
             let is_denied = link.certificate.is_some_and(|own| denied.contains(&own));
@@ -576,9 +576,9 @@ impl Endpoint {
         }
     }
 
-    /// Removes a connection after its last notice, and waits until its thread has ended. Before this call, an ended
-    /// connection still gets its late datagrams, and an unfinished handshake still counts towards the limits for
-    /// handshakes. Otherwise, unknown senders could use more threads than these limits allow.
+    /// Removes a connection after `Notice::Gone`, and waits until its thread has ended. Until this call, an ended
+    /// connection still gets its late datagrams. If its handshake never completed, it also still counts as a handshake
+    /// in progress. Otherwise, strangers could occupy more threads than the limits on handshakes allow.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {

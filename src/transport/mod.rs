@@ -129,14 +129,15 @@ pub struct Config {
     /// library quiche never makes a datagram larger than 16,383 bytes. Default: 1,452, the largest
     /// size that Ethernet carries over IPv6.
     ///
-    /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then it finds
-    /// the largest size that its path carries. If the path later carries less, the connection switches to smaller
-    /// datagrams, and keeps them until a new connection to the peer replaces it.
+    /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then path MTU
+    /// discovery finds the largest size that the path carries. If the path MTU later shrinks, the connection switches
+    /// to smaller datagrams, and keeps them until a new connection to the peer replaces it.
     pub max_datagram_bytes: usize,
-    /// The maximum number of unread bytes from the peer on one stream. At this limit, the peer must
-    /// wait until the application reads. Default: 512 KiB.
+    /// The flow-control window of one stream: the maximum number of unread bytes from the peer. At this limit, the peer
+    /// must wait until the application reads. Default: 512 KiB.
     pub stream_window: u64,
-    /// The maximum number of unread bytes from the peer on all streams together. Default: 102 MiB.
+    /// The flow-control window of a connection: the maximum number of unread bytes from the peer on all streams
+    /// together. Default: 102 MiB.
     ///
     /// If an application does not read, its streams fill up to [`stream_window`](Self::stream_window). The default
     /// leaves room even if the streams of all applications are full. So an application that does not read never blocks
@@ -154,8 +155,7 @@ pub struct Config {
     /// The maximum number of requests to one peer that wait for their reply at the same time.
     /// Default: 1,024.
     pub max_requests_in_flight: usize,
-    /// The time for which a thread polls a socket before the thread sleeps. Default: 0. Maximum: 10
-    /// ms.
+    /// The time for which a thread busy-polls a socket before the thread sleeps. Default: 0. Maximum: 10 ms.
     ///
     /// A thread polls before it sleeps to wait for a reply. The thread that receives for a connection also polls while
     /// the peer sends requests in a loop. Polling avoids the delay of waking a thread, which is tens of microseconds.
@@ -202,8 +202,8 @@ const MAX_WAIT_MS: u64 = 86_400_000;
 const MAX_MESSAGE_BYTES: u64 = 1 << 30;
 
 /// The maximum value of `idle_timeout` in milliseconds, and of `stream_window`, `max_bidi_streams`
-/// and `max_uni_streams`. A node sends these settings to its peer in the QUIC handshake. The QUIC
-/// library quiche has room for only 128 bytes of such settings, so larger numbers may not fit.
+/// and `max_uni_streams`. A node sends these settings to its peer as QUIC transport parameters. quiche has only 128
+/// bytes for all transport parameters, and larger numbers need a longer encoding, which may not fit.
 const MAX_SETTING: u64 = (1 << 30) - 1;
 /// The maximum value of [`Config::connection_window`], and the largest number that QUIC can encode.
 const MAX_CONNECTION_WINDOW: u64 = (1 << 62) - 1;
@@ -245,9 +245,10 @@ impl Config {
     /// Checks the settings. The error message names the settings that are wrong or do not fit
     /// together.
     pub(crate) fn check(&self) -> Result<(), String> {
-        // An application may leave its streams unread (*stalled*), and each of these streams then holds `stream_window`
-        // bytes of the connection's window. The node itself reads replies and control data without delay, so four times
-        // `stream_window` is enough for all streams that carry those.
+        // `connection_window` must be so large that unread streams cannot block the others. `stalling` is the number of
+        // streams that applications can leave unread, and each of them then holds `stream_window` bytes of the
+        // connection's window. The node itself reads replies and control data without delay, so four more stream
+        // windows are enough for those.
         let in_line = 2 * (crate::delivery::inbox::MAX_APPS + MAX_RAW_STREAMS);
         let stalling = (in_line + outbox::MAX_LARGE_STREAMS) as u64;
         let needed = (stalling + 4).saturating_mul(self.stream_window);
@@ -387,8 +388,8 @@ pub(crate) struct Datagram {
 /// A report from a connection to the reactor. The reactor's queue pairs each notice with the id of its connection.
 #[derive(Debug)]
 pub(crate) enum Notice {
-    /// The peer's certificate and name are valid. If this node has dialled, the peer does not use the connection until
-    /// the reactor has given [`Command::Accept`].
+    /// The peer's certificate and name are valid. If this node has dialled, the handshake now waits for the reactor:
+    /// the peer does not use the connection until the reactor has given [`Command::Accept`].
     Up {
         peer: NodeId,
         boot: BootId,
@@ -398,19 +399,20 @@ pub(crate) enum Notice {
         /// verified this certificate.
         certificate: Vec<u8>,
         keyring_digest: Vec<u8>,
-        /// True if the peer speaks only protocol version 1. Such a peer does not understand [`Control::GivesWay`], with
-        /// which a node gives up a connection because it has too many.
+        /// True if the peer speaks only protocol version 1. Such a peer does not understand [`Control::GivesWay`], the
+        /// frame with which a node announces that it ends a connection because it has too many connections.
         is_old: bool,
     },
-    /// The peer has chosen this connection, so applications can now use it.
+    /// The peer has sent the frame USE for this connection, so applications can now use it.
     Used,
     /// The peer has answered a health ping. The answer proves that the peer's reactor was running at the time `at` or
     /// later.
     Answered { at: Instant },
     /// The peer may be gone. This notice is a hint, not a proof.
     Doubted(Doubt),
-    /// The peer has sent a health ping, and the reactor must answer it. The connection sends this notice only if the
-    /// reactor has not run recently. Otherwise, the connection itself answers.
+    /// The peer has sent a health ping, which asks whether this node's reactor still runs. If the reactor has run
+    /// recently, the connection answers on its behalf. Otherwise, the connection sends this notice, and the reactor
+    /// must answer.
     Pinged { id: u64 },
     /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
     /// reaches [`Config::max_packets`].

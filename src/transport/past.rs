@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::{Connection, session::outbox::MAX_REFUSALS};
 use crate::observe::rows::ConnectionState;
 
-/// For each application: the number of lost messages. If the map has more than [`MAX_REFUSALS`]
-/// entries, the connection removes the applications that are no longer registered.
+/// The number of messages to one peer that each application has lost. If the map grows beyond [`MAX_REFUSALS`] entries,
+/// the connection removes the applications that are no longer registered on this node.
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a
@@ -41,9 +41,10 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum number of replaced connections that a connection remembers. There are normally only one or two, because
-/// most replaced connections end within seconds. A replaced connection stays longer only while applications use its
-/// streams. By then, it rarely has messages left for which a new message must wait. So it is safe to forget the oldest.
+/// The maximum number of replaced connections that a connection remembers, so that its new messages do not overtake
+/// theirs. There are normally only one or two, because most replaced connections end within seconds. One stays longer
+/// only while applications use its streams, and by then it rarely has messages left. So it is safe to forget the
+/// oldest.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

@@ -122,8 +122,8 @@ impl Pipe for RawPipe {
             if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
-            // The closure reads the bytes in the turn in which they arrive, before that turn sends. So one datagram can
-            // both acknowledge them and tell the peer that there is room for more.
+            // The closure reads the bytes in the turn in which they arrive, before that turn sends its packets. So one
+            // datagram can carry both the ACK and the flow-control update.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 read = Some(session.read_raw(self.id, buffer));
             });

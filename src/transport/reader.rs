@@ -18,8 +18,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The maximum pause between a reply and the next request in a loop. After a longer pause, the next
-/// request does not count as part of a loop. In a loop, the pauses are normally much shorter.
+/// A caller counts as sending requests in a loop if its next request follows a reply within this time. In a real loop,
+/// the pauses are normally much shorter.
 const LOOP_PAUSE: Duration = Duration::from_millis(1);
 
 /// How long a socket may stay without a reader between two requests of a loop. Then the timer gives
@@ -81,9 +81,9 @@ impl Reading {
         }
     }
 
-    /// Returns the time at which the timer must check whether a thread reads the socket. A caller
-    /// in a loop will soon leave the socket without a reader. So the timer plans this check in
-    /// advance, and the caller does not have to wake the timer.
+    /// Returns the time at which the timer must check whether the socket has been without a reader for too long. A
+    /// caller that sends requests in a loop still reads the socket, but will soon leave it vacant. So the check is
+    /// already planned for such a caller, which then does not have to wake the timer.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

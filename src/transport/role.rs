@@ -1,5 +1,5 @@
-//! Remembers what the current thread is doing for the library, so that a call of the application can tell whether it
-//! may wait.
+//! Remembers in a thread-local what the current thread is doing for the library. When application code calls the
+//! library, this role tells whether the call may block.
 
 use std::cell::Cell;
 
@@ -39,12 +39,14 @@ impl Drop for Earlier {
     }
 }
 
-/// Returns true if this thread must not wait for a peer, because it may have to read the peer's answer itself.
+/// Returns true if this thread runs an inline handler or holds the lock of a connection. Such a thread must not wait
+/// for a peer, because it may be the thread that has to read the peer's answer.
 pub(crate) fn must_not_wait() -> bool {
     Role::current() != Role::Free
 }
 
-/// Returns true if the caller is a logger that quiche has called.
+/// Returns true if this thread holds the lock of a connection. In a call from application code, this means that the
+/// caller is a logger that quiche has called.
 pub(crate) fn holds_lock() -> bool {
     Role::current() == Role::Locked
 }

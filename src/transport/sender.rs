@@ -34,15 +34,15 @@ impl Path {
         }
     }
 
-    /// Makes the kernel split each send into datagrams of `segment` bytes. Returns `false` if the
-    /// kernel cannot split sends, or if the connection uses the listener's socket.
+    /// Sets the GSO segment size, so that the kernel splits each send into datagrams of `segment` bytes. Returns
+    /// `false` if the kernel refuses, or if the connection uses the listener's socket.
     pub(super) fn cut_to(&self, segment: usize) -> bool {
         let socket = self.own();
         socket.is_some_and(|socket| udp::segment_to(socket, segment).is_ok())
     }
 }
 
-/// The value of [`Sender::segment`] if the kernel does not split sends.
+/// The value of [`Sender::segment`] after GSO has been turned off on the socket.
 const UNCUT: usize = usize::MAX;
 
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ pub(super) struct Sender {
     /// the last may be shorter.
     unsent: Vec<u8>,
     unsent_segment: usize,
-    /// The size in bytes of the datagrams into which the kernel splits a send.
+    /// The GSO segment size that is currently set on the socket, in bytes.
     segment: usize,
     /// True if one send can contain several datagrams.
     pub(super) gso: bool,
@@ -68,17 +68,18 @@ impl Sender {
         }
     }
 
-    /// Returns true if some datagrams are waiting for room in the socket.
+    /// Returns true if some datagrams are waiting because the socket's send buffer was full.
     pub(super) fn is_full(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Forgets the datagrams that wait for room.
+    /// Drops the datagrams that wait for room in the socket's send buffer.
     pub(super) fn clear(&mut self) {
         self.unsent = Vec::new();
     }
 
-    /// Tries again to send the datagrams that wait for room. Returns the same as [`send`](Self::send).
+    /// Tries again to send the datagrams that did not fit into the socket's send buffer. Like [`send`](Self::send),
+    /// returns true if the peer's host has reported a closed port.
     #[cold]
     pub(super) fn retry(&mut self, path: &Path) -> bool {
         let unsent = std::mem::take(&mut self.unsent);
@@ -88,9 +89,8 @@ impl Sender {
     /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be shorter. If the
     /// socket is full, keeps the remaining datagrams. Returns true if the peer's host has reported a closed port.
     pub(super) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
-        // The socket is currently set to split each send into pieces of `self.segment` bytes. If the batch contains
-        // several datagrams, each piece must have exactly the size of a datagram. A single datagram only has to fit
-        // into one piece.
+        // Checks whether the socket's current GSO segment size, `self.segment`, suits this batch. For several
+        // datagrams, it must equal their size. A single datagram may also be smaller.
         let fits = if batch.len() > segment {
             self.segment == segment
         } else {
@@ -136,14 +136,13 @@ impl Sender {
         was_refused
     }
 
-    /// Makes the kernel stop splitting sends, because it has refused a send. Returns `true` if the sender must try
-    /// again.
+    /// Turns GSO off on the socket, because the kernel has refused a send. Returns `true` if the sender must try again.
     ///
-    /// `is_single` is true if the refused send had only one datagram. Some systems refuse even such a send while the
-    /// kernel is set to split sends. The splitting then stays off only until the next batch of several datagrams.
+    /// `is_single` is true if the refused send had only one datagram. Some systems refuse even such a send while GSO is
+    /// on. GSO then stays off only until the next batch of several datagrams.
     ///
-    /// If the refused send had several datagrams, the sender sends each datagram separately from now on. Either the
-    /// network device cannot compute the checksums, or the network path does not carry datagrams of this size.
+    /// If the refused send had several datagrams, GSO stays off for good. Either the network device has no checksum
+    /// offload, or the datagrams exceed the path MTU.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

@@ -175,7 +175,8 @@ impl Session {
         });
     }
 
-    /// Returns true if the peer opened this connection to reach another node. `own` is the name of this node.
+    /// Returns true if the peer has dialled, and its TLS server name (SNI) names another node than this one. `own` is
+    /// the name of this node.
     #[cold]
     pub(super) fn is_mistaken(&self, own: &NodeId) -> bool {
         let wanted = self.quic.server_name();

@@ -2,7 +2,8 @@
 //!
 //! - The peer does not answer health pings.
 //! - Nothing arrives from the peer.
-//! - A report arrives that the peer's port is closed, or that the peer does not know the connection.
+//! - An ICMP message says that the peer's port is closed, or a stateless reset says that the peer does not know the
+//!   connection.
 //!
 //! Each ping wakes threads on both nodes, so the nodes send few pings. A ping and its answer show each node that the
 //! other node is alive. So the two nodes alternate, and each node sends a ping after about two intervals
@@ -26,8 +27,9 @@ use crate::{
     },
 };
 
-/// The peer's host can report that the peer's port is closed, or that the peer does not know the connection.
-/// Anybody can forge this report. So the connection closes only if nothing arrives from the peer for this time.
+/// How long a connection waits for a datagram from the peer after an ICMP "port unreachable", or after a stateless
+/// reset with a wrong token. If nothing arrives, the connection closes. It does not close at once, because anybody can
+/// forge both signs.
 const REFUSED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// After this number of unanswered health pings in a row, the peer may be gone.
@@ -36,9 +38,8 @@ const PINGS_MISSED: u64 = 3;
 /// The maximum number of unanswered pings that this node remembers. Answers to older pings are ignored.
 const MAX_PINGS: usize = 64;
 
-/// If the peer does not acknowledge a packet in time, QUIC sends a probe. After this number of probes without
-/// any packet from the peer, the peer may be gone. One probe proves little, because QUIC also sends a probe
-/// after a single lost packet.
+/// After this number of QUIC probe timeouts (PTO) without any packet from the peer, the peer may be gone. One timeout
+/// proves little, because a single lost packet can cause it.
 const PROBE_TIMEOUTS: usize = 3;
 
 /// A health ping asks whether a node's reactor still runs. The session answers the ping on behalf of the reactor if the
@@ -46,14 +47,14 @@ const PROBE_TIMEOUTS: usize = 3;
 /// must answer the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
-/// If the peer is silent, the node that has dialled pings first, by at most this time. A longer lead would only delay the
-/// other node in noticing a crash.
+/// On a silent connection, the node that has dialled pings earlier than the other node, so that their pings do not
+/// cross. This is the maximum head start. A longer one would only make the other node notice a crash later.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
 pub(super) struct Health {
     pub(super) heard_at: Instant,
-    /// When the peer's host reported that the peer's port is closed, or that the peer does not know this
-    /// connection. The next datagram from the peer clears this value.
+    /// The time and the kind of a sign that the peer no longer has this connection: an ICMP "port unreachable", or a
+    /// stateless reset with a wrong token. The next datagram from the peer clears this value.
     refused: Option<(Instant, CloseReason)>,
     /// The unanswered pings by id, with the time at which each ping was sent. If a caller waits for the
     /// answer, the channel passes the round-trip time to the caller.
@@ -66,9 +67,9 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// QUIC's number of received packets and its number of probe timeouts, stored when `note_silence` last found a new
-    /// packet from the peer. Probe timeouts above the stored number show that the peer is silent. After the silence has
-    /// been reported, the second value is `usize::MAX`.
+    /// Two of quiche's counters, (received packets, probe timeouts), as they were when `note_silence` last saw that a
+    /// new packet had arrived. All later probe timeouts happened while the peer was silent. Once the reactor has been
+    /// told of the silence, the second value is `usize::MAX`, which prevents a second report.
     silence: (usize, usize),
 }
 
@@ -102,8 +103,8 @@ impl Health {
         self.asked_at = now;
     }
 
-    /// Returns true if the cluster considers the peer dead, or if nothing has arrived from the peer since a report of a
-    /// closed port or an unknown connection.
+    /// Returns true if the cluster considers the peer dead, or if the peer has been silent since an ICMP "port
+    /// unreachable" or a stateless reset with a wrong token.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_doubtful || self.refused.is_some()
     }
@@ -141,8 +142,8 @@ impl Session {
         }
     }
 
-    /// Returns when the connection closes if the peer stays silent after a report of a closed port or an unknown
-    /// connection. Returns `None` if there is no such report.
+    /// After an ICMP "port unreachable" or a stateless reset with a wrong token, returns the time at which the
+    /// connection closes unless the peer sends something. Otherwise, returns `None`.
     pub(super) fn refused_until(&self) -> Option<Instant> {
         let refused = self.health.refused.as_ref();
         refused.map(|(at, _)| *at + REFUSED_PATIENCE)
@@ -155,9 +156,10 @@ impl Session {
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // A node waits for `own` after its last ping, or less if the peer has been silent for `quiet`. These times
-        // differ between the two nodes, so that they do not ping at the same moment. One ping is enough, because the
-        // ping and its answer show each node that the other node is alive.
+        // The next ping is due `own` after this node's last ping. It is due earlier if the peer has been silent for
+        // `quiet`, but never less than `interval` after the last ping. `own` and `quiet` differ between the two nodes,
+        // so that they do not ping at the same moment. One ping is enough, because the ping and its answer show each
+        // node that the other node is alive.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
@@ -169,9 +171,9 @@ impl Session {
     /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
     #[cold]
     pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
-        // Anybody can forge the report that the peer's port is closed. So this node waits for
-        // `REFUSED_PATIENCE` before it closes the connection. If the cluster also considers the peer dead,
-        // this node does not wait.
+        // `health.refused` records an ICMP "port unreachable" or a stateless reset with a wrong token. Anybody can
+        // forge those, so this node waits for `REFUSED_PATIENCE` before it closes the connection. If the cluster also
+        // considers the peer dead, this node does not wait.
         let is_over = self.refused_until().is_some_and(|at| now >= at);
         if (is_over || self.health.is_doubtful)
             && let Some((_, reason)) = self.health.refused.clone()
@@ -189,8 +191,8 @@ impl Session {
         }
     }
 
-    /// Sends a regular health ping. Counts a miss if an earlier ping has no answer yet. Pings for which a caller waits
-    /// do not count.
+    /// Sends a regular health ping. Counts a miss if an earlier ping has no answer yet, unless an application has asked
+    /// for that ping.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
         let mut pings = self.health.pings.values();
@@ -260,12 +262,13 @@ impl Session {
         }
     }
 
-    /// Handles a sign that the peer no longer has this connection. The sign is an ICMP message about a closed port, or
-    /// a stateless reset with a wrong token. A peer sends such a reset after a restart with a renewed key.
+    /// Handles a sign that the peer no longer has this connection: an ICMP "port unreachable", or a stateless reset
+    /// with a wrong token. Reset tokens derive from a node's private key, so a real peer sends a wrong one if it has
+    /// restarted with a new key.
     ///
-    /// Anybody can forge both signs. So this node sends a packet that a living peer acknowledges, and closes the
-    /// connection for `reason` if nothing arrives within [`REFUSED_PATIENCE`]. This node closes the connection at once
-    /// if it has dialled and the handshake is unfinished, or if the cluster considers the peer dead.
+    /// Anybody can forge both signs. So this node sends an ack-eliciting packet, and closes the connection for `reason`
+    /// only if nothing arrives within [`REFUSED_PATIENCE`]. It closes the connection at once if it has dialled and the
+    /// handshake is unfinished, or if the cluster considers the peer dead.
     #[cold]
     pub(crate) fn note_refused(&mut self, now: Instant, reason: CloseReason) {
         if self.health.refused.is_some() {
@@ -284,9 +287,8 @@ impl Session {
         self.doubt(Doubt::Refused);
     }
 
-    /// Checks whether the peer still reacts to QUIC's probes. After [`PROBE_TIMEOUTS`] probes without a
-    /// reaction, reports that the peer may be gone. QUIC sends a probe if the peer does not acknowledge a
-    /// packet in time.
+    /// Tells the reactor that the peer may be gone, once QUIC has had [`PROBE_TIMEOUTS`] probe timeouts (PTO) without
+    /// any packet from the peer.
     #[cold]
     pub(super) fn note_silence(&mut self) {
         let Some(path) = self.quic.path_stats().next() else {

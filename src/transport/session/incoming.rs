@@ -30,8 +30,8 @@ use crate::{
     },
 };
 
-/// The maximum number of frames that the peer may send in one sync. The peer sends at most one frame for each member.
-/// Its other frames carry the gossip keys, and say what the peer knows already.
+/// The maximum number of frames that the peer may send in one sync. A sync needs at most one frame for each member,
+/// plus the frames that carry the gossip keys and say what the peer knows already.
 const MAX_SYNC_FRAMES: usize = 20_000;
 
 /// The maximum memory for unfinished messages on one connection, as a multiple of the maximum message size. A
@@ -48,8 +48,8 @@ const MAX_READERS: usize = 16;
 pub(super) struct Incoming {
     decoder: Decoder,
     preamble: Option<Preamble>,
-    /// Bytes that have arrived but wait until this node can process them. If the application reads the stream
-    /// itself, its next read returns these bytes.
+    /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
+    /// came together with the preamble, and the application's next read returns them.
     leftover: Vec<u8>,
     /// A complete message or request that waits for room in the application's inbox.
     blocked: Option<Vec<u8>>,
@@ -129,12 +129,12 @@ impl Incoming {
     }
 }
 
-/// The result of reading plain bytes from a stream.
+/// The result of reading a raw stream, on which applications exchange plain bytes.
 pub(crate) enum RawRead {
     /// The number of bytes, or an error. The number is 0 at the end of the stream.
     Done(io::Result<usize>),
-    /// The stream has no bytes now. The caller can wait for the slot, which is filled when new bytes arrive
-    /// or the stream ends.
+    /// The stream has no bytes now. The caller can block on this `Slot`, which wakes it when new bytes arrive or the
+    /// stream ends.
     Wait(Arc<Slot<()>>),
 }
 
@@ -185,8 +185,8 @@ impl Session {
         }
         let readable = self.quic.readable();
         let stalled = std::mem::take(&mut self.stalled);
-        // Some streams had to wait. Reading them now makes room for more bytes from the peer. QUIC must tell
-        // the peer about this room, even if nothing new has arrived.
+        // Reading the stalled streams opens their flow-control windows. QUIC must send the peer this update, even if
+        // nothing new has arrived.
         self.pace.must_send |= !stalled.is_empty();
         let news = readable.filter(|id| !stalled.contains(id));
         // Takes the buffer out of `turn`, because decoded units borrow the buffer while other functions change `turn`.
@@ -199,8 +199,9 @@ impl Session {
         }
     }
 
-    /// Returns true if the stream must wait because too many notices wait for the reactor. Only the control stream and
-    /// syncs carry data for the reactor. They are bidirectional, so only bidirectional streams must wait.
+    /// Returns true if this node must pause reading the stream, because too many notices are queued for the reactor.
+    /// Only the control stream and syncs carry data for the reactor. They are bidirectional, so unidirectional streams
+    /// never pause for this reason.
     fn is_crowded(&self, id: u64) -> bool {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
@@ -212,9 +213,8 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Applications do not use the connection yet. So this node reads only the streams for its own
-            // work, which are bidirectional. Some streams of applications are bidirectional too, but `open`
-            // makes them wait.
+            // Applications do not use the connection yet. So this node reads only the control stream and syncs, which
+            // are bidirectional. Applications' raw streams are bidirectional too, but `open` makes them wait.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -236,7 +236,7 @@ impl Session {
         }
         let incoming = place.take();
         if incoming.is_none() && !self.quic.stream_readable(id) {
-            // The stream was on the list of streams to read, but the application has read it to its end since then.
+            // `read_streams` had listed this stream, but the application has read it to its end since then.
             self.streams.remove(&id);
             return Ok(());
         }
@@ -322,8 +322,7 @@ impl Session {
             if self.decode(turn, id, incoming, &piece[..length])? {
                 return Ok(Reading::Stalled);
             }
-            // If the bytes do not fill the buffer, no more bytes have arrived. Another call would return
-            // nothing.
+            // A short read means that quiche has no more bytes of this stream, so another call is unnecessary.
             if length < piece.len() && !incoming.fin && !incoming.refused {
                 return Ok(Reading::Waiting);
             }
@@ -413,8 +412,8 @@ impl Session {
         }
     }
 
-    /// Finds the streams that have ended, because quiche does not report every end; see [`read_quic`]. Marks these
-    /// streams as stalled, so that the next call of `read_streams` visits them.
+    /// Looks for streams that have ended unnoticed, because quiche does not report every FIN; see [`read_quic`]. Marks
+    /// these streams as stalled, so that the next call of `read_streams` visits them.
     pub(super) fn find_missed_ends(&mut self) {
         for id in self.streams.keys().copied() {
             // `stream_finished` is also true for a stream that quiche does not know yet. For such a stream,
@@ -510,9 +509,9 @@ impl Session {
             host.take_datagram(datagram);
         }
         self.datagrams_seen += count;
-        // If too many datagrams arrive at once, the QUIC library drops the oldest. Its statistics count the
-        // datagrams that have arrived. This code subtracts the datagrams that it has seen. The rest were
-        // dropped. Reading the statistics takes time, so this code reads them only if the queue was full.
+        // Counts the datagrams that quiche has dropped because its receive queue was full: all that have arrived, minus
+        // those that this node has seen. Reading quiche's statistics takes time, so this code does so only if the queue
+        // was full.
         if count >= DATAGRAM_QUEUE {
             let received = self.quic.stats().dgram_recv;
             let dropped = received.saturating_sub(self.datagrams_seen);
@@ -742,7 +741,8 @@ impl Session {
                 self.read_bytes += count as u64;
                 self.pace.must_send |= self.read_bytes >= self.config.stream_window / 4 || fin;
                 incoming.fin = fin;
-                // With `marks_ends`, the last byte of the stream only marks the end, and is not application data.
+                // If `marks_ends` is true, the peer sends an extra byte with the FIN. That byte is not application
+                // data.
                 let count = count.saturating_sub(usize::from(fin && self.outbox.marks_ends));
                 if !fin || count > 0 {
                     return RawRead::Done(Ok(count));
@@ -764,7 +764,7 @@ impl Session {
         RawRead::Done(end)
     }
 
-    /// Stops reading a stream, because the application wants no more bytes from it.
+    /// Stops reading a raw stream, because the application wants no more bytes from it.
     pub(crate) fn stop_raw(&mut self, id: u64) {
         let Some(Some(incoming)) = self.streams.get_mut(&id) else {
             return;
@@ -781,8 +781,8 @@ impl Session {
         }
     }
 
-    /// Drops the state of a stream for plain bytes. The session keeps this state after the connection has ended, so
-    /// that the application can read the rest.
+    /// Drops the state of a raw stream that the application no longer reads. Until this call, the session keeps that
+    /// state even after the connection has ended, so that the application can read the remaining bytes.
     pub(crate) fn forget_raw(&mut self, id: u64) {
         self.streams.remove(&id);
     }
@@ -790,9 +790,8 @@ impl Session {
 
 /// Reads a stream. Returns the number of bytes, and whether the stream has ended.
 ///
-/// quiche 0.30 does not always report the end of a stream. A peer with protocol version 1 can repeat bytes that have
-/// already arrived, and send the end of the stream with them. quiche does not report such an end. So this function also
-/// asks `stream_finished`.
+/// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have already arrived. A
+/// peer with protocol version 1 can send such a FIN. So this function also asks `stream_finished`.
 fn read_quic(quic: &mut Quic, id: u64, buffer: &mut [u8]) -> quiche::Result<(usize, bool)> {
     match quic.stream_recv(id, buffer) {
         Ok((0, false)) | Err(quiche::Error::Done) if quic.stream_finished(id) => Ok((0, true)),

@@ -63,7 +63,7 @@ const MAX_SYNCS: usize = 4;
 /// If the peer does not answer the handshake in time, QUIC sends at most this many datagrams again.
 const HANDSHAKE_PROBES: usize = 2;
 
-/// The size of the packets that [`Config::max_packets`] counts.
+/// [`Config::max_packets`] is measured in packets of this size. A smaller packet counts as a fraction of one.
 const FULL_PACKET_BYTES: u64 = 2_048;
 
 /// The phases of a connection.
@@ -76,8 +76,8 @@ pub(super) enum Phase {
     /// Both nodes have sent their names. The frame READY follows when the node that opened the connection
     /// accepts the other node.
     Ready,
-    /// The handshake is complete. Applications must wait until the node with the lower id has sent the frame
-    /// USE.
+    /// The handshake is complete. Applications must wait for the frame USE, with which the node with the lower id
+    /// chooses this connection.
     Up,
     /// Applications use the connection.
     InUse,
@@ -168,29 +168,29 @@ pub(super) struct Session {
     /// The first frame of the peer (HELLO), if the peer has opened the connection. Kept until the handshake
     /// is complete.
     greeted: Option<Hello>,
-    /// The time limit for the whole handshake, or in the phase `Draining` for the remaining work. `None` between these
-    /// phases, and while applications' streams of plain bytes (*raw* streams) keep a draining connection open, because
-    /// those have no time limit.
+    /// The deadline of the handshake, or in the phase `Draining` the deadline for the remaining work. `None` in the
+    /// phases between. Also `None` while applications' streams of plain bytes (*raw* streams) keep a draining
+    /// connection open, because those streams have no time limit.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
-    /// The streams on which the peer sends data, by id. The value is `None` while the session is reading the
-    /// stream.
+    /// The streams on which the peer sends data, by id. A value is `None` only while `visit` has taken it out to read
+    /// the stream.
     streams: BTreeMap<u64, Option<Box<Incoming>>>,
-    /// Streams with bytes that must wait, for example because an application's inbox is full.
+    /// The streams that this node has paused reading, for example because an application's inbox is full.
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The ids of streams for which the frame `Refused` arrived before the first bytes of the stream. The
-    /// peer opened these streams, but wants no data from this node on them.
+    /// The ids of streams that the peer has opened, and on which it wants no data from this node. The peer says so with
+    /// the frame `Refused`. An id is kept here if that frame has overtaken the first bytes of the stream.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
     told_apps: u64,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
-    /// The number of bytes that applications have read from their streams since `write` last asked QUIC for packets.
-    /// Reading frees room in the flow-control window, and the peer may not know of this room yet.
+    /// The number of bytes that applications have read from their streams since `write` last let QUIC build outgoing
+    /// packets. Reading frees room in the flow-control window, and the peer may not know of this room yet.
     read_bytes: u64,
     /// Why this node refuses the peer's certificate. The connection closes a little later, because the peer
     /// first needs the last packets of the handshake.
@@ -201,8 +201,8 @@ pub(super) struct Session {
     drained: bool,
     /// True if the peer's frame `Drained` has arrived while `drained` was already true.
     peer_drained: bool,
-    /// A key may encrypt only a limited number of packets. When the count of [`wear_of`] reaches this value, this node
-    /// checks whether it needs a new connection with new keys.
+    /// A key may encrypt only a limited number of packets (the AEAD confidentiality limit). When [`wear_of`] reaches
+    /// this number of packets, this node checks whether it needs a new connection with new keys.
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -304,8 +304,8 @@ impl Session {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
             // The datagram looks like a stateless reset, but QUIC has not accepted its token. It may be forged. But a
-            // real peer also sends a wrong token after a restart with a renewed key, or if a router between the nodes
-            // has changed this node's address.
+            // real peer also sends a wrong token if it has restarted with a new private key, or if this node's address
+            // has changed (NAT rebinding).
             self.note_refused(now, CloseReason::Reset);
         }
     }
@@ -351,10 +351,10 @@ impl Session {
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
                 self.deadline = Some(turn.now + self.config.drain_timeout);
                 self.enter(Phase::Draining);
-                // A new connection replaces this one. Applications can send on the new connection only after this
-                // connection has sent its remaining data or has closed. So this node must notice quickly if the peer is
-                // gone. In the phase `Draining`, this node therefore sends pings more often. `begin_anew` restarts the
-                // interval until the next ping, and sets the number of unanswered pings to 0.
+                // Applications can send on the connection that replaces this one only after this one has sent its
+                // remaining data or has closed. So this node must notice quickly if the peer is gone, and pings more
+                // often in the phase `Draining`. `begin_anew` restarts the ping interval and the count of unanswered
+                // pings.
                 self.health.begin_anew(turn.now);
             }
             Command::Use | Command::Drain => {}
@@ -368,8 +368,8 @@ impl Session {
             Command::StartSync(frames) => {
                 if self.syncs() < MAX_SYNCS {
                     let stream = self.outbox.start_sync(&frames);
-                    // The peer's answer does not begin with the bytes that name the kind of a stream (the preamble). So
-                    // `expect` stores the kind.
+                    // Only the node that opens a stream sends the preamble, which names the stream's kind. The peer's
+                    // answer has none, so `expect` notes the kind in advance.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
                     // Too many syncs are unfinished, so this sync fails immediately. Without a notice, the reactor
@@ -483,9 +483,9 @@ impl Session {
         self.pace.expect_more(now);
         self.pace.must_send = true;
         self.note_silence();
-        // The timeout may mean that the path no longer carries datagrams of the size that QUIC has found. This call
-        // makes QUIC check the size again, and send small datagrams meanwhile. Otherwise, QUIC would repeat the lost
-        // data forever in datagrams that are too large.
+        // The timeout may mean that the path MTU has shrunk (a black hole). This call makes QUIC probe the path MTU
+        // again, and send small datagrams meanwhile. Otherwise, QUIC would retransmit the lost data forever in
+        // datagrams that are too large.
         self.quic.revalidate_pmtu();
     }
 
@@ -544,12 +544,12 @@ impl Session {
         streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
     }
 
-    /// Asks the reactor for a new connection, because a key has used up a part of its limit, `max_packets`. At the
-    /// limit, closes this connection.
+    /// Handles a key that has encrypted `wear` packets, out of the `max_packets` that it may encrypt. Below that limit,
+    /// asks the reactor for a new connection, which has new keys. At the limit, closes this connection.
     ///
-    /// A connection without applications' streams (raw streams) is replaced early, so that the next stream starts with
-    /// fresh keys. A connection with raw streams is replaced only at half of the limit. Those streams keep the replaced
-    /// connection open, so early replacements would leave many old connections to one peer.
+    /// A connection without raw streams (applications' streams of plain bytes) is replaced early, so that the next such
+    /// stream starts with fresh keys. A connection with raw streams is replaced only at half of the limit. Those
+    /// streams keep the replaced connection open, so early replacements would leave many old connections to one peer.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -584,9 +584,10 @@ impl Session {
 
     #[cold]
     fn close_quic(&mut self, code: CloseCode) {
-        // If the peer has not answered the handshake yet, QUIC may have to repeat some packets. After
-        // `close`, quiche 0.30 would repeat them forever, and this thread would hang. So this loop first
-        // takes these packets and drops them. Nothing else is lost, because QUIC sends no data after `close`.
+        // If the peer has not answered the handshake yet, retransmissions of handshake packets may be pending. After
+        // `close`, quiche 0.30 would produce them endlessly, and this thread would hang. So this loop first takes these
+        // packets from quiche and drops them. If it drops another packet too, nothing is lost, because QUIC sends no
+        // data after `close` anyway.
         let mut dropped = vec![0; self.quic.max_send_udp_payload_size()];
         for _ in 0..HANDSHAKE_PROBES {
             let is_handshake = self.quic.send(&mut dropped).is_ok() && dropped[0] & 0x80 != 0;
@@ -629,7 +630,7 @@ impl Session {
         self.has_talked() || !self.outbox.requests.is_empty()
     }
 
-    /// Returns whether bytes of a stream must wait, for example because an application's inbox is full.
+    /// Returns whether this node has paused reading a stream, for example because an application's inbox is full.
     pub(super) fn is_stalled(&self) -> bool {
         !self.stalled.is_empty()
     }
@@ -705,9 +706,9 @@ impl Session {
     }
 }
 
-/// Returns how much a connection has used up its keys, counted like [`Config::max_packets`]. Each direction has its own
-/// key, and the result is for the key that has encrypted more. This node also watches the peer's key, because the peer
-/// may be unable to dial the replacement itself. Forged packets are left out, because QUIC does not count them.
+/// Returns how much a connection's keys have encrypted, in the unit of [`Config::max_packets`]. Each direction has its
+/// own key, and the result is for the key that has encrypted more. The peer's key counts too, because the peer may be
+/// unable to dial a new connection itself. Forged packets do not count, because quiche's statistics leave them out.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so each packet counts 16 bytes more.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;
