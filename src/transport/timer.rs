@@ -1,5 +1,5 @@
-//! One thread that handles the deadlines of all connections of the process. Such a deadline is, for
-//! example, the time at which QUIC sends lost data again.
+//! One thread that handles the deadlines of all connections of the process. Such a deadline is, for example, the time
+//! at which QUIC retransmits lost data.
 //!
 //! A *worker* is a thread that sends and receives for connections. QUIC changes its deadlines with
 //! every packet, and most deadlines move before they are reached. So a worker that woke up for each
@@ -68,9 +68,9 @@ impl Drop for Running {
 }
 
 pub(crate) struct Timer {
-    /// All connections of the process share this lock. It is the `Mutex` of `std`, because a running thread can always
-    /// take that lock when it is free. `parking_lot` sometimes hands its lock directly to the longest waiter, which is
-    /// asleep. On a busy host, that thread would hold the lock while it waits for a CPU, and block hundreds of other
+    /// All connections of the process share this lock. It is the `Mutex` of `std`, which is unfair: a running thread
+    /// can always take it when it is free. For fairness, `parking_lot` sometimes hands its lock directly to a sleeping
+    /// waiter. On a busy host, that thread would hold the lock while it waits for a CPU, and block hundreds of other
     /// threads.
     state: Mutex<State>,
     wake: Condvar,
@@ -81,9 +81,9 @@ pub(crate) struct Timer {
 /// do the work of several connections together.
 const TICK: Time = 2;
 
-/// The timer checks idle connections only at multiples of this number of milliseconds. A connection
-/// is idle if no application is using it. Its work can wait longer, because it consists only of
-/// health pings and repeated control data.
+/// The timer checks idle connections only at multiples of this number of milliseconds. A connection is idle if no
+/// application is using it. Such a connection can wait longer, because it only sends health pings and retransmits
+/// control data.
 const IDLE_TICK: Time = 100;
 
 /// The planned checks, sorted by time. The key also contains the memory address of the connection,
@@ -155,8 +155,8 @@ impl Timer {
                 state.sleeps_until = 0;
             } else if let Some((_, connection)) = state.looks.pop_first() {
                 if connection.due.at() > time {
-                    // Another thread has set a later time, so the connection does not need a check
-                    // now.
+                    // Another thread has postponed the connection's deadline since this check was planned. So the
+                    // connection needs no check yet.
                     self.plan(&mut state, connection);
                     continue;
                 }

@@ -39,13 +39,12 @@ impl quiche::BufFactory for Pieces {
     }
 }
 
-/// Returns true if the connection's key is safe only for a limited number of packets. This limit
-/// exists for AES-GCM. A ChaCha20 key can encrypt more packets than a connection can send (RFC 9001
-/// §6.6).
+/// Returns true if the connection's key may encrypt only a limited number of packets (the AEAD confidentiality limit).
+/// This limit exists for AES-GCM. A ChaCha20 key can encrypt more packets than a connection can send (RFC 9001 §6.6).
 ///
-/// QUIC also limits the number of forged packets that a key may try to decrypt. quiche does not count them, so this
-/// node does not enforce that limit. An attacker would have to send very many: at a million forged packets per second,
-/// an AES-GCM key is safe for 142 years, and a ChaCha20 key for 19 hours.
+/// QUIC also limits the number of received packets that fail authentication (the integrity limit). quiche does not
+/// count them, so this node does not enforce that limit. An attacker would have to send very many: at a million forged
+/// packets per second, an AES-GCM key is safe for 142 years, and a ChaCha20 key for 19 hours.
 pub(super) fn wears_out(quic: &mut Quic) -> bool {
     let tls: &mut SslRef = quic.as_mut();
     let cipher = tls.current_cipher();
@@ -84,9 +83,8 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     quic.set_max_stream_window(config.stream_window);
     quic.set_initial_max_streams_bidi(config.max_bidi_streams);
     quic.set_initial_max_streams_uni(config.max_uni_streams);
-    // Each connection uses only one connection id and one network path. This keeps the routing of
-    // datagrams simple. The limit for connection ids is 2 here, because QUIC allows no lower limit
-    // (RFC 9000 §18.2).
+    // Each connection uses only one connection id and one network path. This keeps the routing of datagrams simple. The
+    // limit for active connection ids is still 2, because QUIC allows no lower limit (RFC 9000 §18.2).
     quic.set_active_connection_id_limit(2);
     quic.set_disable_active_migration(true);
     quic.set_initial_congestion_window_packets(32);
@@ -97,8 +95,8 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
 }
 
 /// Creates settings for a connection that this node accepts only to close it at once. The callback below pauses TLS at
-/// the client's first message, so the connection costs no key exchange or signature. `RETRY` is BoringSSL's name for
-/// this pause, and has nothing to do with a QUIC Retry.
+/// the ClientHello, so the connection costs no key exchange or signature. `RETRY` is BoringSSL's name for this pause,
+/// and has nothing to do with a QUIC Retry.
 pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     let tls = SslContextBuilder::new(SslMethod::tls());
     let mut tls = tls.map_err(|_| quiche::Error::TlsFail)?;
@@ -111,8 +109,8 @@ pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
 /// sending is full, the application gets an error.
 pub(super) const DATAGRAM_QUEUE: usize = 256;
 
-/// The maximum size of a datagram that a peer can send to this node. The value is as large as
-/// possible, so that only the network path limits the size.
+/// The maximum size of a datagram that a peer can send to this node. The value is as large as possible, so that only
+/// the path MTU limits the size.
 const MAX_RECEIVED_DATAGRAM_BYTES: usize = crate::sys::udp::MAX_BATCH_BYTES;
 
 #[expect(clippy::disallowed_methods, reason = "handshakes need the time")]

@@ -6,10 +6,10 @@
 //! contains a connection id and an expiry time. The token is signed with a key, and valid only for
 //! this address.
 //!
-//! A reset token (RFC 9000 §10.3) proves that a node no longer knows a connection, usually after a restart. A node
-//! calculates the token from the connection id and a key. The key depends only on the node's private key, so it is the
-//! same after a restart. After a renewal of the private key, the token of an earlier connection is wrong. The peer then
-//! cannot verify the reset, and checks instead whether the node still answers.
+//! A stateless reset token (RFC 9000 §10.3) proves that a node no longer knows a connection, usually after a restart. A
+//! node calculates the token from the connection id and a key. The key is derived only from the node's private key, so
+//! it is the same after a restart. If the node restarts with a new private key, it calculates wrong tokens for its
+//! earlier connections. A peer then cannot verify the reset, and checks instead whether the node still answers.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -36,9 +36,9 @@ impl RetryTokens {
         key.ok().map(Self)
     }
 
-    /// Returns a token for `addr`. `scid` is the id that this node chose for the Retry packet, and
-    /// `odcid` the id that the client chose for its first Initial packet. `age` is the time since
-    /// the start of the node.
+    /// Returns a token for `addr`. `scid` is the source connection id of this node's Retry packet. `odcid` is the
+    /// original destination connection id, from the client's first Initial packet. `age` is the time since the start of
+    /// the node.
     pub(crate) fn seal(
         &self,
         addr: SocketAddr,
@@ -70,8 +70,8 @@ impl RetryTokens {
     }
 }
 
-/// Returns the bytes that a token signs. Only the address and the end of `body` can have different
-/// lengths. So the length of the address comes first, and no two inputs give the same bytes.
+/// Returns the bytes that a token signs. Both the address and `body` vary in length. The address gets a length prefix,
+/// so that no two inputs give the same bytes.
 fn signed(addr: SocketAddr, scid: &[u8; ID_BYTES], body: &[u8]) -> Vec<u8> {
     let addr = encode_addr(addr);
     [&[addr.len() as u8], &addr[..], scid, body].concat()

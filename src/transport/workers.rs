@@ -101,7 +101,7 @@ impl Workers {
             let name = format!("nd-{kind}-{}", place % 100_000);
             member.thread = Some(threads::spawn(&name, move || body.run())?);
         }
-        // The connection may already have commands.
+        // Commands may already wait for the connection, so the worker must serve it at once.
         connection.wake();
         connections.insert(connection.id.0, connection);
         Ok(())
@@ -140,7 +140,8 @@ impl Shared {
                 }
                 let mut connections = self.connections.lock();
                 connections.remove(&key);
-                // `give` starts a new thread for the next connection.
+                // The thread ends with its last connection. `Workers::give` starts a new thread when it adds the next
+                // connection.
                 if connections.is_empty() {
                     return;
                 }
@@ -181,8 +182,8 @@ fn start_alone(connection: &Arc<Connection>) -> io::Result<()> {
     // digits of a longer number fit.
     let name = format!("nd-peer-{}", connection.id.0 % 10_000_000);
     let body = Arc::clone(connection);
-    // Locks before the spawn, because the new thread may end the connection at once. The reactor then wants to join the
-    // thread. It must wait for this lock first, so it always finds the handle.
+    // The new thread may end the connection at once, and the reactor then takes the thread's handle from `worker` to
+    // join it. Locking `worker` before the spawn makes the reactor wait until the handle is stored.
     let mut worker = connection.worker.lock();
     *worker = Some(threads::spawn(&name, move || run_alone(&body, &set))?);
     Ok(())

@@ -11,10 +11,9 @@
 //! The table [`Certificates`] keeps at most two certificates for each node: the old and the new one. After a
 //! node has renewed its certificate, data that it signed with the old key may still arrive.
 //!
-//! If a third certificate of a node arrives, it replaces one of the two. The table gives up a claimed
-//! certificate before a proven one. If both arrived in the same way, the table gives up the older one. A
-//! claimed certificate never replaces a newer certificate. Otherwise, old certificates could push out new
-//! ones.
+//! If a third certificate of a node arrives, it replaces one of the two. The table evicts a claimed certificate before
+//! a proven one. If both arrived in the same way, the table evicts the older one. A claimed certificate never replaces
+//! a newer certificate. Otherwise, old certificates could push out new ones.
 //!
 //! The table always keeps this node's own certificate. The table refuses certificates on the deny-list. A
 //! full table also refuses new certificates. The caller can make room with [`Certificates::retain`], which
@@ -43,8 +42,8 @@ const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 /// The parsed certificates that the nodes of this process share, so that each node need not check them again.
 static KNOWN: Checked<Leaf> = Checked::new();
 
-/// The way in which a certificate has arrived. The variants are sorted from the least to the most important.
-/// If a third certificate of a node arrives, the table gives up the least important of the other two.
+/// The way in which a certificate has arrived. The variants are sorted from the least to the most important. The table
+/// keeps two certificates for each node. If a third one arrives, the less important of the two is evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     /// A third node has passed on the certificate.
@@ -155,9 +154,9 @@ impl Certificates {
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps
     /// this node's own certificate.
     ///
-    /// Returns the new deny-list, which can be longer than `denied`. A certificate can have two fingerprints
-    /// (see `leaf::is_denied`), but the table uses only one of them. If `denied` contains only the other
-    /// fingerprint of a known certificate, the new deny-list contains both.
+    /// Returns the new deny-list, which can be longer than `denied`. An ECDSA signature has two valid forms, so a
+    /// certificate can have two fingerprints (see `leaf::is_denied`). The table stores a certificate under only one of
+    /// them. If `denied` contains the other one, this function adds the stored one to the list.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));
@@ -206,8 +205,9 @@ impl Certificates {
         if held.len() >= MAX_PER_NODE {
             let held = held.iter().filter_map(|key| self.by_fingerprint.get(key));
             let least = held.min_by_key(|(held, origin)| (*origin, held.not_before));
-            // A newer claimed certificate replaces even a proven one. Otherwise, this node could get a
-            // renewed certificate only in a handshake with the certificate's owner.
+            // If a certificate from a third node (`Claimed`) is newer, it replaces even one from a handshake
+            // (`Proven`). Otherwise, this node could get a renewed certificate only in a handshake with the
+            // certificate's owner.
             let is_newer = |(least, _): &&(Arc<Leaf>, _)| leaf.not_before > least.not_before;
             let least = least.filter(|least| origin > Origin::Claimed || is_newer(least));
             let Some(least) = least.map(|(least, _)| least.fingerprint) else {

@@ -52,8 +52,8 @@ use crate::{
     },
 };
 
-// A node signs three kinds of data: records, statements and events. Each signature also covers one of these
-// texts. So nobody can use the signature of a record for a statement or an event.
+// A node signs three kinds of data: records, statements and events. For domain separation, each kind is signed with its
+// own prefix. So nobody can use the signature of a record for a statement or an event.
 pub(super) const RECORD_CONTEXT: &[u8] = b"nodosum record v1\0";
 pub(super) const STATEMENT_CONTEXT: &[u8] = b"nodosum statement v1\0";
 pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
@@ -84,7 +84,7 @@ pub enum SignError {
     /// The record names another node or another cluster.
     #[error("record of {0} is not about this node")]
     Foreign(String),
-    /// The record breaks a limit for records. Other nodes would refuse it.
+    /// The record or one of its fields exceeds a limit, for example in size. Other nodes would refuse the record.
     #[error(transparent)]
     Record(#[from] DecodeError),
     /// BoringSSL returned an error.
@@ -308,8 +308,8 @@ impl Identity {
         verify(context, &self.0.authority, now)
     }
 
-    /// Returns everything besides the leaf on which the result of [`verify_chain`](Self::verify_chain) depends. The
-    /// caller uses the list in the key under which it caches that result.
+    /// Returns a part of the cache key for a result of [`verify_chain`](Self::verify_chain): all inputs of that check
+    /// except the leaf certificate.
     ///
     /// The list contains the intermediate certificates, an empty entry as a separator, and the certificates of the
     /// authority. Each certificate is in DER, followed by one byte that says whether it is valid at `now`.
@@ -394,11 +394,13 @@ pub(crate) fn verify_chain(
 /// Verifies the certificate in `context`.
 ///
 /// BoringSSL finds an issuer by name and key identifier, and tries only the first authority that fits. If several
-/// authorities have the same name and there are no key identifiers, BoringSSL can pick the wrong one. So this function
-/// tries again, and leaves out each authority that has the name of an issuer in the chain but another key.
+/// authorities have the same name and there are no key identifiers, BoringSSL can pick the wrong one. So after a
+/// failure, this function tries again without the wrong authorities. An authority is wrong if a certificate in the
+/// chain names it as the issuer, but was not signed with its key.
 fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
-    // Tries again only after these two errors. BoringSSL returns them only after it has checked all names and purposes.
+    // Only these two errors lead to a second try. When BoringSSL returns one of them, the certificates have already
+    // passed its checks of names and purposes (TLS client or server).
     use X509VerifyError as Error;
     let Err(Error::CERT_SIGNATURE_FAILURE | Error::CERT_HAS_EXPIRED) = context.verify_result()
     else {

@@ -39,9 +39,9 @@ use crate::{
     names::{KeyId, NodeId},
 };
 
-/// The maximum number of keys in a keyring. During a rotation, a node needs three keys: the previous, the
-/// current and the next one. The other places are for the keys of a second cluster, if two clusters merge. If
-/// a keyring has too many keys, the node removes the oldest ones.
+/// The maximum number of keys in a keyring. During a rotation, a node needs three keys: the previous, the current and
+/// the next one. The remaining capacity is for the keys of a second cluster, if two clusters merge. If a keyring has
+/// too many keys, the node removes the oldest ones.
 const MAX_KEYS: usize = 8;
 
 /// The maximum size of an encoded keyring, in bytes. A full keyring needs less than half of this size. Later
@@ -57,8 +57,8 @@ const MAX_FIRST_GENERATION: u32 = 1 << 24;
 const ID_LABEL: &[u8] = b"nodosum group key id v1\0";
 const DIGEST_LABEL: &[u8] = b"nodosum keyring digest v1\0";
 
-/// A secret that all members of the cluster share. `Debug` does not show the secret, and `Drop` overwrites
-/// it.
+/// A secret key for gossip, which all members of the cluster share. `Debug` does not show the secret, and `Drop`
+/// overwrites it.
 ///
 /// Keys are sorted by generation, then by id, and then by secret. If two keys have the same id, all nodes
 /// keep the key with the higher secret. Two such keys are very unlikely.
@@ -159,8 +159,8 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// Limits the generations that a merge accepts: a key's generation may be at most this value plus one. If the peer
-    /// offers a generation above this value, the merge raises this value by one. An empty keyring uses the limit
+    /// A merge accepts only keys whose generation is at most `seen_generation + 1`. If the peer offers any generation
+    /// above `seen_generation`, the merge raises `seen_generation` by one. An empty keyring uses the limit
     /// [`MAX_FIRST_GENERATION`] instead.
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
@@ -258,9 +258,9 @@ impl Keyring {
     /// Returns true if merging `self`, the keyring that a peer has offered, into `ring` can change `ring`. A merge can
     /// change the keys, and it can raise the highest generation that `ring` accepts.
     ///
-    /// The caller must limit how many such offers it merges. Otherwise, a member could keep all nodes busy
-    /// with new keyrings. The member could also raise the generation to its maximum, which would prevent all
-    /// later rotations.
+    /// The caller must limit how often it merges offers for which the result is true. Otherwise, a member could keep
+    /// all nodes busy with new keyrings. The member could also raise the generation to its maximum, which would prevent
+    /// all later rotations.
     pub fn moves(&self, ring: &Self) -> bool {
         let is_new = |key: &GroupKey| Some(key.rank()) > ring.floor && !ring.keys.contains(key);
         self.highest_generation() > Some(ring.seen_generation)
@@ -286,8 +286,8 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // For an empty keyring, `limit` is very high, and an offered key above it must not raise `seen_generation` that
-        // far. So an empty keyring counts only the keys that it has accepted.
+        // Normally, a refused key raises `seen_generation` to `limit`. For an empty keyring, `limit` is very high, so
+        // one such key would raise it too far. So an empty keyring counts only the keys that it has accepted.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -312,8 +312,8 @@ impl Keyring {
         }
     }
 
-    /// Adds the keys from a member's offer to the list of keys that the member has confirmed. Never removes
-    /// keys from this list, because an old offer may arrive after a newer confirmation.
+    /// Notes that a member has the keys `ids`, because it has offered a keyring with these keys. Adds them to the keys
+    /// that the member has confirmed, and does not replace those: an old offer may arrive after a newer confirmation.
     pub fn confirm_also(&mut self, node: &NodeId, ids: &[KeyId]) {
         let known = self.confirmed_by(node).iter();
         let known = known.filter(|id| !ids.contains(id));
@@ -390,8 +390,8 @@ impl Keyring {
             .chain(ranks)
             .flat_map(|(generation, id)| [&generation.to_be_bytes()[..], &id.0].concat())
             .collect();
-        // The last byte shows whether the list begins with a removed key (the floor). Otherwise, a keyring
-        // with a removed key could have the same hash as a keyring with one more key.
+        // The last byte shows whether `listed` begins with the floor (the newest removed key). Without this byte, a
+        // keyring that has removed a key could have the same hash as a keyring that still has the key.
         sha256(&[DIGEST_LABEL, &listed, &[u8::from(self.floor.is_some())]])
     }
 

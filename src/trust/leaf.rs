@@ -33,9 +33,8 @@ use boring::{
 use super::sha256;
 use crate::names::{ClusterName, Fingerprint, NAME_SUFFIX, NodeId};
 
-/// The maximum size of a node's certificate in DER. A certificate with a P-256 key has about 500 bytes. The
-/// limit is necessary because a node stores up to 32,768 certificates. Each certificate must also fit into
-/// one frame that nodes send each other.
+/// The maximum size of a node's certificate in DER. A certificate with a P-256 key has about 500 bytes. The limit is
+/// necessary because a node stores up to 32,768 certificates. Each certificate must also fit into one frame of a sync.
 const MAX_CERTIFICATE_BYTES: usize = 2_048;
 
 /// The size of an uncompressed point on the curve P-256 (SEC 1 §2.3.3).
@@ -93,9 +92,9 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
 /// Returns whether a certificate in DER is on a deny-list. Looks for both fingerprints that the certificate
 /// can have.
 ///
-/// An ECDSA signature is a pair of numbers (r, s). The pair (r, n − s) is also a valid signature, where n is
-/// the order of the curve. So an attacker can replace the signature of a certificate without knowing any key.
-/// The certificate then has another fingerprint, which the deny-list may not contain.
+/// An ECDSA signature is a pair of numbers (r, s). The pair (r, n − s) is also a valid signature, where n is the order
+/// of the curve. So an attacker can replace the signature of a certificate without knowing any key (signature
+/// malleability). The certificate then has another fingerprint, which the deny-list may not contain.
 pub fn is_denied(der: &[u8], denied: &BTreeSet<Fingerprint>) -> bool {
     let is_listed = |print: [u8; 32]| denied.contains(&Fingerprint(print));
     !denied.is_empty() && (is_listed(fingerprint(der)) || twin(der).is_some_and(is_listed))
@@ -107,11 +106,12 @@ fn twin(der: &[u8]) -> Option<[u8; 32]> {
     with_other_signature(der).map(|other| fingerprint(&other))
 }
 
-/// The curves for which this module can compute the other valid form of a signature; see [`is_denied`].
+/// An ECDSA signature has two valid forms; see [`is_denied`]. On these curves, this module can compute one form from
+/// the other.
 const CURVES: [Nid; 3] = [Nid::X9_62_PRIME256V1, Nid::SECP384R1, Nid::SECP521R1];
 
-/// Returns the same certificate with the other valid form of its signature; see [`is_denied`]. Returns `None`
-/// if the certificate has no ECDSA signature on one of `CURVES`.
+/// Returns the same certificate with its ECDSA signature (r, s) replaced by the equally valid (r, n − s); see
+/// [`is_denied`]. Returns `None` if the certificate has no ECDSA signature on one of `CURVES`.
 fn with_other_signature(der: &[u8]) -> Option<Vec<u8>> {
     // A certificate consists of the signed part, the algorithm and the signature (RFC 5280 §4.1). The
     // signature is a bit string. The first byte of a bit string is the number of its unused bits.

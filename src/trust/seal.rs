@@ -1,5 +1,4 @@
-//! Seals and opens gossip datagrams. To seal a datagram means to encrypt it and to protect it against
-//! changes.
+//! Seals and opens gossip datagrams. To seal a datagram means to encrypt and authenticate it (AEAD).
 //!
 //! ```text
 //! offset  bytes
@@ -14,20 +13,19 @@
 //!
 //! A *boot id* identifies one process of a node. After a restart, the node has a new boot id.
 //!
-//! **Receiver.** The *tag* at the end of a datagram is a checksum that nobody can compute without the group
-//! key. The header in front of the encrypted payload is readable, but the tag protects the header against
-//! changes. The tag also depends on the node id and the boot id of the receiver. So if an attacker records a
-//! datagram and sends it to another process, that process cannot open it.
+//! **Receiver.** Nobody can compute the authentication tag at the end of a datagram without the group key, which all
+//! members share. The tag also covers associated data: the unencrypted header, and the node id and the boot id of the
+//! receiver. So if an attacker records a datagram and sends it to another process, that process cannot open it.
 //!
 //! **Keys.** No process seals datagrams with the group key itself. Each process derives its own key with
 //! HKDF-SHA256 from the group key, the cluster, the node id and the boot id. AES-GCM needs a number, the
 //! *nonce*, that is never used twice with the same key. The nonce is the counter of the datagram. As each
 //! process has its own key, it can start its counter at zero.
 //!
-//! **Opening.** The caller first parses the header, which needs no cryptography. The header names the sender,
-//! and the caller looks up the sender's current boot id. Then the opener checks the boot id, the group key,
-//! the counter and the tag, in this order. A forged datagram changes no state. So a forger can neither fill a
-//! table nor block the sender's counters.
+//! **Opening.** The caller first parses the header, which needs no cryptography. The header names the sender, and the
+//! caller looks up the sender's current boot id. Then the opener checks the boot id, the group key, the counter and the
+//! tag, in this order. A forged datagram changes no state. So a forger can neither fill the table of senders nor make
+//! real datagrams look like replays.
 //!
 //! **Stolen keys.** An attacker with a stolen group key can seal datagrams in the name of any node. If the
 //! attacker uses a high counter, the sender's real datagrams look too old. So the opener remembers the
@@ -61,9 +59,9 @@ const fn header_len(node_len: usize) -> usize {
     1 + 8 + 1 + node_len + 16 + 8
 }
 
-/// A receiver accepts this many of a sender's latest datagrams in any order. It refuses all older datagrams.
-/// Even the busiest node needs seconds to send a thousand datagrams. So the receiver accepts datagrams that
-/// arrive seconds late.
+/// The size of the replay window. A receiver accepts this many of a sender's latest datagrams in any order. It refuses
+/// all older datagrams. Even the busiest node needs seconds to send a thousand datagrams. So the receiver accepts
+/// datagrams that arrive seconds late.
 const WINDOW: u64 = 1_024;
 
 /// The reason why this node cannot open a datagram.
@@ -93,8 +91,8 @@ pub enum OpenError {
     Full,
 }
 
-/// The readable part of a datagram. The header names the sender, but until [`Opener::open`] succeeds, the
-/// name can be false.
+/// The unencrypted part of a datagram. The header names the sender, but is not authenticated until [`Opener::open`]
+/// succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
     /// The id of the group key.
@@ -258,8 +256,8 @@ impl Opener {
             window.mark(header.counter);
             return Ok(());
         }
-        // Deletes the windows of the sender's earlier processes and of removed keys. This node never accepts their
-        // datagrams again.
+        // Deletes the replay windows of the sender's earlier processes and of removed keys. This node never accepts
+        // their datagrams again.
         windows.retain(|((boot, key), _)| *boot == header.boot && ring.get(*key).is_some());
         let mut window = ReplayWindow::default();
         window.mark(header.counter);
@@ -287,7 +285,8 @@ impl ReplayWindow {
 
     fn mark(&mut self, counter: u64) {
         if counter > self.highest {
-            // Clears the bits of the skipped counters, because earlier counters have used the same bits.
+            // `seen` is a ring buffer, so the bits of the skipped counters may still be set from older counters. They
+            // must be cleared.
             for skipped in (self.highest + 1..=counter).take(WINDOW as usize) {
                 let (word, bit) = Self::place(skipped);
                 self.seen[word] &= !bit;

@@ -1,9 +1,9 @@
 //! Verifies the signatures of records, of statements about other nodes, and of events from applications.
 //!
-//! A *record* contains information about one node, for example its addresses. The described node signs the
-//! record, and writes the fingerprint of its certificate into the record. If the verifier knows this
-//! certificate, the verifier checks two things. The certificate must name the record's node, and the
-//! certificate's key must fit the signature.
+//! A *record* contains information about one node, for example its addresses. The described node signs the record, and
+//! writes the fingerprint of its certificate into the record. If the verifier knows this certificate, the verifier
+//! checks two things. The certificate must name the record's node, and the signature must be valid for the
+//! certificate's key.
 //!
 //! If the verifier does not know the certificate, the record waits in a table with a limited size. The
 //! certificate may arrive later, in a handshake or from a third node. [`Verifier::take_verified`] then
@@ -44,13 +44,12 @@ const MAX_REMEMBERED_PER_NODE: usize = 2;
 /// The maximum size of an ECDSA signature in DER, for a key on the curve P-256.
 const MAX_ECDSA_BYTES: usize = 72;
 
-/// The maximum number of records that wait for a certificate. These records need about 1 MiB. A node that
-/// joins a large cluster may receive more records, and then drops the oldest ones. The node gets the dropped
-/// records again when it exchanges member tables with a peer.
+/// The maximum number of records that wait for a certificate. These records need about 1 MiB. A node that joins a large
+/// cluster may receive more records, and then drops the oldest ones. The node gets the dropped records again in a sync.
 const MAX_WAITING: usize = 1_024;
 
-/// The maximum number of records that wait for the same certificate. One place would not be enough, because a
-/// forged record could then push out the real one.
+/// The maximum number of records that wait for the same certificate. With a limit of one, a forged record could evict
+/// the real one.
 const MAX_WAITING_PER_CERTIFICATE: usize = 4;
 
 /// The verified records that the nodes of this process share, so that each node need not check the signatures again.
@@ -88,7 +87,7 @@ pub enum Refusal {
         /// The node that the certificate names.
         certificate: NodeId,
     },
-    /// The signature does not fit the key in the certificate.
+    /// The signature is not valid for the key in the certificate.
     #[error("signature of {0} does not hold")]
     Forged(NodeId),
     /// This node knows no certificate of the signer.

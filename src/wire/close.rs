@@ -14,7 +14,8 @@ pub enum CloseCode {
     Identity,
     /// The peer broke the protocol.
     Protocol,
-    /// The address of one of the nodes has changed, so the connection or dial leads nowhere. Both nodes dial again.
+    /// The address of one of the nodes has changed, so the connection or dial uses an outdated address. Both nodes dial
+    /// again.
     AddressChanged,
     /// The closing node has reached a limit. A later dial can succeed.
     Overloaded,
@@ -31,7 +32,7 @@ pub enum CloseCode {
     Unknown(u64),
 }
 
-/// The known codes with their names. The place of a code in this list is the number that nodes send.
+/// The known codes with their names. The index of a code in this list is its number on the wire.
 const CODES: [(CloseCode, &str); 10] = [
     (CloseCode::Shutdown, "shutdown"),
     (CloseCode::Duplicate, "duplicate connection"),
@@ -83,13 +84,14 @@ pub enum CloseReason {
     Peer(CloseCode),
     /// The peer sent nothing for the whole idle time-out.
     Idle,
-    /// The handshake did not finish within this time. The handshake consists of the TLS handshake and of two
-    /// frames in which the nodes exchange their names.
+    /// The handshake did not finish within this time. The handshake consists of the TLS handshake and the two HELLO
+    /// frames, in which the nodes exchange their names.
     HandshakeTimeout(Duration),
-    /// The peer's host reported that the port is closed, and the peer has sent nothing after that.
+    /// The peer's host reported that the port is closed (ICMP port unreachable), and the peer has sent nothing after
+    /// that.
     Refused,
-    /// The peer does not know the connection any more, so it has sent a stateless reset. Usually, the peer
-    /// has restarted. Otherwise, a router between the nodes has given this node another address.
+    /// The peer does not know the connection any more, so it has sent a stateless reset. Usually, the peer has
+    /// restarted. Otherwise, a NAT between the nodes has given this node another address (NAT rebinding).
     Reset,
     /// A node refused the connection during the TLS handshake.
     Tls {
@@ -115,9 +117,8 @@ impl CloseReason {
     /// All words that [`kind`](Self::kind) can return. The words in the first list never mean a fault. The
     /// second list contains all other words.
     ///
-    /// The metrics of a node contain a count for each word from the start, even if the count is still 0. An
-    /// alert usually reacts when a count rises, for example from 0 to 1. It would not react to a new count
-    /// that begins with 1.
+    /// The metrics use these lists to export a counter for each word from the start, even while it is 0. A monitoring
+    /// alert usually fires when a counter rises. It would miss a counter that first appears with the value 1.
     #[cfg(feature = "http")]
     pub(crate) const KINDS: (&[&str], &[&str]) = (
         &["duplicate", "shutdown"],

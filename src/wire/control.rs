@@ -43,18 +43,19 @@ pub struct Hello {
     pub keyring_digest: Vec<u8>,
 }
 
-/// Tells a peer which application events this node created before the peer joined. The peer refuses those events. Two
-/// nodes send each other an `EventClock` at the start of a connection, and again in a sync.
+/// Applications can send events to all members. An `EventClock` tells a peer which events this node created before the
+/// peer joined, so that the peer does not deliver them. Two nodes send each other an `EventClock` at the start of a
+/// connection, and again in a sync.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventClock {
     /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
     #[prost(bytes = "vec", tag = "1")]
     pub boot: Vec<u8>,
-    /// The highest Lamport time that the sender knows. A Lamport time is a number that shows the order of
-    /// events.
+    /// The highest Lamport time (logical clock value) of an event that the sender knows.
     #[prost(uint64, tag = "2")]
     pub lamport: u64,
-    /// The number of the sender's last event before the receiver joined. 0 if there was no such event.
+    /// The sequence number of the last event that the sender created before the receiver joined. 0 if there was no such
+    /// event.
     #[prost(uint64, tag = "3")]
     pub number: u64,
 }
@@ -79,7 +80,7 @@ pub struct Pong {
     pub reactor_age_ms: u64,
 }
 
-/// Confirms messages of a stream.
+/// Confirms that messages of a stream have reached the inbox of their application.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MessageAck {
     /// The id of the QUIC stream.
@@ -163,10 +164,11 @@ pub enum Control {
     /// established, and again after each change.
     #[prost(message, tag = "17")]
     Apps(Apps),
-    /// The sender has too many connections and wants to end this one. Both nodes start no new work on it.
+    /// The sender has too many connections and wants to end this one. Neither node starts new work on it.
     #[prost(bool, tag = "18")]
     GivesWay(bool),
-    /// Tells the receiver which application events it must refuse; see [`EventClock`].
+    /// Tells the receiver which of the sender's application events were created before the receiver joined, and so must
+    /// not be delivered; see [`EventClock`].
     #[prost(message, tag = "20")]
     EventClock(EventClock),
     /// A recent event of an application. The node that created the event has signed it.
@@ -186,9 +188,9 @@ pub struct Known {
     /// member has in the view of the sender. The module `membership` computes the marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// True if the sender starts this sync only in reaction to a sync from the receiver, which showed that the receiver
-    /// knows records that the sender lacks. The receiver must not react with yet another sync. Otherwise, two nodes
-    /// with different views would ask each other forever.
+    /// A node that answers a sync may notice that the asking node has records that it lacks. It then starts a sync in
+    /// the opposite direction. This flag is true if that is the only reason for this sync. The receiver must not react
+    /// with yet another sync. Otherwise, two nodes with different views would ask each other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }
@@ -203,9 +205,9 @@ pub struct Entry {
     /// The certificate of the member, in DER. The record contains the hash of this certificate. Empty if
     /// the sender does not know the certificate.
     pub certificate: Vec<u8>,
-    /// Set if an operator has removed this dead member from the cluster. Contains the id and the
-    /// signature of the node that the operator used. The removal applies only to this `record`. If the
-    /// member returns, it signs a newer record, so the removal no longer applies.
+    /// Set if an operator has removed this dead member from the cluster. Contains the id of the node on which the
+    /// operator gave the command, and that node's signature of the removal. The removal applies only to this `record`.
+    /// If the member returns, it signs a newer record, so the removal no longer applies.
     pub forced: Option<(NodeId, Vec<u8>)>,
 }
 
@@ -222,7 +224,7 @@ pub enum SyncFrame {
     Unknown,
 }
 
-/// A [`Hello`] whose fields nobody has checked yet.
+/// A [`Hello`] in its protobuf form, whose fields are not validated yet.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct HelloWire {
     #[prost(string, tag = "1")]
@@ -334,8 +336,8 @@ impl Hello {
         })
     }
 
-    /// Returns true if both nodes end each direction of a raw stream with an extra byte, which carries the FIN. The
-    /// reader drops this byte.
+    /// Returns true if the peer that sent this HELLO expects an extra byte at the end of a raw stream (a stream of
+    /// plain application bytes). Both nodes then send such a byte together with the FIN, and the reader drops it.
     ///
     /// quiche 0.30 considers a stream complete when all its bytes are acknowledged. So it can forget a stream while a
     /// FIN without bytes is still unsent or lost. A FIN that travels with a byte is resent until that byte arrives.
@@ -343,8 +345,9 @@ impl Hello {
         self.protocol.1 >= 2
     }
 
-    /// Returns true if the peer knows [`Control::GivesWay`], with which a node that has too many connections ends an
-    /// unneeded one. A peer with protocol version 1 does not know the frame, and dials every member again and again.
+    /// Returns true if the peer understands [`Control::GivesWay`]. A node that has too many connections sends this
+    /// frame to end one that it does not need. A peer with protocol version 1 ignores the frame. Such a peer wants a
+    /// connection to every member, so it dials again after each close.
     pub fn gives_way(&self) -> bool {
         self.protocol.1 >= 2
     }

@@ -22,8 +22,8 @@
 //! body
 //! ```
 //!
-//! While a node sends a large unit, the next unit on the stream must wait. To avoid this delay, a
-//! large request or reply can have its own stream (kind 7 or 8). This stream ends after the unit.
+//! While a node sends a large unit, the next unit on the stream must wait. To avoid this head-of-line blocking, a large
+//! request or reply can have its own stream (kind 7 or 8). This stream ends after the unit.
 //!
 //! A request begins with `id: u64, timeout_ms: u32`. A reply begins with `id: u64, status: u8`.
 //!
@@ -176,9 +176,8 @@ pub struct Decoder {
     max_unit_bytes: usize,
     preamble: Vec<u8>,
     header: Vec<u8>,
-    /// The frame that the decoder is reading. The number says how many bytes are still missing. The
-    /// flag is true if more frames of the same message follow. `None` if the next bytes are the
-    /// header of a frame.
+    /// The frame that the decoder is reading: how many bytes of its body are still missing, and whether more frames of
+    /// the same unit follow. `None` if the next bytes are the header of a frame.
     current: Option<(usize, bool)>,
     unit: Vec<u8>,
 }

@@ -23,8 +23,8 @@ use crate::names::{BootId, ClusterName, NodeId, canonical};
 /// With this limit, a record always fits in one datagram of 1,200 bytes.
 pub const MAX_TAG_BYTES: usize = 512;
 
-/// The number of bytes that the encoding of a tag needs in addition to the key and the value. Long keys and
-/// values need a few more bytes, for which [`MAX_RECORD_BYTES`] has room.
+/// The number of bytes that protobuf adds to the key and the value of one of a node's tags. Long keys and values need a
+/// few more bytes, for which [`MAX_RECORD_BYTES`] has room.
 const TAG_OVERHEAD_BYTES: usize = 6;
 
 /// The maximum size of an encoded record in bytes. Names, addresses and tags of the maximum length fit into
@@ -36,7 +36,8 @@ pub const MAX_RECORD_BYTES: usize = 900;
 pub const MAX_SIGNATURE_BYTES: usize = 128;
 
 /// The lowest and the highest protocol version that this build supports. In version 2, each direction of a raw stream
-/// ends with an extra byte; see [`Hello::marks_ends`](super::control::Hello::marks_ends).
+/// (a stream of plain application bytes) ends with an extra byte; see
+/// [`Hello::marks_ends`](super::control::Hello::marks_ends).
 pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 2);
 
 /// The content of a record. With a record, a node describes itself.
@@ -66,8 +67,8 @@ pub struct Record {
     pub version: String,
     /// The SHA-256 hash of the node's own certificate in DER.
     pub certificate: [u8; 32],
-    /// The names of the node's applications. Nodes that are not connected to the node learn the names from here. `None`
-    /// if the names do not fit (see [`fitting_apps`]), or if the node runs a version without this field.
+    /// The names of the node's applications, for members that have no connection to the node. `None` if the names do
+    /// not fit into the record (see [`fitting_apps`]), or if the node runs a version without this field.
     pub apps: Option<Vec<String>>,
 }
 
@@ -91,8 +92,8 @@ pub struct Signed {
     /// The encoded data.
     #[prost(bytes = "vec", tag = "1")]
     pub payload: Vec<u8>,
-    /// An ECDSA P-256 signature in DER. The signature covers a fixed text and the payload. Each kind of data
-    /// has its own fixed text, so the signature is not valid for any other kind.
+    /// An ECDSA P-256 signature in DER. The signature covers a fixed prefix and the payload. Each kind of data has its
+    /// own prefix (domain separation), so the signature is not valid for any other kind.
     #[prost(bytes = "vec", tag = "2")]
     pub signature: Vec<u8>,
 }

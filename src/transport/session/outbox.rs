@@ -47,12 +47,12 @@ use crate::{
 /// of all these streams.
 pub(crate) const MAX_RAW_STREAMS: usize = 64;
 
-/// A thread with a finished reply waits until there is room for the reply. But if the peer has accepted no
+/// A handler thread waits with its reply while the send queue for replies is full. But if the peer has accepted no
 /// replies for this long, the thread drops its reply. The thread can then handle the requests of other peers.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
-/// If a sender waits for room on a stream, this node wakes the sender when this many bytes are free. Waking
-/// the sender for less room would waste time.
+/// A thread that waits because a stream's send queue is full is woken when this many bytes of the queue are free.
+/// Waking the thread for less room would waste time.
 const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
 
 /// The maximum number of bytes that may wait on the control stream, which carries for example health pings.
@@ -60,27 +60,27 @@ const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
 pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
 
 /// The maximum number of streams that one node may use for applications on a connection. Each application has one
-/// stream for messages, one for requests and one for replies. The other five streams are for the library's three
-/// internal applications: two of them use requests and replies, and one uses only messages.
+/// stream for messages, one for requests and one for replies. The library's three internal applications need five more
+/// streams: two of these applications use requests and replies, and one uses only messages.
 pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 
 /// The maximum number of *refusals* that this node remembers for a connection. The peer refuses the messages
 /// of an application if the peer does not have this application.
 ///
 /// Above the maximum, this node forgets the oldest refusal. A node has at most [`MAX_APPS`] applications at a time, far
-/// fewer than this maximum. So the application of the oldest refusal is probably no longer registered.
+/// fewer than this maximum. So the application whose messages were refused first is probably no longer registered on
+/// this node.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
 /// A request or reply with more bytes than this does not fit into one frame. Such a unit is *large*, and can get its
 /// own stream.
 const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 
-/// The maximum number of large requests that have their own streams. All further requests use the common
-/// stream of their application.
+/// The maximum number of large requests (larger than one frame) that have their own streams at the same time. Further
+/// large requests share their application's stream for requests.
 ///
-/// The total size of the large requests with their own streams is also limited, to the maximum size of one
-/// message. Otherwise, the peer could need too much memory for incomplete requests. Both limits also apply to
-/// large replies.
+/// Together, the requests with their own streams may also be no larger than the maximum size of one message. Otherwise,
+/// the peer could need too much memory for incomplete requests. Large replies have the same limits on number and size.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
 /// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. Such a frame tells the
@@ -92,12 +92,12 @@ pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 /// first stream of the node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
-/// All streams have this one priority in QUIC, so QUIC serves them round robin. Different priorities are unsafe in
-/// quiche 0.30: if data counts as lost but is acknowledged late, its stream stays in quiche's send queue with nothing
-/// to send. Until that stream has new data, it would hold up all streams with a lower priority.
+/// All streams have the same priority in QUIC, so QUIC serves them round robin. Different priorities are unsafe in
+/// quiche 0.30. After a spurious loss (data is declared lost, but then acknowledged), the stream stays in quiche's send
+/// queue with nothing to send. Until that stream has new data, it would block all streams with a lower priority.
 const PRIORITY: u8 = 127;
 
-/// Returns the urgency of a stream. The outbox first gives QUIC the data of the streams with the lowest number.
+/// Returns the urgency of a stream. A lower number is more urgent: the outbox gives QUIC that stream's data first.
 fn urgency(kind: StreamKind) -> u8 {
     match kind {
         StreamKind::Control => 0,
@@ -130,8 +130,9 @@ pub(crate) struct Outbox {
     datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused, and that [`SendStream::unacknowledged`] no longer counts. A
-    /// message moves to this count when this node reports the refusal to the sender, or removes the stream.
+    /// The number of messages that the peer has refused because it lacks their application. A refused message first
+    /// counts in [`SendStream::unacknowledged`]. It moves to this count when the sending application is told of the
+    /// refusal, or when its stream is removed.
     refused: u64,
     /// True if each direction of a stream for plain bytes ends with an extra byte that the application does not see;
     /// see [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -140,9 +141,9 @@ pub(crate) struct Outbox {
     /// QUIC drops the piece when the peer has acknowledged it. So the reference count shows whether any finished stream
     /// is still under way.
     ending: Arc<()>,
-    /// The stream that last gave data to QUIC. The next round robin begins with the stream after this id.
+    /// The id of the stream that last gave data to QUIC. Streams are served round robin, beginning after this id.
     last_served: u64,
-    /// The list in which [`write`](Self::write) sorts the streams. Stays here, empty, to save an allocation per call.
+    /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
     order: Vec<(u8, bool, u64)>,
     /// The number of streams for plain bytes that applications of this node have opened and still use.
     open_raws: usize,
@@ -150,23 +151,23 @@ pub(crate) struct Outbox {
     pub(crate) had_raws: bool,
     /// This node's requests that wait for a reply. The peer normally answers the oldest ones first.
     pub(crate) requests: VecDeque<Awaited>,
-    /// The earliest time at which a request in `requests` expires. Requests with a waiting thread do not
-    /// count, because that thread watches the time itself.
+    /// The earliest time at which a request in `requests` expires. A request does not count if a thread blocks on its
+    /// reply, because that thread handles the time-out itself.
     pub(crate) next_expiry: Option<Instant>,
     /// The number of the peer's unanswered requests for *inline* handlers. An inline handler runs on the
     /// thread that has read the request.
     pub(crate) answering: usize,
     /// The ids of the peer's unanswered requests. The requests in `answering` are not included.
     pub(crate) asked: BTreeSet<u64>,
-    /// Set while the peer is leaving the cluster. The value is the number of replies that this node still
-    /// expects, as last reported to the peer. This node sends no more requests to a leaving peer.
+    /// The number of replies that this node still expects, as last reported to the peer. `Some` only while the peer is
+    /// leaving the cluster. This node sends no more requests to a leaving peer.
     pub(crate) told_unanswered: Option<usize>,
     /// The number of replies that the peer still expects while this node is leaving the cluster. `None` if
     /// the peer has reported no number.
     pub(crate) peer_awaits: Option<u64>,
     /// Threads that wait for room to write plain bytes to a stream. Filling a slot wakes its thread.
     pub(crate) writers: Vec<Arc<Slot<()>>>,
-    /// True if something has changed, so that waiting threads must check the outbox again.
+    /// True if the outbox or the session's phase has changed. Threads that wait for such a change must then be woken.
     pub(crate) has_changed: bool,
     /// True if a stream may have room again, so that the threads in `writers` must try again.
     pub(crate) has_room: bool,
@@ -176,8 +177,8 @@ impl Outbox {
     pub(crate) fn new(is_dialer: bool, max_message_bytes: usize) -> Self {
         Self {
             is_dialer,
-            // The id of a stream shows which node has opened the stream: Bit 0 is 0 for the node that has
-            // also opened the connection. Bit 1 is 1 if only one node sends on the stream (RFC 9000 §2.1).
+            // Bit 0 of a stream id is 0 if the dialling node (the QUIC client) has opened the stream. Bit 1 is 1 if the
+            // stream is unidirectional (RFC 9000 §2.1).
             next_uni: if is_dialer { 2 } else { 3 },
             next_bidi: if is_dialer { 4 } else { 1 },
             max_message_bytes,
@@ -231,8 +232,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // If all streams are busy, this function still creates the stream and exceeds `MAX_APP_STREAMS`. That
-            // happens only while applications that are no longer registered still have busy streams.
+            // If `make_place` finds no idle stream to end, the new stream exceeds `MAX_APP_STREAMS`. That happens only
+            // while applications that are no longer registered still have busy streams.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -240,7 +241,8 @@ impl Outbox {
         stream.or_insert_with(|| SendStream::open(kind, app))
     }
 
-    /// Makes room for the stream of another application. Returns `false` if all streams are busy.
+    /// Makes sure that one more application stream fits within `MAX_APP_STREAMS`. Returns `false` if the limit is
+    /// reached and all streams are busy.
     ///
     /// At the maximum number of streams, this function ends the oldest idle stream. So the streams of removed
     /// applications do not stay until the connection ends.
@@ -287,8 +289,8 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Counts one refused message as reported to its sender. When all refused messages are reported, forgets the
-    /// refusal, so that the next message opens a new stream.
+    /// Notes that `app` has been told about one of its messages that the peer has refused. When `app` has been told
+    /// about all of them, removes the refused stream, so that the next message opens a new one.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
         let Some((_, stream)) = self.refused(app) else {
@@ -310,7 +312,8 @@ impl Outbox {
         stream.map_or((0, 0), |(_, stream)| (stream.acknowledged, stream.sent))
     }
 
-    /// Arranges that `slot` is filled as soon as the outcome of the application's last queued message is known.
+    /// Registers `slot` to receive the outcome of the application's last queued message, for example that the peer has
+    /// received or refused it.
     #[cold]
     pub(crate) fn confirm(&mut self, app: &Arc<str>, slot: &Arc<Slot<Confirmation>>) {
         if let Some((_, stream)) = self.existing(StreamKind::Messages, app) {
@@ -375,12 +378,12 @@ impl Outbox {
         }
     }
 
-    /// Queues a message, request or reply of an application. `request` is the id of a request, and 0
-    /// otherwise.
+    /// Queues a message, request or reply of an application. `request` is the request's id, or 0 for a message or
+    /// reply.
     ///
-    /// Returns `false` if there is no room, and the caller must try again. This node wakes the caller when this
-    /// stream has room again. But all connections of the process share one memory limit. If another connection
-    /// frees memory, nobody wakes the caller. So the caller must also try again regularly.
+    /// Returns `false` if the stream's queue is full, or if the process has reached its memory limit for all send
+    /// queues. The caller must then try again. It is woken when this stream has room again, but not when another
+    /// connection frees memory. So the caller must also retry periodically.
     pub(crate) fn offer(
         &mut self,
         kind: StreamKind,
@@ -412,8 +415,8 @@ impl Outbox {
         self.app(StreamKind::Replies, app).push_unit(unit, 0);
     }
 
-    /// Returns whether there is room for the application's replies. If not, this node must not read more
-    /// requests. Creates no stream, because the application may never reply.
+    /// Returns whether the send queue has room for the application's replies. If not, this node must not read more
+    /// requests for the application. Creates no stream, because the application may never reply.
     pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
         let stream = self.existing(StreamKind::Replies, app);
         stream.is_none_or(|(_, stream)| {
@@ -423,8 +426,8 @@ impl Outbox {
         })
     }
 
-    /// Returns whether a thread may wait until there is room for its reply. The thread may not wait if the
-    /// peer has accepted no replies for [`STUCK_AFTER`].
+    /// Returns whether a handler thread may keep waiting for room in the send queue for its reply. The thread must give
+    /// up if the peer has accepted no replies for [`STUCK_AFTER`].
     #[cold]
     pub(crate) fn may_wait_for_room(&mut self, app: &Arc<str>, now: Instant) -> bool {
         let stream = self.app(StreamKind::Replies, app);
@@ -435,10 +438,11 @@ impl Outbox {
             || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
     }
 
-    /// Returns whether there is room for a reply which says that this node has no handler for the application.
+    /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
+    /// handler for `app`.
     ///
-    /// If the process has reached its memory limit, this peer still gets a sixteenth of the usual room for such
-    /// replies, because other peers may have used up the memory.
+    /// If the process has reached its memory limit, such replies may still fill a sixteenth of the stream's queue.
+    /// Other peers may have used up the memory, so this peer should still get its answer.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -546,7 +550,8 @@ impl Outbox {
         Some(id)
     }
 
-    /// Notes that the application has dropped the stream.
+    /// Notes that the application has dropped a stream for plain bytes, which then no longer counts towards
+    /// `MAX_RAW_STREAMS`.
     pub(crate) fn give_back_raw(&mut self, id: u64) {
         // Bit 0 of the id shows which node has opened the stream. `open_raws` counts only the streams that
         // this node has opened.
@@ -618,8 +623,9 @@ impl Outbox {
     }
 
     /// Returns whether this node has finished its direction of a stream for plain bytes, and the peer has not
-    /// acknowledged all of it yet. With a peer of protocol version 1, no extra byte marks the end of the stream, so
-    /// there is no last byte to acknowledge. The stream then counts only until QUIC has taken all its data.
+    /// acknowledged all of it yet. To detect the acknowledgement, this node ends the stream with an extra byte. A peer
+    /// with protocol version 1 gets no such byte. The result is then true only until QUIC has taken all data of the
+    /// stream.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -658,7 +664,7 @@ impl Outbox {
     }
 
     /// Gives QUIC as many bytes as QUIC accepts. Urgent streams come first. Streams with the same urgency are served
-    /// round robin. Otherwise, one stream could use up the limit for unread bytes, which all streams share.
+    /// round robin. Otherwise, one stream could use up the connection's flow-control window, which all streams share.
     ///
     /// Drops datagrams that do not fit into a packet on this network path.
     pub(crate) fn write(&mut self, quic: &mut Quic) -> Written {
@@ -726,8 +732,8 @@ impl Outbox {
             }
             stream.opened = true;
         }
-        // If `stream_send_zc` returns an error, the piece is lost. So this code first checks how many bytes
-        // QUIC accepts.
+        // `stream_send_zc` below consumes the data even if it returns an error. So this code first checks how many
+        // bytes QUIC accepts.
         let capacity = match quic.stream_capacity(id) {
             Ok(capacity) => capacity,
             Err(quiche::Error::StreamStopped(code)) => {
@@ -767,8 +773,8 @@ impl Outbox {
         written.pieces += 1;
         written.bytes += bytes;
         written.has_spoken |= !matches!(stream.kind, StreamKind::Control | StreamKind::Sync);
-        // Wakes the waiting threads in two cases: either no bytes are left, or a sender waits and there is
-        // enough room.
+        // Waiting threads must be woken in two cases: the stream's queue is now empty, or a thread waits to write and
+        // the queue has enough room again.
         let is_done = fin || stream.is_empty();
         let has_room = stream.queued_bytes + ROOM_WORTH_WAKING_FOR <= MAX_QUEUED_BYTES;
         if is_done || (stream.is_awaited && has_room) {
@@ -854,8 +860,8 @@ impl Outbox {
         std::mem::take(&mut self.requests)
     }
 
-    /// Withdraws the requests that have expired. Ignores requests with a waiting thread, because that thread
-    /// watches the time itself.
+    /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply, because that thread
+    /// handles the time-out itself.
     #[cold]
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {
         if self.next_expiry.is_none_or(|at| now < at) {

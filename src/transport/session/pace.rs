@@ -1,9 +1,9 @@
-//! Decides when a connection asks QUIC for packets, and how large they are.
+//! Decides when a connection lets QUIC build outgoing packets, and how large they are.
 //!
-//! **Acknowledgements.** QUIC can send an acknowledgement and data in the same packet. So if only a few bytes
-//! have arrived ([`LITTLE_BYTES`]), the session delays the acknowledgement for up to [`ACK_AFTER`]. An answer
-//! or the next request probably leaves within this time, and takes the acknowledgement along. In two cases,
-//! the session does not delay the acknowledgement:
+//! **Acknowledgements.** QUIC can send an acknowledgement and data in the same packet. So if only a few bytes have
+//! arrived ([`LITTLE_BYTES`]), the session delays the acknowledgement for up to [`ACK_AFTER`]. This node probably sends
+//! a reply or its next request within this time, and the acknowledgement is piggybacked on it. In two cases, the
+//! session does not delay the acknowledgement:
 //!
 //! - The connection is idle.
 //! - The previous acknowledgement could not share a packet with data, because this node had no data to send
@@ -18,20 +18,21 @@ use crate::{
 };
 
 /// The longest time for which this node delays an acknowledgement. The peer expects an acknowledgement within 25 ms
-/// (RFC 9000 §18.2). This node's delay is much shorter, because the timer may be late.
+/// (`max_ack_delay`, RFC 9000 §18.2). This node's delay is much shorter, because its timer may fire late.
 const ACK_AFTER: Duration = Duration::from_millis(8);
 
 /// If more bytes than this arrive at once, this node acknowledges them immediately. The bytes are probably a
 /// part of a large transfer, in which each acknowledgement allows the peer to send more.
 pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 
-/// QUIC may be unable to send a large amount of data at once. Each acknowledgement from the peer may then
-/// allow QUIC to send more. So after a write of more than `MUCH_BYTES`, this node keeps asking QUIC for
-/// packets until `AFTER_MUCH` has passed.
+/// QUIC may be unable to send a large amount of data at once. Each acknowledgement from the peer may then allow QUIC to
+/// send more. So after a write of more than `MUCH_BYTES`, this node polls QUIC for outgoing packets in every turn until
+/// `AFTER_MUCH` has passed.
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
-/// If a packet has more free bytes than this, none of QUIC's own frames was left out for lack of room.
+/// Each of QUIC's control frames fits into this many bytes. So if an outgoing packet has more free space than this,
+/// QUIC has not held back such a frame for the next packet.
 const ROOM_FOR_A_FRAME: usize = 64;
 
 /// An acknowledgement takes fewer bytes of a packet than this, unless many packets were lost.
@@ -45,7 +46,8 @@ const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
 /// A send that follows the previous one within this time is part of a *burst*: more data will probably follow. The
-/// caller can then leave the sending to the worker. Waking the worker takes about this long.
+/// application's thread can then wake the worker, and leave the sending to it. The value is about the time that waking
+/// the worker takes.
 const BURST: Duration = Duration::from_micros(30);
 
 /// The bytes of a packet around an application datagram: the first byte, the peer's connection id, the longest packet
@@ -55,7 +57,8 @@ const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
 /// The size of the largest application datagram that fits into one packet on every network path.
 pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 
-/// What a connection remembers about its recent packets. This decides when it must ask QUIC for more packets.
+/// The state of a connection's delayed acknowledgements, recent writes and packet losses. The session uses this state
+/// to decide when to poll QUIC for outgoing packets.
 #[derive(Default)]
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
@@ -72,18 +75,19 @@ pub(crate) struct Pace {
     wrote_much_at: Option<Instant>,
     /// When this node last sent application data.
     talked_at: Option<Instant>,
-    /// The number of packets that QUIC has lost, plus the number that it has sent again.
+    /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// How many streams may be in quiche's send queue although they have nothing to send. A stream gets into this state
-    /// if its data counts as lost but is acknowledged late. So the value is 0 until a packet was lost or sent again,
-    /// and the number of all streams afterwards. Each such stream can make one call of `send` return no packet,
-    /// although other streams have data.
+    /// An upper bound for the number of streams that are in quiche's send queue with nothing to send. Each such stream
+    /// can make one call of quiche's `send` return no packet, although other streams have data. A stream gets into this
+    /// state after a spurious loss: its data is declared lost, but then acknowledged. So the bound is 0 until the first
+    /// loss or retransmission, and the number of all streams afterwards.
     idle_streams: usize,
     /// Set if `write` has just given QUIC a single piece of data, and QUIC has nothing else to send. The value is the
-    /// size of the piece. `fill` uses it to recognise the last packet without asking QUIC again.
+    /// size of the piece. When a packet is large enough to contain the piece, `fill` knows that no packet follows, and
+    /// saves a call of quiche's `send`.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever lost a packet. Acknowledgements can then be long, so the size of a packet does not prove
-    /// that the packet contains data.
+    /// True if QUIC has ever declared a packet lost. ACK frames can then be long, so `fill` cannot tell from the size
+    /// of a packet whether the packet contains the data of `lone_bytes`.
     has_lost: bool,
 }
 
@@ -97,16 +101,16 @@ impl Pace {
     }
 
     /// Notes that QUIC may need several packets for its waiting data. For a short time ([`AFTER_MUCH`]), this node
-    /// keeps asking QUIC for packets.
+    /// polls QUIC for outgoing packets in every turn.
     pub(crate) fn expect_more(&mut self, now: Instant) {
         self.wrote_much_at = Some(now);
     }
 
-    /// Notes whether QUIC has lost packets or has sent packets again. `streams` counts the streams of both directions.
+    /// Notes QUIC's packet losses and retransmissions. `streams` is the number of incoming and outgoing streams.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
         if repairs != std::mem::replace(&mut self.repairs, repairs) {
-            // QUIC may need several packets to repeat all lost data.
+            // QUIC may need several packets to retransmit all lost data.
             self.expect_more(now);
         }
         self.idle_streams = if repairs > 0 { streams } else { 0 };
@@ -119,8 +123,8 @@ impl Pace {
 }
 
 impl Session {
-    /// Returns true if the connection is idle. Its timers may then be a little late. So one thread can handle
-    /// the timers of several connections together. An idle connection meets these conditions:
+    /// Returns true if the connection is idle. The timers of an idle connection may fire a little late, so that the
+    /// timer thread can handle several connections in one wake-up. An idle connection meets these conditions:
     ///
     /// - Applications may use it, and this node has sent no application data for [`IDLE_AFTER`].
     /// - Nothing suggests that packets were lost, that the peer is gone, or that the connection ends.
@@ -195,17 +199,17 @@ impl Session {
         must_send
     }
 
-    /// Fills `buffer` with datagrams for one system call. `together` is true if the system can split the
-    /// buffer into several datagrams.
+    /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
+    /// several datagrams (UDP segmentation offload, GSO).
     pub(crate) fn fill(&mut self, buffer: &mut [u8], together: bool, now: Instant) -> Batch {
         if let Some((code, _)) = self.closing
             && self.quic.local_error().is_none()
         {
             self.close_quic(code);
         }
-        // Until this node sends application data, QUIC gets room only for datagrams of the minimum size. This keeps
-        // QUIC from searching for the largest size that the path carries, which an unused connection does not need.
-        // During the search, datagrams have different sizes, so each datagram needs its own system call.
+        // An unused connection needs no path MTU discovery. So until this node sends application data, QUIC gets
+        // buffers of only the minimum datagram size, in which it cannot build MTU probes. During the discovery (`size`
+        // is `None`), datagrams have different sizes, so each datagram needs its own system call.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -214,16 +218,17 @@ impl Session {
         let together = together && size.is_some();
         let quic = &mut self.quic;
         let idle_streams = self.pace.idle_streams;
-        // A stream with nothing to send can make one call of `send` return no packet, although other streams have data.
-        // So this closure tries up to `idle_streams` more times. It ignores errors: either QUIC has nothing to send, or
-        // the connection has failed, and QUIC remembers the reason.
+        // quiche can have streams with nothing to send in its send queue. Each of them can make one call of `send`
+        // return no packet, although other streams have data. So this closure tries up to `idle_streams` more times. It
+        // ignores errors: either QUIC has nothing to send, or the connection has failed, and QUIC remembers the reason.
         let make = |room: &mut [u8]| {
             let mut packets = (0..=idle_streams).map(|_| quic.send(room));
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // If the packet holds the only piece of data and still has room, QUIC has nothing more to send. Knowing this
-        // saves a call of `send`, which costs about a twentieth of the time of a request.
+        // `lone_bytes` is set if QUIC had just one piece of data to send. If the packet is large enough to contain that
+        // piece and still has room, QUIC has nothing more to send. Knowing this saves a call of `send`, which costs
+        // about a twentieth of the time of a request.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
@@ -234,7 +239,7 @@ impl Session {
         batch
     }
 
-    /// Updates the maximum size of application datagrams when QUIC has found out which size the network path carries.
+    /// Updates the maximum size of application datagrams when QUIC has discovered the path MTU.
     pub(crate) fn note_path_size(&mut self) {
         let Some(size) = self.quic.pmtu() else {
             return;
@@ -265,8 +270,8 @@ pub(crate) struct Batch {
     pub(crate) is_last: bool,
 }
 
-/// Fills `buffer` with datagrams of `max` bytes. The kernel later splits the buffer after every `max` bytes.
-/// So a shorter datagram must be the last one in the buffer.
+/// Fills `buffer` with datagrams of `max` bytes. The kernel later splits the buffer after every `max` bytes (GSO). So a
+/// shorter datagram must be the last one in the buffer.
 ///
 /// `make` writes one datagram into the given slice. If `together` is false, the buffer gets only one
 /// datagram. The result is empty if `make` has nothing to write.

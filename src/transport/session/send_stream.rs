@@ -20,13 +20,13 @@ use crate::{
     wire::framing::{self, Preamble, StreamKind},
 };
 
-/// The maximum number of bytes that may wait on one stream. At this limit, senders must wait. An empty stream
-/// accepts even a larger message, because otherwise nobody could send this message.
+/// The maximum number of bytes that may wait on one stream. At this limit, senders must wait. An empty stream also
+/// accepts a message that is larger than the limit. Otherwise, such a message could never be sent.
 pub(crate) const MAX_QUEUED_BYTES: usize = 1 << 20;
 
-/// The maximum number of bytes of replies that may wait on one stream. If more than [`MAX_QUEUED_BYTES`]
-/// wait, this node reads no more requests from the peer. But the requests that this node has already read
-/// still need room for their replies.
+/// The maximum number of bytes of replies that may wait on one stream. This node stops reading the peer's requests as
+/// soon as more than [`MAX_QUEUED_BYTES`] of replies wait. This limit is higher, because the requests that this node
+/// has already read still need room for their replies.
 const MAX_AT_ONCE_BYTES: usize = 16 << 20;
 
 /// Pieces of data with up to `MAX_SMALL_BYTES` are copied into a common buffer of about `MAX_TAIL_BYTES`.
@@ -49,9 +49,9 @@ pub(crate) enum Confirmation {
     Received,
     /// The peer has no such application.
     Refused,
-    /// The peer has refused the stream because it did not have the application, and this message was not the first on
-    /// the stream. After a refusal, the peer drops all further messages of the stream unseen. So the peer may have the
-    /// application by now, and a second attempt can succeed.
+    /// The peer did not have the application when the first message of the stream arrived. It has refused the whole
+    /// stream, and dropped this later message without checking again. The peer may have the application by now, so a
+    /// second attempt can succeed.
     Dropped,
     /// The connection ended before the peer acknowledged the message.
     Lost,
@@ -64,16 +64,16 @@ pub(super) struct SendStream {
     /// stream.
     pub(super) app: Arc<str>,
     pub(super) queue: VecDeque<Bytes>,
-    /// Small pieces of data that follow the bytes in `queue`. They share one buffer, because QUIC needs time
-    /// for each separate piece.
+    /// Small pieces of data that follow the bytes in `queue`. They share one buffer, because each separate piece that
+    /// QUIC gets costs CPU time.
     pub(super) tail: Vec<u8>,
     pub(super) queued_bytes: usize,
     pub(super) opened: bool,
     pub(super) fin: bool,
     /// True if a thread waits for room on this stream.
     pub(super) is_awaited: bool,
-    /// The time at which a thread with a reply first had to wait, because the peer did not accept earlier
-    /// replies. `None` again as soon as QUIC takes bytes of this stream.
+    /// Since when handler threads have been unable to queue their replies, because the peer does not read the earlier
+    /// ones. Reset to `None` as soon as QUIC takes bytes of this stream.
     pub(super) stuck_since: Option<Instant>,
     /// The requests that wait on this stream. `None` if the stream is not for the requests of an application.
     pub(super) line: Option<Line>,
@@ -83,15 +83,16 @@ pub(super) struct SendStream {
     /// messages that the peer has acknowledged.
     pub(super) sent: u64,
     pub(super) acknowledged: u64,
-    /// The slots of waiting threads. Each thread waits until the peer has acknowledged the given number of messages.
+    /// The threads that wait for the outcome of a message. Each entry has the number of the message on this stream,
+    /// counted from 1, and the slot in which the thread gets the outcome.
     pub(super) confirmations: Vec<(u64, Arc<Slot<Confirmation>>)>,
     /// Set if the peer wants no more data on this stream. The value is the peer's error code.
     pub(super) stopped: Option<u64>,
 }
 
 impl SendStream {
-    /// Prepares this node's direction of a stream that the peer has opened. That direction needs no preamble, because
-    /// the peer has already named the kind of the stream.
+    /// Prepares this node's direction of a stream that the peer has opened. This direction needs no preamble (the
+    /// header that names the kind of the stream), because the peer has already sent one.
     pub(super) fn answer(kind: StreamKind, app: &Arc<str>) -> Self {
         Self {
             kind,
@@ -118,7 +119,8 @@ impl SendStream {
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
         if let Some(line) = &mut stream.line {
-            // The preamble is not a request, so `line` stores it with the id 0. No request has this id.
+            // `line` tracks the position of each request in the queue, so it must count the preamble's bytes too. The
+            // preamble gets the id 0, which no request has.
             line.push(0, stream.queued_bytes);
         }
         stream
@@ -163,7 +165,7 @@ impl SendStream {
         }
     }
 
-    /// Appends a message, a request or a reply. `request` is the id of a request, and 0 otherwise.
+    /// Appends a message, a request or a reply. `request` is the request's id, or 0 for a message or reply.
     pub(super) fn push_unit(&mut self, unit: &Unit<'_>, request: u64) {
         let before = self.queued_bytes;
         match unit {

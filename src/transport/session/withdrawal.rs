@@ -22,9 +22,9 @@ use crate::{transport::calls::Awaited, wire::control::Control};
 /// The error code with which this node resets the stream of a large request if the caller no longer waits.
 const WITHDRAWN: u64 = 2;
 
-/// The maximum number of requests that [`Early`] remembers. Above this number, [`Early`] forgets the oldest
-/// request. This is harmless: if that request still arrives, this node handles it, and the peer drops the
-/// reply.
+/// A peer's `Withdrawn` frame can arrive before the request that it withdraws. [`Early`] remembers at most this many
+/// such withdrawals, and then forgets the oldest. This is harmless: if that request still arrives, this node handles
+/// it, and the peer drops the reply.
 const MAX_EARLY: usize = 1_024;
 
 /// Whether this node had sent a part of a request when the caller gave up.
