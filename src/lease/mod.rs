@@ -27,7 +27,8 @@
 //!   own lease time, and a longer vote could still be valid then.
 //! - Each question contains the asker's list of voters. A voter refuses the question if its own list differs by more
 //!   than one added or removed name. Majorities of two such lists might have no voter in common. With a difference of
-//!   one name, the majorities always overlap.
+//!   one name, the majorities always overlap. But two askers can still differ from each other by two names. So
+//!   operators must finish one change of the list on all nodes before they begin the next.
 //! - An asker that releases its votes early also deletes the claim. So a late or repeated answer cannot make it rely on
 //!   such a vote again.
 //!

@@ -158,7 +158,7 @@ fn value<'a>(object: &'a Json, key: &str) -> &'a Json {
     }
 }
 
-/// Returns the text of a cell for programs, without a unit.
+/// Returns a table cell as machine-readable text. Numbers have no suffix such as `ms` or `KiB`.
 ///
 /// A payload can contain bytes that are not valid text. The object then contains the bytes as hexadecimal digits under
 /// the key `payload_hex`. In this case, the result is `0x` and these digits.
