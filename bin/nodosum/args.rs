@@ -118,7 +118,7 @@ fn refine(mut arg: Arg) -> Arg {
 pub(crate) enum Command {
     /// Run a node in the foreground
     Run(Box<Run>),
-    /// Run a cluster in this process that proves itself
+    /// Run a cluster in this process and check that it works
     Demo(Demo),
     /// Make and inspect certificates
     #[command(subcommand)]
@@ -127,9 +127,9 @@ pub(crate) enum Command {
     Members(Members),
     /// List the node's connections
     Conns(Conns),
-    /// Show a node in one look
+    /// Show a summary of the node's state
     Status(Watch),
-    /// Show what happened, and what happens
+    /// Show the node's past events, or follow new ones
     Events(Events),
     /// Wait until the node sees enough of the cluster
     Wait(Wait),
@@ -146,7 +146,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         read: Read,
     },
-    /// Tell every node of the cluster something small
+    /// Send a small event to every node of the cluster
     Event(Event),
     /// Ask every node, or some, and print their answers
     Query(Query),
@@ -160,7 +160,7 @@ pub(crate) enum Command {
     Leases(Read),
     /// Make the node join through these seeds
     Join(Join),
-    /// Make the node say goodbye to its cluster
+    /// Make the node leave its cluster gracefully
     Leave {
         /// How long to wait for others to confirm
         #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
@@ -183,17 +183,17 @@ pub(crate) enum Command {
     Log(Log),
     /// Watch a node live
     Top(Top),
-    /// Find out what would keep a node from working well here
+    /// Find problems that would affect a node on this machine
     Doctor(Box<Doctor>),
-    /// Collect what somebody who helps wants to see
+    /// Collect diagnostic data about the node
     #[command(subcommand)]
     Debug(Debug),
     /// Write, check and show configuration
     #[command(subcommand)]
     Config(Config),
-    /// Measure requests over one to many connections of a cluster in this machine
+    /// Benchmark requests in a local cluster, with different numbers of connections
     Bench(Scale),
-    /// Print what makes a shell complete this command
+    /// Print a shell completion script
     Completions {
         /// bash, zsh, fish, elvish or powershell
         shell: clap_complete::Shell,
@@ -217,22 +217,22 @@ pub(crate) struct Run {
     /// Name of the cluster; must agree with the certificate
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<ClusterName>,
-    /// QUIC, the seed of others; port 0 picks [default: 127.0.0.1:7946]
+    /// QUIC and seed address; port 0 = auto [default: 127.0.0.1:7946]
     #[arg(long, value_name = "IP:PORT", value_parser = addr, default_value = "127.0.0.1:7946")]
     pub(crate) bind: SocketAddr,
-    /// Membership datagrams [default: the port after --bind]
+    /// Local address for gossip [default: the port after --bind]
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) gossip_bind: Option<SocketAddr>,
-    /// Where others reach --bind [default: found out]
+    /// QUIC address that other nodes dial [default: automatic]
     #[arg(long, value_name = "HOST:PORT", value_parser = seed)]
     pub(crate) advertise: Option<String>,
-    /// Where others reach --gossip-bind
+    /// Address to which other nodes send gossip
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) gossip_advertise: Option<SocketAddr>,
     /// Member to join through, or SRV name; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_parser = seed, value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,
-    /// File with more seeds, one a line; it is watched
+    /// File with more seeds, one per line; reread every second
     #[arg(long, value_name = "FILE")]
     pub(crate) seeds_file: Option<PathBuf>,
     /// Directory with ca.pem, node.pem and node.key
@@ -241,10 +241,10 @@ pub(crate) struct Run {
     /// File with fingerprints of certificates not to accept
     #[arg(long, value_name = "FILE")]
     pub(crate) denied_file: Option<PathBuf>,
-    /// Page, metrics, health checks over plain HTTP; off unless given
+    /// Serve page, metrics, health checks (plain HTTP) [default: off]
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) http: Option<SocketAddr>,
-    /// Name under which clients may address --http, beside its address; may be repeated
+    /// Host name that clients may use for the HTTP server, besides its IP address; may be repeated
     #[arg(long = "http-name", value_name = "NAME", value_delimiter = ',')]
     pub(crate) http_names: Vec<String>,
     #[command(flatten)]
@@ -252,33 +252,33 @@ pub(crate) struct Run {
     /// Write the bound addresses to this file, as JSON
     #[arg(long, value_name = "PATH")]
     pub(crate) ports_file: Option<PathBuf>,
-    /// Timing of membership
+    /// Speed of the failure detector
     #[arg(long, default_value = "lan", value_parser = profiles(), value_name = "lan|wan|local")]
     pub(crate) profile: Profile,
     /// Label of this node; may be repeated
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
-    /// Kept over restarts: the node then finds back without a seed
+    /// Save members here, to rejoin without a seed after a restart
     #[arg(long, value_name = "DIR")]
     pub(crate) state_dir: Option<PathBuf>,
-    /// Node that votes about leases; the same three or five everywhere
+    /// Node that votes on leases; give all nodes the same 3 or 5
     #[arg(long = "voter", value_name = "NAME", value_delimiter = ',')]
     pub(crate) voters: Vec<NodeId>,
-    /// How long a lease outlives its node [default: 10s; local: 2s]
+    /// Time until a lease expires [default: 10s; profile local: 2s]
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     pub(crate) lease_time: Option<Duration>,
-    /// How long members that are gone are dialled [default: 7d]
+    /// How long to keep dialling a vanished member [default: 7d]
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
-    /// Threads that share all connections [default: one each]
+    /// Threads shared by all connections [default: one per connection]
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
-    /// Most connections at the same time [default: 256]
+    /// Maximum number of connections [default: 256]
     #[arg(long, value_name = "N", default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: u16,
-    /// How long leaving may take at the end [default: 5s]
+    /// Time limit for leaving the cluster at shutdown [default: 5s]
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = leave_timeout)]
     pub(crate) leave_timeout: Duration,
     /// What to log, as in RUST_LOG [default: info,quiche=warn]
@@ -292,7 +292,7 @@ pub(crate) struct Run {
 /// Where the node's admin socket is.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Admin {
-    /// The node's admin socket; commands without it use the only one they find
+    /// The node's admin socket; needed if a command finds none or several
     #[arg(
         long = "admin",
         id = "admin",
@@ -308,7 +308,7 @@ pub(crate) struct Demo {
     /// How many nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(2..=50))]
     pub(crate) nodes: u8,
-    /// Time for everything; after the steps, requests go on until it is over
+    /// Total run time; after the last step, the nodes send requests until the time is up
     #[arg(long = "for", value_name = "DURATION", value_parser = timeout)]
     pub(crate) budget: Option<Duration>,
     /// Text for people, or one JSON object for each step
@@ -352,7 +352,7 @@ pub(crate) enum Ca {
 
 #[derive(Debug, Args)]
 pub(crate) struct CaCreate {
-    /// The one cluster it can issue certificates for
+    /// The only cluster for which the authority can issue certificates
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: ClusterName,
     /// Directory to write ca.pem and ca.key to
@@ -365,7 +365,7 @@ pub(crate) struct CaCreate {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cert {
-    /// Issue a certificate: a directory ready to be a --tls-dir
+    /// Issue a certificate, and write it to a directory for --tls-dir
     Create(CertCreate),
 }
 
@@ -388,7 +388,7 @@ pub(crate) struct CertCreate {
     pub(crate) valid_for: Duration,
 }
 
-/// How a read command prints.
+/// The flags of a command that asks the node and prints its answer.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Read {
     #[command(flatten)]
@@ -397,7 +397,7 @@ pub(crate) struct Read {
     pub(crate) layout: Layout,
 }
 
-/// How a read command prints again and again.
+/// The flags of a command that can repeat its output with `--watch`.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
     #[command(flatten)]
@@ -409,9 +409,9 @@ pub(crate) struct Watch {
 
 #[derive(Debug, Args)]
 pub(crate) struct Members {
-    /// Only this one
+    /// Only this member
     pub(crate) node: Option<NodeId>,
-    /// Tell why this node believes of NODE what it does: accusers, probes, the connection
+    /// Explain the status of NODE: accusations, probes and the connection
     #[arg(long, requires = "node", conflicts_with_all = ["watch", "status", "name", "tags", "app", "sort"])]
     pub(crate) explain: bool,
     #[command(flatten)]
@@ -425,8 +425,8 @@ pub(crate) struct Members {
     /// Only members with this tag; may be repeated
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
-    /// Only members that run this application. Members of the first release do not say what they
-    /// run, so they are shown too
+    /// Only members that run this application. Members with the first release of nodosum are
+    /// shown too, because they do not report their applications
     #[arg(long, value_name = "NAME")]
     pub(crate) app: Option<String>,
     /// Order: node, status, rtt or incarnation
@@ -457,7 +457,7 @@ const CONN_STATES: [&str; 4] = ["handshaking", "established", "draining", "down"
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) read: Read,
-    /// Go on until the node ends
+    /// Keep printing new events until the node stops
     #[arg(short, long)]
     pub(crate) follow: bool,
     /// Only events about nodes whose name matches this regular expression
@@ -482,10 +482,10 @@ pub(crate) struct Conditions {
     /// At least this many members are alive, the node itself included
     #[arg(long, value_name = "N")]
     pub(crate) members: Option<u32>,
-    /// At least this many peers are connected; one that hangs is, until its idle time-out is over
+    /// At least this many peers are connected; a hung peer counts until its idle time-out
     #[arg(long, value_name = "N")]
     pub(crate) connected: Option<u32>,
-    /// The first join round is over; asked for when nothing else is
+    /// The node has finished its first attempt to join; this is the default condition
     #[arg(long)]
     pub(crate) ready: bool,
 }
@@ -494,7 +494,7 @@ pub(crate) struct Conditions {
 pub(crate) struct Ping {
     /// The member
     pub(crate) node: NodeId,
-    /// How many times, one a second
+    /// Number of pings, one per second
     #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     pub(crate) count: u32,
     /// How long to wait for each answer
@@ -542,9 +542,9 @@ pub(crate) struct Message {
 
 #[derive(Debug, Args)]
 pub(crate) struct Event {
-    /// What kind of news it is: 1 to 64 of letters, digits, '.', '_' and '-'
+    /// Name of the event: 1 to 64 letters, digits, '.', '_' or '-'
     pub(crate) name: String,
-    /// The news
+    /// The payload of the event
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) payload: OsString,
     #[command(flatten)]
@@ -553,15 +553,15 @@ pub(crate) struct Event {
 
 #[derive(Debug, Args)]
 pub(crate) struct Query {
-    /// What is asked: 1 to 64 of letters, digits, '.', '_' and '-'
+    /// Name of the query: 1 to 64 letters, digits, '.', '_' or '-'
     pub(crate) name: String,
-    /// What comes with the question
+    /// The payload of the query
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) payload: OsString,
     /// Ask only this node; may be repeated
     #[arg(long = "node", value_name = "NODE")]
     pub(crate) nodes: Vec<NodeId>,
-    /// Ask only nodes with this tag; of several, all must hold
+    /// Ask only nodes with this tag; if repeated, all tags must match
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
     /// How long to wait for answers, at most ten minutes
@@ -585,12 +585,12 @@ pub(crate) struct Tags {
 
 #[derive(Debug, Args)]
 pub(crate) struct Owners {
-    /// The key, as the programs use it
+    /// The key, as programs pass it to Node::owners
     pub(crate) key: String,
     /// How many members
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) count: u32,
-    /// Only members with this tag; of several, all must hold
+    /// Only members with this tag; if repeated, all tags must match
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
     #[command(flatten)]
@@ -599,7 +599,7 @@ pub(crate) struct Owners {
 
 #[derive(Debug, Args)]
 pub(crate) struct Lock {
-    /// The lease: any text of up to 128 bytes
+    /// Name of the lease: any text of up to 128 bytes
     pub(crate) name: String,
     /// What to run, with its arguments
     #[arg(last = true, required = true)]
@@ -610,7 +610,7 @@ pub(crate) struct Lock {
     /// When to give up
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = timeout)]
     pub(crate) timeout: Duration,
-    /// Be the guard of this process
+    /// Run as the guard for the parent with this process id
     #[arg(long, hide = true)]
     pub(crate) guard: Option<i32>,
     #[command(flatten)]
@@ -637,7 +637,7 @@ pub(crate) enum Keys {
     Rotate {
         #[command(flatten)]
         admin: Admin,
-        /// How long to wait until it is in use and confirmed by all
+        /// How long to wait until the key is in use and confirmed by all
         #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = timeout)]
         timeout: Duration,
     },
@@ -654,12 +654,12 @@ pub(crate) enum Keys {
 pub(crate) enum Log {
     /// Show the filter in force
     Show(Read),
-    /// Log by another filter, for a while or until the node ends
+    /// Override the log filter, for a while or until the node stops
     Set {
         /// What to log, as in RUST_LOG
         #[arg(value_parser = check_filter)]
         filter: String,
-        /// Go back by itself after this time
+        /// Restore the configured filter after this time
         #[arg(long = "for", value_name = "DURATION", value_parser = timeout)]
         duration: Option<Duration>,
         #[command(flatten)]
@@ -673,13 +673,13 @@ pub(crate) enum Log {
 pub(crate) struct Top {
     #[command(flatten)]
     pub(crate) admin: Admin,
-    /// Time between two looks
+    /// Time between two updates
     #[arg(short, long, value_name = "SECS", default_value = "1", value_parser = watch_interval)]
     pub(crate) delay: Duration,
-    /// How many looks; without, until 'q'
+    /// Stop after N updates; by default, run until you press 'q'
     #[arg(short = 'n', long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) rounds: Option<u32>,
-    /// Plain text, one look after the other; as always when the output is no terminal
+    /// Print each update as plain text; the default if the output is not a terminal
     #[arg(short, long)]
     pub(crate) batch: bool,
     /// Order: peer, state, rtt, lost, in, out, up or idle
@@ -692,7 +692,7 @@ pub(crate) struct Top {
 
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
-    /// TOML file whose settings are looked at
+    /// Configuration file (TOML) to check
     #[arg(long, value_name = "FILE", env = "NODOSUM_CONFIG", hide_env = true)]
     pub(crate) config: Option<PathBuf>,
     /// Directory with ca.pem, node.pem and node.key
@@ -721,7 +721,7 @@ pub(crate) enum Debug {
 pub(crate) struct Bundle {
     #[command(flatten)]
     pub(crate) admin: Admin,
-    /// Look twice, this long apart, so that rates can be told
+    /// Time between two samples, from which rates can be calculated
     #[arg(long = "for", value_name = "DURATION", default_value = "5s", value_parser = timeout)]
     pub(crate) duration: Duration,
     /// The file to write [default: nodosum-NODE-TIME.tar]
@@ -733,16 +733,16 @@ pub(crate) struct Bundle {
 pub(crate) enum Config {
     /// Write a file with every setting, commented out
     Init {
-        /// The file to write; it must not exist. Without, standard output
+        /// The file to write, which must not exist [default: standard output]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Judge a file without starting anything
+    /// Check a configuration file without starting a node
     Check {
         /// A TOML file
         file: PathBuf,
     },
-    /// Show what 'run' with the same flags would use
+    /// Show the settings that 'run' would use with the same flags
     Show(Box<ConfigShow>),
 }
 

@@ -22,8 +22,8 @@ use crate::{
     print::{Failure, cannot, clean},
 };
 
-/// How much longer than the time-out of a command the client waits for the reply. The node reports an expired time-out
-/// with an error, and the extra time lets that error arrive. Also the time limit for sending a request.
+/// The client waits for a reply for the time-out of the command plus this margin. The node reports an expired time-out
+/// with an error, and the margin lets that error arrive. This is also the time limit for sending a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.

@@ -159,8 +159,7 @@ fn wait(
             return Err(Failure::new(Exit::Unmet, why));
         }
         thread::sleep(RETRY.min(deadline.remaining()));
-        // If the client has disconnected, the node may still be running. The error text is then wrong, but nobody reads
-        // it.
+        // A disconnected client also ends the wait. The error text below may then be wrong, but nobody reads it.
         if has_ended(node) || is_gone(client) {
             return Err(Failure::unreachable("the node has ended"));
         }

@@ -32,8 +32,8 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     let mut client = Client::ask(&args.read.admin, command, &[], None)?;
     let (mut layout, mut columns) = (args.read.layout, &COLUMNS[..]);
     match layout.output {
-        // `-o wide` prints the normal table. Its extra columns would follow `REASON`, whose width varies from row to
-        // row, so they would not be aligned.
+        // For events, `-o wide` falls back to the normal table. The extra columns would not be aligned, because they
+        // follow `REASON`, whose width varies from row to row.
         Format::Wide => layout.output = Format::Table,
         // `-o name` prints only the first column. For events, it must print the kind, so the columns start at `EVENT`.
         Format::Name => columns = &COLUMNS[2..],

@@ -71,8 +71,8 @@ fn deliver(read: &Read, message: &Message, command: Command) -> Result<Exit, Fai
     Ok(exit_of(&delivery, "ok", "failed"))
 }
 
-/// Returns the exit code of a command that has sent something to several nodes. `view` is its result as JSON. The key
-/// `answered` lists the nodes that answered, and the key `failed` lists those that did not.
+/// Returns the exit code of a command that has sent something to several nodes. `view` is its result as JSON.
+/// `answered` and `failed` name two lists in `view`: the nodes that answered, and those that did not.
 pub(super) fn exit_of(view: &Json, answered: &str, failed: &str) -> Exit {
     match view.list(failed) {
         [] => Exit::found(view.list(answered)),

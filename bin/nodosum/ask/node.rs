@@ -1,4 +1,4 @@
-//! What a command can change in a running node: `nodosum tags` and `nodosum log`.
+//! The commands `nodosum tags` and `nodosum log`, which show and change the tags and the log filter of a running node.
 
 use std::{slice, time::Duration};
 

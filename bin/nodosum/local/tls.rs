@@ -109,7 +109,7 @@ fn write_new(dir: &Path, files: &[(&str, String)]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a file that does not exist yet.
+/// Writes `text` to a new file. Returns an error if the file already exists.
 pub(crate) fn write(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
     let written = create(path, mode).and_then(|mut file| {
         file.write_all(text.as_bytes())?;

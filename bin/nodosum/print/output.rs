@@ -37,7 +37,7 @@ pub(crate) enum Format {
     Json,
     /// One object for each row
     Jsonl,
-    /// Tab-separated, base units
+    /// Tab-separated; numbers are plain seconds or bytes
     Tsv,
     /// Names only
     Name,

@@ -45,9 +45,9 @@ pub(crate) enum LogFormat {
     /// For people
     #[default]
     Text,
-    /// One object a line
+    /// One JSON object per line
     Json,
-    /// As json, with all but warnings and errors on standard output: container engines take its lines for harmless
+    /// Like json, but levels below WARN go to standard output, whose lines container engines do not treat as errors
     Container,
 }
 

@@ -145,9 +145,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
 /// only command lines of `run` and `config show`.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // `entry.values` holds UTF-8, so it may have damaged a path that is not valid UTF-8. If the path comes from an
-        // environment variable, `entry.origin` is the name of that variable, and this code reads the exact bytes from
-        // it.
+        // A path in `entry.values` went through a lossy conversion to UTF-8. If the path comes from an environment
+        // variable, `entry.origin` is the name of that variable, and this code reads the exact bytes from there.
         Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
             Some(exact) => arg.default_value(exact),
             None => arg.default_values(entry.values.clone()),
