@@ -253,8 +253,8 @@ impl Authority {
         };
         let cluster = &self.cluster;
         verified(cluster.as_str())?.map_err(CaError::NotAnAuthority)?;
-        // `not_{cluster}` can never name a real cluster, because cluster names contain no underscore. An authority that
-        // is limited to its own cluster must fail this check.
+        // `not_{cluster}` can never name a real cluster, because cluster names contain no underscore. If the authority
+        // is limited to its own cluster, a certificate for this name is invalid.
         if verified(&format!("not_{cluster}"))?.is_ok() {
             let why = format!("its certificate is not limited to {cluster}.{NAME_SUFFIX}");
             return Err(CaError::NotAnAuthority(why));

@@ -230,8 +230,8 @@ impl Cluster {
     // ---- inputs: datagrams
 
     /// Handles an application event. If another node created the event, the caller has verified its
-    /// signature. If this node created the event and its gossip datagrams do not reach other
-    /// members, it also sends the event over every connection.
+    /// signature. If this node created the event, and this node's gossip does not reach other
+    /// members, this function also sends the event over every connection.
     pub fn handle_user_event(&mut self, now: Instant, event: membership::VerifiedEvent) {
         if self.swim.is_gossip_blocked() && event.event.origin == self.swim.me().record.node {
             self.queue_for_all(&Control::UserEvent(event.signed.clone()));
@@ -339,8 +339,8 @@ impl Cluster {
             // process of the peer. This node handles such a record like gossip.
             self.swim.handle_heard(now, &peer, record);
         }
-        // If the peer's record says that it leaves, this node acknowledges that. The exception is a
-        // record that is out of date: a newer one says that the same process is still a member.
+        // If the record says that the peer is leaving, this node sends an acknowledgement. It sends
+        // none if a newer record says that the same process is still a member.
         let is_believed = self.swim.member(&peer).is_none_or(|member| {
             member.status == MemberStatus::Left || member.record.record.boot != boot
         });
@@ -441,8 +441,8 @@ impl Cluster {
                     near.contains(node) || *node == self.swim.me().record.node
                 });
             }
-            // The peer's question counts as a completed sync for this node only if it shows that
-            // the peer knows nothing that this node lacks.
+            // If the question shows that this node lacks none of the peer's records, this node
+            // counts itself as synced, as it does after an answer.
             has_learnt = !is_behind;
             if !known.is_asked_back {
                 self.queue_events(now, connection);
@@ -634,7 +634,7 @@ impl Cluster {
         member.or_else(|| self.mesh.poll_changed())
     }
 
-    /// Returns the latest time for the next call of [`handle_timeout`](Self::handle_timeout).
+    /// Returns the deadline by which the caller must call [`handle_timeout`](Self::handle_timeout).
     pub fn poll_timeout(&self) -> Option<Instant> {
         let start = match self.start {
             Start::Syncing { until } => Some(until),
@@ -810,9 +810,9 @@ impl Cluster {
         if self.start != (Start::Joining { round }) {
             return;
         }
-        // Delays `Event::Started` until the first sync brings the member list, if some node may
-        // send that list. Such a node is a seed that has answered, or a dead member from the roster
-        // that may be alive again.
+        // If another node may still send the member list, `Event::Started` waits for the first
+        // sync. The list can come from a seed that has answered, or from a dead member in the
+        // roster that may be alive again.
         let is_awaited = reached > 0 || self.roster.missed().next().is_some();
         if is_awaited && !self.has_synced {
             let until = now + JOIN_SYNC_PATIENCE;

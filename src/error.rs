@@ -168,10 +168,11 @@ pub enum SendErrorKind {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The connection ended before the peer had acknowledged the message, or all messages that
-    /// [`App::flush`](crate::App::flush) waits for. An inline handler also gets this error if the
-    /// connection had ended before the call, because the handler cannot wait for the next one. In
-    /// that case, the node has not sent the message.
+    /// The connection ended before the peer had acknowledged the message. For
+    /// [`App::flush`](crate::App::flush), at least one message was not acknowledged. An inline
+    /// handler also gets this error if the connection had ended before the call, because the
+    /// handler cannot wait for the next connection. In that case, the node has not sent the
+    /// message.
     #[error("connection to {peer} ended: {reason}")]
     Disconnected {
         /// The peer.
@@ -516,8 +517,8 @@ pub enum LeaseError {
     /// Another node holds the lease.
     #[error("{0} holds the lease")]
     Taken(NodeId),
-    /// No majority of the voters has voted. The text contains the voters that have not voted, with
-    /// their reasons.
+    /// This node did not get the votes of a majority. The string lists the voters whose votes are
+    /// missing, each with the reason.
     #[error("no majority of the voters votes: {0}")]
     NoMajority(String),
     /// The name of the lease is empty, or longer than 128 bytes.

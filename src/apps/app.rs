@@ -65,10 +65,10 @@ impl Delivery {
 /// [`max_connections`](crate::Builder::max_connections). If the member is dead or has left, or if this node does not
 /// know it, the call fails at once.
 ///
-/// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) do not wait for a lost connection, because one
+/// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) do not wait for a member to reconnect, because one
 /// member must not hold up the others. An inline handler and a callback of [`request_then`](Self::request_then) cannot
-/// wait for anything, because their thread may have to read from the peer. In these functions, a call that would wait
-/// fails at once. To try again, pass the work to another thread.
+/// wait for anything, because their thread may have to read from the peer. In such a handler or callback, a call that
+/// would wait fails at once. To try again, pass the work to another thread.
 #[derive(Clone)]
 #[must_use = "the application and its handlers end when the last `App` is dropped"]
 pub struct App(pub(super) Arc<Registration>);
@@ -276,9 +276,9 @@ impl App {
         for node in to {
             snapshot.ask(node, deadline);
         }
-        // Tries each send instead of first checking for a connection, because such a check could be out of date at
-        // once. At its connection limit, this node may close a connection at any moment to open another one, even one
-        // that the loop above has just asked for.
+        // Tries to send without first checking for a connection, because the result of a check could be out of date at
+        // once. At its connection limit, this node may close any connection at any moment to open another one. That
+        // includes a connection that the loop above has just asked for.
         let mut far = Vec::new();
         for node in to {
             match send(node) {
@@ -460,7 +460,7 @@ impl App {
     }
 
     /// Sends a request, but does not wait for the reply. To get the reply, call [`PendingReply::wait`] on the returned
-    /// value. This call can wait for room in the send queue, and for a lost connection; see [`App`].
+    /// value. This call may wait for room in the send queue, and for the peer to reconnect; see [`App`].
     ///
     /// # Errors
     ///
@@ -490,8 +490,8 @@ impl App {
     }
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `then`
-    /// once, with the reply or with an error. This call can wait for room in the send queue, and for a lost connection;
-    /// see [`App`].
+    /// once, with the reply or with an error. This call may wait for room in the send queue, and for the peer to
+    /// reconnect; see [`App`].
     ///
     /// Normally, `then` runs on the thread that reads from the peer. While `then` is running, the node reads nothing
     /// else from this peer. So `then` must not block; see [`on_request_inline`](Self::on_request_inline).
@@ -524,8 +524,8 @@ impl App {
     }
 
     /// Sends a request like [`request_then`](Self::request_then), but never hands it to the background thread that
-    /// waits for on-demand connections. If the request cannot be sent to a peer, the callback stays in `then`, so the
-    /// caller can try again.
+    /// waits for on-demand connections. If the request cannot be sent to a peer, `then` remains `Some`, so the caller
+    /// can try again with the same callback.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,
@@ -665,10 +665,9 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
     ///
-    /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`].
-    /// The node also logs and counts each panic. After this error, the requester must assume that the request may have
-    /// been carried out. So if your handler refuses a request before it does anything, return an `Ok` reply that says
-    /// so.
+    /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
+    /// and must assume that the request may have been carried out. So if your handler refuses a request before it does
+    /// anything, return an `Ok` reply that says so. The node logs and counts each panic.
     ///
     /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
     /// [`close`](Self::close) when you no longer need the application.

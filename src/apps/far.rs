@@ -48,8 +48,9 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// The pairs of member and application for which a request could not be sent in the current pass over the waiting
-/// requests. The pass skips further requests of these pairs, because even a failed attempt copies the payload.
+/// Each entry is a member and the name of an application. In the current pass over the waiting requests, a request of
+/// that application to that member could not be sent. The pass skips the application's other requests to the member,
+/// because even a failed attempt copies the payload.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
@@ -126,8 +127,8 @@ impl Waiting {
         self.payload.len() + OVERHEAD_BYTES
     }
 
-    /// Sends the request if its connection is there. Lets it fail after its deadline, or after an error that another
-    /// attempt cannot fix. Otherwise, the request continues to wait.
+    /// Sends the request if its connection is up. The request fails if its deadline has passed, or if another attempt
+    /// cannot fix the error. In all other cases, the request continues to wait.
     fn advance(&mut self, blocked: &mut Blocked) {
         let (snapshot, to) = (&self.app.0.home.snapshot, &self.to);
         if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {

@@ -21,8 +21,8 @@ use crate::{
 /// The name of the internal application that carries questions to the voters, and their answers.
 pub(crate) const APP: &str = "nodosum.lease";
 
-/// A thread that asks for a lease waits at least this long for the voters to say who holds it, even if the thread has
-/// passed a shorter time-out (`patience`).
+/// The minimum time that a request for a lease waits for the voters to say who holds the lease. It applies even if the
+/// caller's time-out (`patience`) is shorter.
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// Reads the clocks of this host.
@@ -107,8 +107,8 @@ impl Leases {
         }
         let deadlines = [patience.max(MOMENT), patience].map(|it| deadline_after(now(), it));
         let (sender, lost) = crossbeam_channel::bounded(0);
-        // `lease` exists before it is won, so that an error return drops it. The drop withdraws this node's claim,
-        // which is its request for votes.
+        // Creates the `Lease` value before this node has won the vote. If this function returns an error, dropping the
+        // value withdraws this node's claim (its request for votes).
         let mut lease = Lease {
             leases: Arc::clone(self),
             fence: 0,

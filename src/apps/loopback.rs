@@ -433,7 +433,8 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));
         }
-        // Before the deadline, this drops `tell` without an outcome, so the statistics count the request as abandoned.
+        // If the deadline has not passed, the request has no outcome. Dropping `tell` without calling it makes the
+        // statistics count the request as abandoned.
         let tell = self.call.tell.lock().take();
         drop(tell);
     }

@@ -54,8 +54,8 @@ impl Rtts {
             let reply = self.0.request_async(peer, [], left).ok()?;
             Some((peer.clone(), reply))
         };
-        // Skips peers that cannot be reached now. A request would wait for a connection to such a
-        // peer, and use up the time of all others.
+        // Skips peers that cannot be reached now. A request to such a peer would wait for a
+        // connection, and leave no time to ask the other peers.
         let reachable = home.snapshot.reachable();
         let peers = peers.iter().filter(|peer| reachable.contains(*peer));
         let asked: Vec<_> = peers.filter_map(ask).collect();

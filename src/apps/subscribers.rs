@@ -29,8 +29,8 @@ const MAX_SUBSCRIBERS: usize = 256;
 #[derive(Debug)]
 struct Subscriber {
     events: Sender<Event>,
-    /// Can no longer be upgraded once the subscriber has dropped its [`Events`]. The channel would
-    /// reveal the drop only when the node sends the next event.
+    /// Shows whether the subscriber still has its [`Events`], which holds the strong reference. The
+    /// channel would show that `Events` was dropped only when the node sends the next event.
     subscription: Weak<()>,
     seq: u64,
     /// `Some` while the last event sent to this subscriber is a `Lagged`. Contains the number of

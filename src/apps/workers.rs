@@ -1,4 +1,5 @@
-//! The threads of a node that run the handlers of applications, or that wait for connections to send queued requests.
+//! The threads of a node that run the handlers of applications. A further thread sends the requests that had to wait
+//! for a connection.
 
 use std::{cell::Cell, time::Instant};
 

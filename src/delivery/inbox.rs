@@ -51,9 +51,9 @@ pub(crate) const MAX_INBOX_BYTES: usize = 1 << 20;
 /// an inbox could contain any number of empty messages.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// The first connection in the queue for inbox space is removed from the queue after this many
-/// wake-ups. If it has reserved no space by then, it may no longer need any. For example, the peer
-/// may have reset the stream.
+/// Connections wait in a queue for room in an inbox. The inbox removes the first connection from
+/// the queue after waking it this many times. If the connection has reserved no room by then, it
+/// may no longer need any. For example, the peer may have reset the stream.
 const MAX_TURNS: u32 = 8;
 
 /// The error code with which this node resets a stream that no application accepts.
@@ -397,9 +397,9 @@ impl Inbox {
     }
 
     /// Sets an inline handler, which runs on the thread that has read the message or request. If
-    /// the inbox is closed, this function drops the handler instead. Otherwise, the handler would
-    /// stay in memory forever, because [`close`](Self::close) has already removed the stored
-    /// handlers.
+    /// the inbox is closed, this function drops the handler instead of storing it. A stored handler
+    /// would stay in memory forever, because [`close`](Self::close), which removes the handlers,
+    /// has already run.
     fn set_inline<T>(&self, place: &RwLock<Option<T>>, handler: T, is_taken: &AtomicBool) {
         let senders = self.senders.read();
         let before = if senders.is_some() {

@@ -2,7 +2,7 @@
 //!
 //! - Apply changed settings.
 //! - Read the seeds file regularly. A seed is the address of another node.
-//! - Take over a renewed certificate.
+//! - Load the certificate after it has been renewed.
 //! - Warn if the certificate expires soon.
 //! - Report the state of the node to systemd.
 //!
@@ -49,7 +49,7 @@ const EXPIRY_CHECKS: u32 = 32;
 /// The minimum time between two checks of the certificate's expiry date.
 const MIN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The time between two errors about a certificate that has expired.
+/// The interval at which the upkeep logs an error while the certificate is expired.
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The settings that a reload applies. All other settings need a restart of the node.
