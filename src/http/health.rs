@@ -34,7 +34,8 @@ const MUCH_LOSS: f64 = 0.05;
 /// The page warns about a peer if the peer has not answered this number of health pings in a row.
 const MANY_PINGS: u64 = 3;
 
-/// If the strain of this node is at least this long, the page warns that the host is short of processor time.
+/// If this node's strain (how late timers fire) reaches this value, the page warns that the host is short of processor
+/// time.
 const STRAINED: Duration = Duration::from_millis(100);
 
 /// The page warns about this node if its health score is at least this number. The score shows how slow or unreliable

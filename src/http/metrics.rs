@@ -259,9 +259,9 @@ fn applications(out: &mut Out, figures: &Figures) {
     each("nodosum_requests_received", |of| of.requests_received);
     each("nodosum_requests_in_flight", |of| of.in_flight);
     each("nodosum_handler_panics", |of| of.handler_panics);
-    // Messages to applications that this node does not have are counted as dropped, under the label `OTHERS`. Until the
-    // first such message, `nobody` supplies these counters with the value 0. Otherwise, an alert that looks for an
-    // increase would miss that message.
+    // A message to an unknown application counts as dropped, under the label `OTHERS`. Until the first such message
+    // arrives, the placeholder `nobody` makes these counters appear with the value 0. Otherwise, an alert that looks
+    // for an increase would miss that message.
     let nobody = (OTHERS.to_owned(), AppFigures::default());
     let nobody = (!apps.contains_key(OTHERS)).then_some((&nobody.0, &nobody.1));
     let dropped = apps.iter().chain(nobody).flat_map(|(app, of)| {

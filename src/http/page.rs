@@ -207,7 +207,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// Converts a count of the last minute to an average per second, as text.
+    /// Converts a total over the last minute to an average per second, as text.
     pub(super) fn per_second(&self, number: u64) -> String {
         match self.rate_of(number) {
             0.0 => "0".to_owned(),
@@ -217,8 +217,8 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// Converts a count of the last minute to an average per second. The node takes one sample per second, so the
-    /// number of samples is the number of seconds that the count covers.
+    /// Converts a total over the last minute to an average per second. The node takes one sample per second, so the
+    /// number of samples is the number of seconds that the total covers.
     pub(super) fn rate_of(&self, number: u64) -> f64 {
         number as f64 / self.memory.samples.len() as f64
     }

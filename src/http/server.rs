@@ -53,7 +53,7 @@ const DRAIN_PATIENCE: Duration = Duration::from_secs(1);
 const END_PATIENCE: Duration = Duration::from_millis(250);
 
 pub(crate) struct Response {
-    /// The status code and its name, such as `404 Not Found`.
+    /// The status code and the reason phrase, such as `404 Not Found`.
     pub(crate) status: &'static str,
     pub(crate) content_type: &'static str,
     /// Additional header lines. Each line ends with `\r\n`.

@@ -3,8 +3,7 @@
 //! `serde_json` sorts the keys, unless its feature `preserve_order` is on. This library does not use that
 //! feature, because Cargo would then turn it on for the whole program.
 //!
-//! A missing key is not an error. The methods of [`Json`] then return null, an empty text, 0, false or an
-//! empty list.
+//! A missing key is not an error. The methods of [`Json`] then return null, an empty string, 0, false or an empty list.
 
 use std::{fmt, net::SocketAddr, ops::Index, time::Duration};
 
@@ -26,7 +25,7 @@ pub enum Json {
     Object(#[serde(serialize_with = "write", deserialize_with = "read")] Vec<(String, Self)>),
     /// A list of values.
     List(Vec<Self>),
-    /// A text, a number, true, false or null.
+    /// A string, a number, true, false or null.
     Leaf(Value),
 }
 
@@ -70,7 +69,7 @@ impl Json {
         serde_json::from_str(&serde_json::to_string(self)?)
     }
 
-    /// Returns this value as a text, or `None` if it has another type.
+    /// Returns this value as a string, or `None` if it has another type.
     pub fn as_str(&self) -> Option<&str> {
         self.leaf().as_str()
     }
@@ -90,7 +89,7 @@ impl Json {
         *self == NULL
     }
 
-    /// Returns the text under this key.
+    /// Returns the string under this key.
     pub fn text(&self, key: &str) -> &str {
         self[key].as_str().unwrap_or_default()
     }
@@ -132,7 +131,7 @@ impl Json {
         }
     }
 
-    /// Returns the texts in the list under this key, separated by commas.
+    /// Returns the strings in the list under this key, separated by commas.
     pub fn names(&self, key: &str) -> String {
         let names = self.list(key).iter().filter_map(Self::as_str);
         names.collect::<Vec<_>>().join(", ")

@@ -93,10 +93,10 @@ pub(crate) struct Matrix {
     pub(crate) nodes: Vec<NodeId>,
     /// For each node that answered, the round-trip times from that node to its peers.
     pub(crate) rows: BTreeMap<NodeId, Row>,
-    /// The number of members that the matrix does not show: it is full, or the cluster is large and this node is not
-    /// connected to them.
+    /// The number of members that the matrix leaves out. A member is left out if the matrix is full, or if the cluster
+    /// is large and this node is not connected to the member.
     pub(crate) left_out: usize,
-    /// True in a large cluster, where most pairs need no connection.
+    /// True in a large cluster, where most pairs of nodes need no connection.
     pub(crate) is_sparse: bool,
 }
 
@@ -119,7 +119,7 @@ pub(crate) struct Memory {
     /// The voters and the held leases, as the JSON object that the command `leases` returns.
     pub(crate) leases: json::Json,
     pub(crate) explained: Vec<Explanation>,
-    /// The threads by the ids that the system gives them.
+    /// The threads, keyed by the operating system's thread id.
     pub(crate) threads: BTreeMap<u32, Busy>,
 }
 

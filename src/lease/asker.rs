@@ -9,11 +9,11 @@ use crate::names::NodeId;
 /// With five, the node keeps its lease even if three requests in a row get lost.
 const QUESTIONS: u64 = 5;
 
-/// How many times in one lease time a node checks for expired leases and votes. So the node notices the end of its
-/// lease at most a fortieth of the lease time late. That is still before another node can get the lease.
+/// How many times in one lease time a node checks for expired leases and votes. When its lease ends, the node notices
+/// this within a fortieth of the lease time. That is still before another node can get the lease.
 const TURNS: u64 = 40;
 
-/// The text for a voter that has not answered.
+/// The reason that this node reports for a voter that has not answered.
 pub const NO_ANSWER: &str = "it does not answer";
 
 /// A claim of this node.

@@ -80,8 +80,8 @@ struct Message {
     /// The reason why the voter does not vote, as a text for people to read.
     #[prost(string, tag = "5")]
     objection: String,
-    /// The random number of the process that asks. The answer repeats it. Without it, a restarted node
-    /// could accept an answer that was meant for its earlier process.
+    /// The random number that identifies the asker's process. The voter copies it into the answer. Without this number,
+    /// a restarted node could accept an answer that was meant for its earlier process.
     #[prost(uint64, tag = "6")]
     process: u64,
 }
@@ -128,8 +128,8 @@ pub struct Core {
     pub seen: BTreeSet<Claim>,
     /// This node's state as a voter: the claims that it has received, by the name of the lease.
     leases: BTreeMap<String, voter::Lease>,
-    /// A voter forgets a lease when its last claim ends. This is the highest fence that had the vote for any such
-    /// lease. A new claim to an unknown lease needs a higher fence.
+    /// A voter forgets a lease when the last claim to it ends. This field is the highest fence that the voter has voted
+    /// for, among all forgotten leases. A new claim to an unknown lease needs a higher fence.
     forgotten_fence: u64,
     /// This node votes for nobody before this uptime, because votes from before its restart may still be valid.
     silent_until: u64,
@@ -151,7 +151,7 @@ impl Core {
         }
     }
 
-    /// Takes a message of another node. The caller must read the clocks after the message has arrived.
+    /// Handles a message from another node. The caller must read the clocks for `now` after the message has arrived.
     /// Ignores bytes that cannot be decoded.
     pub fn handle_message(&mut self, now: Now, from: &NodeId, bytes: &[u8]) {
         match Message::decode(bytes) {
@@ -163,7 +163,7 @@ impl Core {
         }
     }
 
-    /// Returns the next message and its receiver.
+    /// Returns the next message to send, and the node to which it goes.
     pub fn poll_transmit(&mut self) -> Option<(NodeId, Vec<u8>)> {
         pure::pop(&mut self.out).map(|(to, message)| (to, message.encode_to_vec()))
     }

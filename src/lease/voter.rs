@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::{Claim, Core, Message, Now};
 use crate::names::NodeId;
 
-/// A voter accepts no new claim from a node for which it already stores this many. So the claims of one node need about
-/// 1 MiB. The voter also reads at most this many claims from one message.
+/// The maximum number of claims per node. A voter that already stores this many claims of a node accepts no new ones
+/// from that node. So the claims of one node need about 1 MiB. The voter also reads at most this many claims from one
+/// message.
 const MAX_CLAIMS: usize = 4_096;
 
 /// The maximum length of the name of a lease in bytes.
@@ -27,19 +28,18 @@ struct Waiting {
     held_since: u64,
 }
 
-/// All claims to one lease, by their fences. The claim with the lowest fence has the vote until that claim
-/// ends.
+/// All claims to one lease, keyed by fence. The voter votes for the claim with the lowest fence until that claim ends.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     claims: BTreeMap<u64, Waiting>,
     /// The fence and the `held_since` of the claim that this voter votes for. `(0, 0)` if it votes for none.
     choice: (u64, u64),
-    /// The highest fence that has had the vote. New claims need a higher one.
+    /// The highest fence that this voter has voted for. New claims need a higher fence.
     fence: u64,
 }
 
 impl Lease {
-    /// Returns the answer to a claim: whether the claim has the vote, and which node holds the lease.
+    /// Returns the answer to a claim: whether this voter votes for the claim, and which node holds the lease.
     fn answer(&self, process: u64, fence: u64) -> Claim {
         let chosen = self.claims.get(&self.choice.0);
         // Compares the process too, because the claims of two processes can have the same fence.
@@ -154,9 +154,9 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // For a vote, the asker's list of voters may differ from this node's list by one name. A question without
-        // claims only asks which leases are held. For it, the lists must be equal, so that the answer reports even a
-        // difference of one name.
+        // If the question asks for votes, the asker's list of voters may differ from this node's list by one name. If
+        // it has no claims, it only asks which leases are held. The lists must then be equal, so that the answer
+        // reports even a difference of one name.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

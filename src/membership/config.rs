@@ -63,8 +63,8 @@ pub struct Config {
 /// extension of SWIM.
 ///
 /// In production, nodes follow all rules. Only experiments switch rules off, to model other systems or to measure the
-/// effect of one rule. All nodes of an experiment use the same rules. Two features have no switch. Signatures have
-/// none, because messages without them would need a different format. Pings over connections have none, because
+/// effect of one rule. All nodes of an experiment use the same rules. Signatures cannot be switched off, because
+/// unsigned messages would need a different format. Pings over connections cannot be switched off either, because
 /// HashiCorp's memberlist, which the experiments model, also pings silent members over TCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {

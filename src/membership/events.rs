@@ -156,8 +156,8 @@ struct Window {
     /// The highest Lamport time of the events that this node has delivered from this process. Times that are too far
     /// ahead of this node's clock do not count.
     delivered: u64,
-    /// This node refuses all events of this process up to this Lamport time, because it may have delivered them
-    /// already. An earlier window of this process would have shown that, but this node may have removed it.
+    /// This node refuses all events of this process up to this Lamport time. It may have delivered them already, and
+    /// then removed the window in which it had marked them.
     floor: u64,
 }
 
@@ -275,9 +275,9 @@ impl EventQueue {
         others: impl FnOnce(&mut Vec<u8>),
     ) {
         let mut sent = Vec::new();
-        // The credit is the number of bytes that events may use ahead of membership news. It grows with each datagram,
-        // but only up to the size of one. Otherwise events could save up credit and then fill several datagrams in a
-        // row.
+        // The credit is the number of bytes that events may use ahead of membership news. Each datagram adds to the
+        // credit, but the credit never exceeds the size of one datagram. Otherwise events could save up credit and then
+        // fill several datagrams in a row.
         self.credit = (self.credit + max_bytes / SHARE).min(max_bytes);
         self.credit -= self.fill(out, max_bytes, self.credit, &mut sent);
         others(out);
@@ -307,8 +307,8 @@ impl EventQueue {
         for (rank, piece) in &self.pieces {
             let bytes = piece.encoded.len();
             let is_full = sent.len() + taken.len() == MAX_EVENTS || passed_over == MAX_PASSED_OVER;
-            // Stops at an event above the budget, because smaller events must not overtake it. Otherwise this event
-            // could wait for enough credit forever.
+            // Stops at the first event that exceeds the budget. If smaller events could overtake it, they would use up
+            // the credit, and the large event might wait forever.
             if is_full || out.len() - before + bytes > budget {
                 break;
             }
@@ -332,12 +332,11 @@ pub(super) struct UserEvents {
     lamport: u64,
     /// The number of this node's last own event.
     number: u64,
-    /// The Lamport time in the first [`EventClock`] that this node has received. If a process has no entry in `windows`
-    /// yet, this node refuses its events up to this time, because they may come from before this node joined.
+    /// The Lamport time in the first [`EventClock`] that this node has received. Events up to this time may be from
+    /// before this node joined. So this node refuses them if their process has no entry in `windows` yet.
     floor: Option<u64>,
-    /// The highest Lamport time of a delivered event whose window this node has since removed. If a process has no
-    /// window, this node refuses its events up to this time, because they may be repeats. This value is never higher
-    /// than `lamport`.
+    /// The highest `delivered` time of all windows that this node has removed. Events up to this Lamport time may be
+    /// duplicates. So this node refuses them if their process has no window. This value is never higher than `lamport`.
     forgotten: u64,
     /// The windows of each origin, at most [`MAX_PROCESSES`]. The oldest window comes first.
     windows: BTreeMap<NodeId, Vec<Window>>,
@@ -380,8 +379,8 @@ impl UserEvents {
         &mut windows[place]
     }
 
-    /// Stores the number of this node's last event, because the member `node` has just joined or restarted. The
-    /// member's new process gets only later events.
+    /// Notes that the member `node` has just joined or restarted. Stores the number of this node's last event, so that
+    /// the member's new process gets only later events.
     pub(super) fn on_came(&mut self, node: &NodeId) {
         if self.number == 0 {
             self.came_after.remove(node);
@@ -485,8 +484,8 @@ impl Swim {
         let window = events.window_or(&event.origin, new);
         window.mark(event.number);
         // Does not store a Lamport time that is too far ahead of this node's clock. When this node removes the window,
-        // `delivered` can become `forgotten`: the time up to which this node refuses the events of all processes
-        // without a window. A false high time would make it refuse all their events.
+        // it raises `forgotten` to the window's `delivered` time. Processes without a window must then send events with
+        // a time above `forgotten`. So a false high time would make this node refuse all their events.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }

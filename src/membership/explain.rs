@@ -61,8 +61,8 @@ pub struct Explanation {
     pub dead_at: Option<Instant>,
     /// The history of the current suspicion. If the member is not suspect now, the history of its last suspicion.
     pub case: Option<Case>,
-    /// The history of the last suspicion that ended in the member's death, not counting `case`. `None` if there is
-    /// none.
+    /// The history of the last suspicion before `case` that ended in the member's death. `None` if there is no such
+    /// suspicion.
     pub last_death: Option<Case>,
 }
 
@@ -194,7 +194,7 @@ impl Case {
     }
 }
 
-/// The latest case of each member, and the case before it that ended in the member's death.
+/// Stores up to two cases for each member: the latest case, and the last earlier case that ended in the member's death.
 #[derive(Debug, Default)]
 pub(super) struct Cases(BTreeMap<NodeId, (Case, Option<Case>)>);
 

@@ -40,7 +40,7 @@ pub(super) enum Belief {
 
 type Doubts = [Option<Instant>; Doubt::ALL.len()];
 
-/// Data that few members need.
+/// The fields that this node needs for only a few of the members.
 #[derive(Debug, Default)]
 pub(super) struct Rare {
     /// The statement by which an operator forced the member out. The statement takes effect when this node considers
@@ -51,11 +51,11 @@ pub(super) struct Rare {
     /// The time of the last *hasty* probe, which pings the member directly, through other members and over the
     /// connection, all at once.
     pub(super) hurried_at: Option<Instant>,
-    /// The time when this node last told the member about an accusation that this node does not believe. The member can
-    /// then prove that it is alive.
+    /// The time when this node last warned the member that another node accuses it. The member can then prove that it
+    /// is alive. This node sends a warning if it does not believe the accusation, or if the cluster is large.
     pub(super) warned_at: Option<Instant>,
-    /// The time when this node last told this member that a node which it accuses is already dead or has left. This
-    /// node uses the time to limit the rate of such corrections.
+    /// The time when this node last sent this member a correction. A correction says that a node which the member
+    /// accuses is already dead or has left. This node uses the time to limit the rate of corrections.
     pub(super) corrected_at: Option<Instant>,
     /// Another member whose record contains the same gossip address as this member's record.
     pub(super) contested_by: Option<NodeId>,
@@ -76,8 +76,8 @@ pub(super) struct Rare {
 /// restart of all other nodes, every entry of the member table has one.
 #[derive(Debug, Default)]
 pub(super) struct Past {
-    /// The process that the current process has replaced. If a newer record of the replaced process arrives, both
-    /// processes are probably running and use the same name.
+    /// The boot id of the member's previous process. If a record with this boot id arrives and is newer than the stored
+    /// record, the previous and the current process are probably both running under the same name.
     pub(super) superseded: Option<BootId>,
     pub(super) is_conflict_told: bool,
     /// An earlier process of the member, with which this node had a handshake. If a record of that process arrives
@@ -254,8 +254,8 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // Marks the process of the stored record as replaced, but only if the process of the incoming record is
-        // probably newer. That process can be the older one in two cases:
+        // Marks the stored process as replaced, but only if the incoming record is probably from a newer process. In
+        // two cases, the incoming record may be from an older process:
         //
         // - The incoming record says that the member has left. The last record of an old process can arrive late.
         // - This node had a handshake with the process of the stored record, but not with that of the incoming record.
@@ -365,7 +365,7 @@ impl Member {
 
     // ---- patience
 
-    /// Counts that this member has refuted a suspicion against itself.
+    /// Counts a refutation: this member was a suspect and has shown that it is alive.
     pub(super) fn note_refutation(&mut self, now: Instant, memory: Duration) {
         let rare = self.rare_mut();
         rare.refutations.add(now, memory, MAX_REFUTATIONS);

@@ -91,7 +91,7 @@ pub enum Body {
     /// Asks `target` to answer. The ping contains the target's name, because the target's address may now belong to
     /// another node. That other node does not answer.
     Ping {
-        /// The number that the answer repeats.
+        /// The sequence number. The answer contains the same number.
         seq: u32,
         /// The node that must answer.
         target: NodeId,
@@ -99,7 +99,7 @@ pub enum Body {
     /// Asks the receiver, called the *helper*, to ping `target` for the sender of this message. This is SWIM's indirect
     /// probe.
     PingReq {
-        /// The number that the answer repeats.
+        /// The sequence number. The answer contains the same number.
         seq: u32,
         /// The node that the helper must ping.
         target: NodeId,

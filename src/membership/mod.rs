@@ -128,8 +128,8 @@ pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
 /// suspicion to its minimum time: one member accuses the slow member, and two confirm the accusation.
 const DOUBT_ASKERS: usize = 3;
 
-/// In a large cluster, each member usually has connections to about this many others. Only they can notice on a
-/// connection that the member is slow.
+/// In a large cluster, each member usually has connections to about this many others. If the member is slow, only these
+/// peers can notice it on their connections.
 const WATCHERS: usize = 8;
 
 /// If this many consecutive probes get an answer only over QUIC, and none by gossip datagram,
@@ -169,9 +169,9 @@ pub struct Swim {
     sync_after_signing: Option<NodeId>,
     /// The time when this node last sent news to random members.
     gossiped_at: Option<Instant>,
-    /// The time when this node, in a large cluster, last learnt of a new member or of a member's new certificate.
-    /// Gossip has little room for certificates. So if the next such record comes soon after this time, `introduce` does
-    /// not gossip it, and the other members get it in a sync.
+    /// The time when this node last learnt of a record with a new certificate, such as that of a new member. Only large
+    /// clusters use this field. Gossip has little room for certificates. So if the next such record arrives soon after
+    /// this time, `introduce` does not gossip it. The other members then get it in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
@@ -314,8 +314,8 @@ impl Swim {
         self.on_record(now, record, Source::Member(from));
     }
 
-    /// Handles the entries that the member `from` has sent in a sync. An entry has a record, and the status of its
-    /// member in the view of `from`. The effect of an entry depends on this status:
+    /// Handles the entries that the member `from` has sent in a sync. An entry contains a member's record, and the
+    /// status that this member has in the table of `from`. The effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
     /// - Suspect or dead: this node begins or shortens a suspicion. But if the entry says "dead" and the member is new

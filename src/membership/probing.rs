@@ -298,8 +298,7 @@ impl Swim {
         if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        // Only `MAX_CHECKS` checks run at a time. So with more suspects, this check may have to wait longer for its
-        // turn.
+        // Only `MAX_CHECKS` checks run at a time. So the maximum delay of this check grows with the number of suspects.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
         let (soonest, latest) = (
             self.config.probe_timeout,
@@ -402,9 +401,9 @@ impl Swim {
         let seq = self.probes.next_seq();
         let interval = self.config.probe_interval;
         let longest = match self.is_probed_by_all(&target) {
-            // A node that seems slow itself normally waits longer for answers. But another member has already accused
-            // the target, so this node is not the reason for the silence, and does not wait longer. The probe lasts as
-            // long as the shortest suspicion.
+            // A node with a high health score normally waits longer for answers. But here another member has already
+            // accused the target, so the problem is not at this node. The probe therefore ignores the score, and lasts
+            // as long as the shortest suspicion.
             true => interval + self.slack(),
             false => self.scaled(interval),
         };
