@@ -77,7 +77,7 @@ const LEAVE_FANOUT: usize = 32;
 /// such records behind, so a restart is not mistaken for a conflict.
 pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 
-/// After a name conflict, this node waits for this time before it again signs a newer record than the other process.
+/// After a name conflict, this node waits for this time before it answers the other process with a newer record again.
 /// Without this pause, both processes would flood the cluster with newer and newer records.
 const RIVAL_PAUSE: Duration = Duration::from_secs(10);
 
@@ -127,8 +127,8 @@ impl Swim {
         self.want_above(incarnation);
     }
 
-    /// Asks the caller to sign `desired`, the next record of this node, with a version number above `incarnation`.
-    /// `incarnation` must not be lower than the version number of this node's current record.
+    /// Asks the caller to sign `desired`, the next record of this node. That record gets a higher incarnation than the
+    /// argument `incarnation`. The argument must not be lower than the incarnation of this node's current record.
     pub(super) fn want_above(&mut self, incarnation: u64) {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
@@ -567,8 +567,9 @@ impl Swim {
                 suspicion.is_hearsay = true;
             }
         }
-        // The sender reports the member as dead or left, so `condemn` shortens the suspicion. With `rules.own` off,
-        // `condemn` would declare the member dead at once, and a report in a sync is not enough for that.
+        // If the sender reports the member as dead or left, `condemn` shortens the suspicion. The call is skipped if
+        // the setting `rules.own` is off. `condemn` would then declare the member dead at once, and a report in a sync
+        // is not enough for that.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -265,9 +265,9 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already passed on another member's statement that `node` is dead. This node
-    /// sends its own statement that many times fewer. The result is capped so that [`MIN_TRANSMITS`] transmissions
-    /// remain, for the members that have missed the news.
+    /// Returns how many times this node has already passed on another member's statement that `node` is dead. These
+    /// transmissions count towards the limit for this node's own statement. The result is capped so that
+    /// [`MIN_TRANSMITS`] transmissions remain, for the members that have missed the news.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);

@@ -26,7 +26,7 @@ pub(super) enum Timer {
     RelayEnd(u32),
     /// Decide whether this suspect is dead, because the suspicion time is over.
     Suspicion(NodeId),
-    /// Probe this member before its turn in the probe order.
+    /// Probe this member now, outside the regular probe order.
     Check(NodeId),
     /// Probe the next member in the probe order.
     Probe,

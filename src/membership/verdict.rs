@@ -207,9 +207,9 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Passes the accusation on if a report of death has shortened the suspicion. A mere confirmation is
-                // passed on only with `rules.own` off. With it on, other members would not count a forwarded
-                // confirmation.
+                // Forwards the accusation if it is a report of death that has shortened the suspicion. An accusation
+                // that only confirms the suspicion is forwarded only if the setting `rules.own` is off. If the setting
+                // is on, members do not count forwarded confirmations.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -383,8 +383,9 @@ impl Swim {
     }
 
     /// Tells other members by gossip that this node suspects `node`. If the cluster is large and the port of `node` is
-    /// closed, this node says that `node` is dead instead. In a large cluster, members pass on only that statement, so
-    /// a mere suspicion would not reach them all. Each receiver still probes `node` and waits for a refutation.
+    /// closed, this node says that `node` is dead instead. In a large cluster, members pass on reports of death but no
+    /// suspicions, so a suspicion would not reach them all. Each receiver still probes `node` and waits for a
+    /// refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {
@@ -534,8 +535,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node may already have passed on another member's statement that `node` is dead. This
-        // node then sends its own statement that many times fewer.
+        // In a large cluster, this node may already have passed on another member's statement that `node` is dead.
+        // Those transmissions count towards the limit for this node's own statement.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

@@ -36,8 +36,8 @@ use crate::{
 };
 
 /// The maximum number of open connections to one peer. If two nodes dial each other at the same
-/// time, there are two connections. A dial of a configured address can add a third. At the limit,
-/// this node refuses further connections to the peer.
+/// time, there are two connections. A dial of a seed can add a third. At the limit, this node
+/// refuses further connections to the peer.
 pub(super) const MAX_LINKS: usize = 4;
 
 /// The maximum number of drained connections to one peer: connections that have been replaced, but
@@ -66,8 +66,8 @@ impl Mesh {
             connection <= last && now.saturating_duration_since(at) < DIAL_GRACE
         });
         if !dialled_by_lower && dials_crossed && peer.current.is_some() {
-            // This USE is out of date: the peer sent it first, and chose the current connection
-            // later. So this node does not follow it.
+            // This USE is out of date: the peer sent it before the USE for the current connection,
+            // but it arrived later. So this node does not follow it.
             self.drain(&node, connection);
             return;
         }
@@ -152,8 +152,8 @@ impl Mesh {
         })
     }
 
-    /// Adds a new connection to its peer. If this node has the lower id, this function also decides
-    /// which connection stays.
+    /// Stores a new connection as a link to its peer. If this node has the lower id, this function
+    /// also decides which connection stays.
     pub(super) fn take_in(
         &mut self,
         now: Instant,
@@ -178,9 +178,10 @@ impl Mesh {
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
             // The handshake shows a new process of the peer. Other connections that are still in
-            // their handshake may lead to an earlier process, and must not replace this one. So up
-            // to the id `met` (ids rise with time), `check` accepts only connections to the new
-            // process. The value of `met` depends on who dialled `connection`:
+            // their handshake may lead to an earlier process, and must not replace this one.
+            // Connection ids rise with time. So if a connection's id is at most `met`, `check`
+            // accepts it only if it leads to the new process. The value of `met` depends on who
+            // dialled `connection`:
             //
             // - The peer: the new process was already running when `connection` began. So only
             //   older connections can lead to an earlier process.
@@ -263,7 +264,7 @@ impl Mesh {
         });
     }
 
-    /// Stops new work on a connection, which ends when its work is done.
+    /// Drains a connection: it gets no new work, and ends when its current work is done.
     fn drain(&mut self, node: &NodeId, connection: ConnectionId) {
         self.peer_mut(node).links.retain(|link| *link != connection);
         self.up -= 1;
@@ -284,9 +285,9 @@ impl Mesh {
     /// Asks the caller to end a connection if this node is connected to more peers than
     /// `max_connections` allows.
     ///
-    /// Two nodes that dial each other have two connections for a moment, which count as one peer.
-    /// The caller may end neither of them until the nodes agree which one stays. So `drain` calls
-    /// this function again.
+    /// If two nodes dial each other, they have two connections for a moment, but the peer counts
+    /// only once. The caller must not end either connection until the nodes agree which one stays.
+    /// So `drain` calls this function again after that choice.
     fn make_room(&mut self) {
         if self.has_reached_limit(1) {
             self.actions.push_back(Action::MakeRoom);

@@ -14,10 +14,10 @@
 //! slots are reserved for members that are alive and have at most one failed dial. So thousands of
 //! dead members cannot delay these dials.
 //!
-//! **Dead but connected.** The list of members can call a connected peer dead, for example because
+//! **Dead but connected.** The member table can list a connected peer as dead, for example because
 //! its host was too busy to answer. This node does not dial the peer, but continues to ping it.
-//! When the peer answers a ping, the two nodes exchange their member lists. The peer then learns
-//! that it is considered dead, and proves that it is alive.
+//! When the peer answers a ping, this node starts a sync with it. The peer then learns that it is
+//! considered dead, and proves that it is alive.
 //!
 //! **Dials of connected peers.** This node also dials a connected peer in the cases below. The old
 //! connection stays until the new connection is up, because the dial can fail.
@@ -52,8 +52,8 @@ pub(super) const SOON: Duration = Duration::from_millis(200);
 /// The maximum pause before the first dial of a peer that has died or left.
 const GONE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The maximum pause between dials of a dead member. So when a network failure ends, the members
-/// that were separated soon connect again.
+/// The maximum pause between dials of a dead member. It is short, so that separated members connect
+/// again soon after a network failure ends.
 pub const DEAD_RETRY: Duration = Duration::from_secs(30);
 
 /// The maximum pause between dials of a member that left. Such a member may never come back, and a
@@ -77,7 +77,7 @@ const FAILING: u32 = 2;
 /// of failures. The pause then stays below a second.
 const FAILURES_WHILE_ASKED: u32 = 3;
 
-/// The maximum number of dials for applications that run at the same time. Each dial needs a
+/// The maximum number of concurrent dials that applications have asked for. Each dial needs a
 /// socket.
 const MAX_ASKED: usize = 256;
 
@@ -260,9 +260,9 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Limits the concurrent dials for applications to half of `max_connections`. If more dials
-        // finished together than that limit has room for, each new connection would push out
-        // another one before its first use.
+        // Limits the concurrent dials for applications to half of `max_connections`. If too many
+        // dials finished together, their connections would exceed `max_connections`. Each new
+        // connection would then push out another one that no application has used yet.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,

@@ -50,8 +50,8 @@ pub use seeds::{RESOLVE_TIMEOUT, SEED_INTERVAL};
 pub const MAX_SEEDS: usize = 256;
 
 /// In each pair of nodes, the node with the lower id dials first. The other node waits for this
-/// time, plus a random time of up to one third. If there is still no connection, the other node
-/// dials too.
+/// time, plus a random extra of up to a third of it. If there is still no connection, the other
+/// node dials too.
 const DIAL_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a connection must last to count as stable. Shorter connections count as failures, and
@@ -238,9 +238,9 @@ struct Link {
 pub struct PeerView {
     /// True if this node keeps a connection to the peer, also while no application needs it.
     pub is_kept: bool,
-    /// How often this node has dialled the peer since the end of their last stable connection.
-    /// After the end of a connection that lasted [`STABLE_AFTER`], this node soon dials the peer
-    /// again.
+    /// How many times this node has dialled the peer since their last stable connection ended. A
+    /// connection is stable if it lasted at least [`STABLE_AFTER`]. When a stable connection ends,
+    /// this node soon dials the peer again.
     pub dials: u64,
     /// Why the last connection or dial to the peer ended.
     pub last_error: Option<String>,
@@ -249,9 +249,9 @@ pub struct PeerView {
     pub next_dial: Option<Instant>,
 }
 
-/// Decides to which nodes one node connects. After each call that changes the state, call
-/// [`poll_action`](Self::poll_action) and [`poll_event`](Self::poll_event) until they return
-/// `None`. Call [`handle_timeout`](Self::handle_timeout) at the time that
+/// The state machine that decides to which nodes this node connects. After each call that changes
+/// the state, call [`poll_action`](Self::poll_action) and [`poll_event`](Self::poll_event) until
+/// they return `None`. Call [`handle_timeout`](Self::handle_timeout) at the time that
 /// [`poll_timeout`](Self::poll_timeout) returns.
 #[derive(Debug)]
 pub struct Mesh {
@@ -470,7 +470,7 @@ impl Mesh {
         self.peers.get(node)?.boot
     }
 
-    /// Returns the open connections to a node that can get new work.
+    /// Returns the links to `node`: the open connections that can get new work.
     pub fn links(&self, node: &NodeId) -> &[ConnectionId] {
         self.peers
             .get(node)

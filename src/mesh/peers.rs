@@ -86,23 +86,22 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// The highest connection id that may have begun before the peer's process `boot` started. (Ids
-    /// rise with time.) If a connection with this id or a lower one leads to another process of the
-    /// peer, that process may be the older one. So this node refuses the connection.
+    /// The id of the newest connection that may have begun before the peer's process `boot`
+    /// started. Ids rise with time. If a connection with this id or a lower one has a boot id other
+    /// than `boot`, it may lead to an earlier process. So this node refuses it.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
     /// processes use the same node id.
     pub(super) superseded: VecDeque<BootId>,
-    /// The open connections to the peer that can get new work. Normally, there is at most one.
-    /// While the peer chooses between several connections, the list contains all of them.
+    /// The links to the peer: the open connections that can get new work. Normally, there is at
+    /// most one. While the peer chooses between several connections, the list contains all of them.
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// Set when the peer chooses a connection that it has dialled itself, by sending the frame USE.
-    /// Contains the time when that frame arrived, and this node's highest connection id at that
-    /// time. `Mesh::handle_used` needs both to recognise an outdated USE that arrives out of order
-    /// on another connection.
+    /// The time of the peer's last USE frame for a connection that the peer has dialled, and this
+    /// node's highest connection id at that time. `Mesh::handle_used` needs both to recognise an
+    /// outdated USE that arrives out of order on another connection.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. This is the
@@ -111,7 +110,7 @@ pub(super) struct Contact {
     /// The connected node that now uses this peer's address. This node sets the field when it dials
     /// the peer and another node answers.
     pub(super) taken_by: Option<NodeId>,
-    /// How often this node has dialled the peer since the end of their last stable connection. A
+    /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
     pub(super) dials: u64,
     pub(super) last_error: Option<String>,
@@ -183,9 +182,9 @@ impl Mesh {
         peer.has_given_way &= !is_news;
         peer.addr = Some(addr);
         peer.recorded_boot = Some(boot);
-        // `verify` requests a dial although the peer is connected. A request from before the member
-        // came back is out of date. A new one is needed if a connection may lead to the member's
-        // old process or old address.
+        // `verify` makes this node dial the peer although it is connected. If the member has come
+        // back, the old value is out of date. The flag is set if a connection may lead to the
+        // member's old process or old address.
         peer.verify &= !came_back;
         peer.verify |= !peer.links.is_empty() && (restarted || (moved && is_dialled_here));
         if came_back || restarted {
@@ -233,9 +232,9 @@ impl Mesh {
         self.schedule(now, node, Pace::Backoff);
     }
 
-    /// Handles a member that has become alive, or is no longer alive. That can change which other
-    /// members are near, and so to which ones this node must stay connected. So this function plans
-    /// the dials of those members again.
+    /// Handles a member that has become alive, or is no longer alive. This can change which members
+    /// are near. This node must stay connected to its near members, so this function plans the
+    /// dials of the affected members again.
     fn on_population(&mut self, now: Instant, node: &NodeId, is_alive: bool) {
         let was_small = self.is_small();
         let mut affected = Vec::new();
@@ -273,7 +272,7 @@ impl Mesh {
     }
 
     /// Handles the answer of a connected peer to a health ping. Returns `true` if the caller must
-    /// exchange member lists with the peer, because the peer is considered dead but answers.
+    /// start a sync with the peer, because the peer is considered dead but answers.
     pub fn handle_answered(&mut self, now: Instant, node: &NodeId) -> bool {
         let peer = self.peers.get_mut(node);
         let Some(peer) = peer.filter(|peer| peer.kind == PeerKind::Gone && !peer.has_left) else {

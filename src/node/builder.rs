@@ -43,7 +43,7 @@ use crate::{
     wire::record::{MAX_TAG_BYTES, PROTOCOL_VERSIONS, Record, fitting_apps, tag_bytes},
 };
 
-/// The maximum number of calls from other threads that wait for the reactor. A small number is enough, because each
+/// The maximum number of calls that other threads can queue for the reactor. A small number is enough, because each
 /// thread sends one call and then waits for the result.
 const COMMAND_CAPACITY: usize = 64;
 
@@ -111,7 +111,8 @@ pub struct Builder {
 #[derive(Debug)]
 struct Unstarted {
     home: Arc<Home>,
-    /// True after the node has started. From then on, the node ends the applications, and `drop` does nothing.
+    /// True after the node has started. The node is then responsible for ending the applications, and `drop` does
+    /// nothing.
     is_started: bool,
 }
 
@@ -270,8 +271,8 @@ impl Builder {
     }
 
     /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait for this
-    /// time. All nodes of the cluster need the same time, from 0.5 s to 10 min. Default: 10 s, and 2 s with
-    /// [`Profile::Local`].
+    /// time. All nodes of the cluster must use the same value, which can be from 0.5 s to 10 min. Default: 10 s, and 2
+    /// s with [`Profile::Local`].
     pub fn lease_time(mut self, time: Duration) -> Self {
         self.lease_time = Some(time);
         self

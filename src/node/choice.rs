@@ -51,8 +51,8 @@ impl Node {
     /// The owners change only when a member comes, dies or leaves
     /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
     /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
-    /// such an event, this function already returns the new owners. A node that has just started knows only itself, so
-    /// first wait for [`Ready::Started`](crate::Ready::Started) or with [`wait_for`](Self::wait_for).
+    /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
+    /// first wait for [`Ready::Started`](crate::Ready::Started), or call [`wait_for`](Self::wait_for).
     ///
     /// ```
     /// # use std::time::Duration;

@@ -175,8 +175,8 @@ impl Node {
         peers.collect()
     }
 
-    /// Returns all connections. A member without a connection also has a row, unless it has left the cluster or this
-    /// node connects to it only on demand.
+    /// Returns all connections. The list also has an entry for each member without a connection, unless the member has
+    /// left the cluster or this node connects to it only on demand.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
         self.handle.shared.connections()
     }

@@ -135,7 +135,7 @@ impl Handle {
         connections(soon);
         if self.shared.home.await_idle(last) {
             // This node may have been handling a request to itself, and that handler may have sent something to a peer
-            // since the first wait. So waits for the connections once more.
+            // since the first wait. So this function waits for the connections once more.
             connections(Instant::now() + spare);
         }
     }
