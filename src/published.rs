@@ -234,8 +234,8 @@ impl Snapshot {
         *connection.counted.lock() = totals.admit(peer);
     }
 
-    /// Removes the traffic counters of a member that this node has forgotten, and adds their values to the counters
-    /// that all peers without their own share. Does nothing while the member is still connected.
+    /// Removes the traffic counters of a member that this node has forgotten, and adds their values to the shared
+    /// counters (`Totals::others`). Does nothing while the member is still connected.
     pub(crate) fn dismiss(&self, peer: &NodeId) {
         if !self.peers.read().contains_key(peer) {
             self.totals.lock().dismiss(peer);
@@ -566,8 +566,8 @@ impl Snapshot {
         self.wait_until(reached, || self.missing(ready), timeout)
     }
 
-    /// Returns true if more than half of all nodes are alive. Nodes that have left do not count. Nodes that this node
-    /// only remembers from its state directory count as not alive.
+    /// Returns true if more than half of all nodes are alive. Nodes that have left are not part of the total. Nodes
+    /// that this node knows only from its state directory are part of the total, but do not count as alive.
     pub(crate) fn has_majority(&self) -> bool {
         let is_joining = self.stage() == Stage::Joining;
         let rows = self.rows();
@@ -611,7 +611,8 @@ impl Snapshot {
         self.wait_until(reached, missing, timeout)
     }
 
-    /// Waits until `reached` returns a value. After the time-out, `missing` tells the reasons.
+    /// Waits until `reached` returns a value. If the time-out passes first, the error contains the reasons that
+    /// `missing` returns.
     fn wait_until<T>(
         &self,
         reached: impl Fn() -> Option<T>,

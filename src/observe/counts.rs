@@ -1,8 +1,8 @@
 //! The counters and measured times of a node.
 //!
 //! Only the first [`MAX_APPS_COUNTED`] application names have their own counters. All other names share the counters of
-//! the name [`OTHERS`]. So do names that a peer sends but that are not registered here. Otherwise, a peer could fill
-//! the memory with invented names.
+//! the name [`OTHERS`]. If a peer sends data to an application that is not registered here, that data also counts under
+//! `OTHERS`. Otherwise, a peer could fill the memory with invented names.
 //!
 //! If an application is closed and registered again, its counters continue. So no counter ever decreases.
 
@@ -241,8 +241,8 @@ pub struct GossipFigures {
     /// - `failed`: there was no answer in time.
     /// - `abandoned`: the probe ended without a result, for example because the member left.
     pub probes: BTreeMap<&'static str, u64>,
-    /// The round-trip times of the probes, with which this node checks whether a member is alive. Probes without an
-    /// answer do not count.
+    /// The round-trip times of the probes. A probe checks whether a member is alive. Probes without an answer do not
+    /// count.
     pub probe_times: Durations,
     /// The number of times that this node began to suspect a member.
     pub suspicions: u64,
@@ -277,9 +277,9 @@ pub struct QueueFigures {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionFigures {
-    /// The number of established connections that this node has dialled.
+    /// The number of connections that this node has dialled and established since its start.
     pub opened_dialed: u64,
-    /// The number of established connections that peers have dialled.
+    /// The number of connections that peers have dialled and established since this node's start.
     pub opened_accepted: u64,
     /// The number of established connections that have ended, for each reason. The key is one word for the reason.
     pub closed: BTreeMap<&'static str, u64>,

@@ -105,7 +105,7 @@ pub struct MemberInfo {
     pub is_self: bool,
     /// True if this node is connected to the member.
     pub connected: bool,
-    /// The average of the latest round-trip times to the member. `None` if this node is not connected to the member.
+    /// The smoothed round-trip time to the member. `None` if this node is not connected to the member.
     pub rtt: Option<Duration>,
     /// True if the cluster has more members than [`max_connections`](crate::Builder::max_connections), and this node
     /// connects to the member only when an application needs that.
@@ -137,7 +137,7 @@ pub struct ConnectionInfo {
     pub state: ConnectionState,
     /// The address of the peer.
     pub addr: SocketAddr,
-    /// The average of the latest round-trip times.
+    /// The smoothed round-trip time, a moving average that QUIC calculates.
     pub rtt: Option<Duration>,
     /// The shortest round-trip time so far.
     pub min_rtt: Option<Duration>,
@@ -266,7 +266,7 @@ pub struct PeerInfo {
     pub addr: SocketAddr,
     /// The node that opened the connection.
     pub side: Side,
-    /// The average of the latest round-trip times.
+    /// The smoothed round-trip time, a moving average that QUIC calculates.
     pub rtt: Option<Duration>,
 }
 
@@ -318,8 +318,8 @@ pub struct RefusedCounts {
     /// because it did not know the certificate. The node used only the addresses in these records, to connect to the
     /// members.
     pub unproven_records: u64,
-    /// Signed statements that remove a dead member from the cluster. This node refused them, because the signature was
-    /// invalid or too many statements arrived.
+    /// Forced leaves that this node refused, because the signature was invalid or too many of them arrived. A forced
+    /// leave is a signed statement that removes a dead member from the cluster.
     pub statements: u64,
     /// Application events that were malformed or had an invalid signature.
     pub events: u64,
@@ -346,10 +346,11 @@ pub struct RefusedCounts {
     /// version number as the stored record, but different content. After a restart of a member, this field also counts
     /// records of the member's old process.
     pub conflicting: u64,
-    /// Messages about a member whose incarnation (the version number of the member's record) differs from the one that
-    /// this node has. Usually, the network has delayed the message, and this node already has a newer record.
+    /// Messages that name a different incarnation of a member than this node has stored. The incarnation is the
+    /// version number of the member's record. Usually, the network has delayed the message, and this node already has a
+    /// newer record.
     pub stale: u64,
-    /// Probes check whether a member is alive. This number counts answers without a matching probe of this node. It
+    /// Probes check whether a member is alive. This number counts answers that match none of this node's probes. It
     /// also counts probes that were meant for another node.
     pub stray: u64,
 }
@@ -367,9 +368,9 @@ pub struct EventCounts {
     pub received: u64,
     /// Copies of events and queries that this node had already received.
     pub copies: u64,
-    /// Events and queries spread by gossip: each node forwards each of them several times. This number counts those
-    /// that this node dropped before it had forwarded them often enough. Either the gossip queue was full, or the event
-    /// was too large for a datagram. Usually no event is lost, because other nodes pass it on too.
+    /// Events and queries that this node dropped before it had forwarded them often enough. Normally, each node
+    /// forwards each of them several times by gossip. A node drops one if its gossip queue is full, or if the event is
+    /// too large for a datagram. Usually no event is lost, because other nodes pass it on too.
     pub dropped: u64,
     /// Queries that this node did not answer. Either too many queries were waiting, or the time-out had passed.
     pub unanswered: u64,

@@ -23,8 +23,8 @@ pub(crate) enum Source {
     #[default]
     Settings,
     Routes {
-        /// The address comes from the host's routing table. True if this node has reached a peer from it; false while
-        /// it is only a guess.
+        /// The address comes from the host's routing table. This field is true if this node has reached a peer from
+        /// that address. It is false while the address is only a guess.
         is_settled: bool,
     },
     Name {
@@ -39,7 +39,8 @@ pub(crate) enum Source {
 #[derive(Debug, Default)]
 pub(crate) struct Advertised {
     pub(crate) source: Source,
-    /// True if the settings fix the advertised gossip address. Otherwise, its IP address follows the QUIC address.
+    /// True if the settings contain a fixed gossip address to advertise. Otherwise, the gossip address has the same IP
+    /// address as the advertised QUIC address, and changes with it.
     pub(crate) is_gossip_fixed: bool,
 }
 

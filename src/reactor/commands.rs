@@ -184,8 +184,8 @@ impl Reactor {
         let is_same = identity.fingerprint() == self.identity.fingerprint();
         self.identity = identity;
         if is_same {
-            // The certificate is the same, so the peers need no news. Only the certificate authority that this node
-            // trusts can have changed.
+            // The certificate is the same, so this node need not tell its peers. The only possible change is which
+            // certificate authority this node trusts.
             return;
         }
         self.cluster.swim.renew_record();

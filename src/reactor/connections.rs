@@ -161,8 +161,8 @@ impl Reactor {
             count: 1,
         });
         let is_alarming = matches!(reason.kind(), "tls" | "identity" | "denied");
-        // Logs no warning if this node has dialled the last address of a dead or former member. Another node may use
-        // the address now, so a wrong certificate is normal there.
+        // Logs no warning if this node has dialled the last known address of a dead or former member. Another node may
+        // use the address now, so a wrong certificate is normal there.
         if is_alarming && !self.cluster.mesh.is_long_shot(connection) {
             self.identity_line(now, addr, side, reason);
         }

@@ -26,8 +26,8 @@ pub struct Explanation {
     pub membership: membership::Explanation,
     /// The current state of the connection to the member.
     pub connection: ConnectionInfo,
-    /// True if this node connects to the member only when an application needs that. Then a connection that is down is
-    /// no fault.
+    /// True if this node connects to the member only when an application needs the connection. It is then normal that
+    /// the connection is down.
     pub on_demand: bool,
     /// The state of the connection when this node most recently began to suspect the member.
     pub when_suspected: Option<Moment>,

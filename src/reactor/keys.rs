@@ -34,9 +34,9 @@ const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// In one second, peers can change this node's set of gossip keys at most eight times.
 ///
-/// The generation of a key is the number of the rotation that created it. A malicious member could raise the generation
-/// to its maximum, so that no further rotation is possible. With this limit, the attack takes seventeen years. Honest
-/// members stay far below the limit.
+/// Each key has a generation number, which each rotation raises by one. With one change after another, a malicious
+/// member could raise the generation to its maximum. No further rotation would then be possible. With this rate limit,
+/// the attack takes seventeen years. Honest members stay far below the limit.
 const RING_CHANGES: Limit = ("ring change", Duration::from_secs(1), 8);
 
 /// If a peer sends different gossip keys, this node answers with its own keys. In one second, it sends at most 64 such
@@ -238,8 +238,8 @@ impl Reactor {
         });
     }
 
-    /// Rotates the gossip key if the rotation that was scheduled after the denial of a certificate is due. Makes no key
-    /// if this node already has a key that the denied nodes do not know.
+    /// After the denial of a certificate, this node schedules a rotation of the gossip key. This function carries out
+    /// the rotation if it is due. It makes no key if this node already has one that the denied nodes do not know.
     pub(super) fn rekey_if_due(&mut self, now: Instant) {
         let Some(rekey) = self.rekey.take_if(|rekey| rekey.at <= now) else {
             return;

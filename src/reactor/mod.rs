@@ -81,8 +81,11 @@ const REFUSAL_LINES: Limit = ("refusal", Duration::from_secs(60), 1_024);
 /// Limits the warning that two running processes use the same node id: at most one in a minute for each id.
 const SUPERSEDED_LINES: Limit = ("superseded", Duration::from_secs(60), 1_024);
 
-/// A rate limit for `Reactor::is_rare`: the name of the action, the pause before the action may be repeated for the
-/// same key (such as a node or an address), and the maximum number of keys within such a pause.
+/// A rate limit for `Reactor::is_rare`. The three fields are:
+///
+/// - The name of the action.
+/// - How long the action must pause before it is repeated for the same key, such as a node or an address.
+/// - For how many different keys the action may be done within that time.
 type Limit = (&'static str, Duration, usize);
 
 pub(crate) struct Reactor {
@@ -106,14 +109,14 @@ pub(crate) struct Reactor {
     syncs: BTreeMap<SyncKey, Incoming>,
     /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
     overloading: BTreeSet<ConnectionId>,
-    /// The rate-limited actions that this node has done lately, by name and key, each with the end of its pause; see
-    /// [`is_rare`](Self::is_rare).
+    /// The rate-limited actions that this node has done lately; see [`is_rare`](Self::is_rare). Maps the name of an
+    /// action and its rate-limit key to the time from which the action may be repeated.
     lately: BTreeMap<(&'static str, String), Instant>,
     /// In a large cluster, this node's record lists the names of its applications. This field is the version of the
     /// application registry from which the names were last copied. 0 forces a new copy.
     told_apps: u64,
-    /// Counts the keyrings that peers have sent. The count serves as a unique rate-limit key for `is_rare`, so that the
-    /// limit applies to the total number of keyrings and not to each peer.
+    /// Counts the keyrings that peers have sent. `is_rare` gets this count as its rate-limit key, so each keyring has a
+    /// different one. The limit thus applies to the keyrings of all peers together, and not to each peer.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while

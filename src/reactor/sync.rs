@@ -1,5 +1,5 @@
-//! Sends and receives syncs. In a *sync*, a node asks a peer for all members that it does not know. The question and
-//! the answer are both called a *member list* here.
+//! Sends and receives syncs. In a *sync*, a node asks a peer for the member records that the node lacks. The question
+//! and the answer are both called a *member list* here.
 
 use std::time::Instant;
 
@@ -45,7 +45,7 @@ pub(super) struct Incoming {
     /// member. They are verified at the end of the list, because a later entry can contain the certificate of the
     /// signer.
     forced: Vec<membership::ForcedLeave>,
-    /// If this list is a question: the records that the peer already has, which the answer leaves out.
+    /// The records that the peer already has. Only a question lists them. This node leaves them out of its answer.
     known: Known,
 }
 

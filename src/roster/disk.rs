@@ -54,7 +54,7 @@ const ROSTER: &str = "roster";
 const TEMPORARY: &str = "roster.tmp";
 const LOCK: &str = "lock";
 
-/// The flag with which the system refuses to open a symbolic link.
+/// `O_NOFOLLOW`: with this flag, `open` fails if the file is a symbolic link.
 const NO_LINKS: i32 = OFlags::NOFOLLOW.bits().cast_signed();
 
 /// How long the writer thread waits before it repeats a failed write. If a newer copy of the roster
@@ -68,7 +68,7 @@ pub(crate) struct StateDir {
     _lock: File,
 }
 
-/// The number of successful and failed writes after the start of the node.
+/// The numbers of successful and of failed writes since the start of the node.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) saved: AtomicU64,

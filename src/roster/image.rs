@@ -27,9 +27,8 @@ use crate::{
 /// The maximum number of members in a file. The module `membership` has the same limit by default.
 pub const MAX_ENTRIES: usize = 16_384;
 
-/// The maximum size of a frame in bytes. A frame contains a record, its signature, and a
-/// certificate, which the module `trust` accepts only up to 2 KiB. The remaining space is for
-/// fields of later versions.
+/// The maximum size of a frame in bytes. A frame contains a record, its signature, and a certificate. The module
+/// `trust` accepts certificates of at most 2 KiB. The remaining space is for fields of later versions.
 const MAX_FRAME_BYTES: usize = 4_096;
 
 /// The size in bytes of a roster file with the most members and the largest frames. The node

@@ -77,7 +77,7 @@ pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     let mut error = "the name has no records".to_owned();
     for (host, port) in targets {
         // `host` ends with a dot. If the look-up fails, this code tries the host again without the dot. The second
-        // attempt finds IP addresses and names in `/etc/hosts`, which have no final dot.
+        // attempt succeeds if the host is an IP address or a name in `/etc/hosts`, because neither has a final dot.
         let found = (host.as_str(), port).to_socket_addrs();
         match found.or_else(|_| (trimmed(&host), port).to_socket_addrs()) {
             Ok(found) => addrs.extend(found),
@@ -157,8 +157,8 @@ fn targets(
     Err(error)
 }
 
-/// A name server's final answer about one name, after which no other server is asked: the hosts with their ports, or
-/// why there are none.
+/// A name server's final answer about one name. It contains the hosts with their ports, or the reason why there are
+/// none. After a final answer, this module asks no other server about that name.
 type Answer = Result<Vec<(String, u16)>, String>;
 
 fn ask(server: SocketAddr, name: &str, with_edns: bool, patience: Duration) -> io::Result<Answer> {
