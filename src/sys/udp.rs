@@ -88,7 +88,7 @@ pub struct Offload {
 }
 
 impl Offload {
-    /// All features that the system supports.
+    /// Turns all features on. A node still uses only those that the system supports.
     pub const ALL: Self = Self {
         gso: true,
         gro: true,
@@ -148,8 +148,8 @@ impl BoundSocket {
         self.socket.send_to(bytes, as_seen_from(self.addr, peer))
     }
 
-    /// Sends `bytes` to `peer`. `asked` is the address of this host to which the peer has sent, and becomes the source
-    /// address of the answer.
+    /// Sends `bytes` to `peer`. `asked` is the local address at which the peer's datagram arrived. It becomes the
+    /// source address of the answer.
     pub(crate) fn answer(
         &self,
         bytes: &[u8],
@@ -244,8 +244,8 @@ pub(crate) fn dial(peer: SocketAddr) -> io::Result<UdpSocket> {
     connected(open(any_like(peer), false)?, peer)
 }
 
-/// Opens the socket for an accepted connection on the listener's port. `asked` is the address of this host to which the
-/// peer has sent.
+/// Opens the socket for an accepted connection on the listener's port. `asked` is the local address at which the peer's
+/// datagram arrived.
 pub(crate) fn accept(
     listener: SocketAddr,
     peer: SocketAddr,

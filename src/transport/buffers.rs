@@ -37,9 +37,9 @@ pub(super) fn take() -> Buffer {
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
-/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Otherwise, much of
-/// the buffer would be wasted, and a connection's memory limit would miss the waste, because it counts only the length
-/// of `bytes`.
+/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Smaller data would
+/// waste much of the buffer. A connection's memory limit would not cover the wasted part, because the limit counts only
+/// the length of `bytes`.
 pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < RECEIVE_BYTES / 8 * 7 || bytes.len() > RECEIVE_BYTES {
         return Bytes::copy_from_slice(bytes);

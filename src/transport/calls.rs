@@ -46,10 +46,10 @@ pub(crate) enum Untaken<E> {
     Failed(E),
 }
 
-/// The result of a call that puts messages or streams on a connection.
+/// The result of a call that sends a message or opens a stream.
 type Sent<T> = Result<T, Untaken<SendErrorKind>>;
 
-/// The result of a call that puts requests on a connection.
+/// The result of a call that sends a request.
 type Requested<T> = Result<T, Untaken<RequestError>>;
 
 impl<E> From<E> for Untaken<E> {
@@ -188,9 +188,9 @@ impl Connection {
         })
     }
 
-    /// Lets a node that stops finish its work on this connection. Waits until both nodes have answered all requests,
-    /// and the peer has acknowledged all messages and all streams that this node has finished. Ignores requests that
-    /// this node sends after the call. Returns at `deadline` at the latest.
+    /// Waits until the work on this connection is finished, for a graceful shutdown of the node. The work is finished
+    /// when both nodes have answered all requests, and the peer has acknowledged all messages and all streams that this
+    /// node has finished. Ignores requests that this node sends after the call. Returns at `deadline` at the latest.
     ///
     /// `soon` is a first, shorter time limit. After it, the function no longer waits for acknowledgements of messages,
     /// because the peer's application may never read them. It still waits for those of the finished streams. Whether it
@@ -273,10 +273,10 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages because it did not have the application, but may have it by
-                // now. This caller waits on `slot` for the outcome, and so would learn of a new refusal. So this
-                // message is sent anyway. The `untold` refused messages, of which no sender has been told yet, are
-                // recorded as lost, for `flush` to report.
+                // The peer has refused earlier messages because it did not have the application. But it may have the
+                // application by now, and this caller would learn of a new refusal through `slot`. So this message is
+                // sent anyway. `untold` is the number of refused messages that no sender has been told about. They are
+                // counted as lost, so that `flush` reports them.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -488,7 +488,7 @@ impl Connection {
 
     // ---- streams and datagrams
 
-    /// Opens a stream on which the application sends and receives its own bytes.
+    /// Opens a raw stream, on which the application sends and receives plain bytes.
     pub(crate) fn open_stream(&self, app: &Arc<str>, deadline: Instant) -> Sent<RawPipe> {
         let (id, mut state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             let (peer, max) = (self.peer_name(), MAX_RAW_STREAMS);
@@ -623,8 +623,8 @@ impl Connection {
 
 /// A request whose reply the application has not read yet.
 pub(crate) struct SentRequest {
-    /// A weak reference is enough: when the connection ends, it stores an error in `slot`, so the outcome is known
-    /// without the connection.
+    /// A weak reference is enough. A connection that ends stores an error in `slot`, so the caller can read the outcome
+    /// after the connection is gone.
     connection: Weak<Connection>,
     peer: NodeId,
     id: u64,

@@ -72,7 +72,7 @@ pub(crate) enum Counted {
     /// No counters, because the handshake is not complete.
     #[default]
     Not,
-    /// The counters of the peer.
+    /// This node's separate counters for the peer.
     Peer,
     /// The counters that peers share if too many other peers already have counters of their own.
     Others,
@@ -140,8 +140,8 @@ pub(super) struct State {
     pub(super) is_broken: bool,
     /// The datagram with this node's CONNECTION_CLOSE, kept so that the timer can repeat it. Empty until it is sent.
     pub(super) farewell: Vec<u8>,
-    /// How often the timer has checked the connection since its end. The number decides whether the timer repeats
-    /// `farewell`. `None` until the callers and the reactor have been told of the end.
+    /// How many times the timer has checked the connection since the connection ended. The number decides whether the
+    /// timer repeats `farewell`. `None` until the callers and the reactor have been told of the end.
     pub(super) looks_after_end: Option<usize>,
 }
 

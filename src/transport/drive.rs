@@ -383,9 +383,9 @@ impl Connection {
         });
     }
 
-    /// If a thread waits for room in the outbox to write on a stream, moves data from the outbox to QUIC now, not only
-    /// at the end of the turn. The waiting thread may be the current one. If it learnt of the free room only later, it
-    /// would block in a receive although it could write.
+    /// Moves data from the outbox to QUIC before the end of the turn, if a thread waits for room in the outbox to write
+    /// on a stream. That thread may be the current one. Without this early move, it would block in a receive although
+    /// it could write.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);

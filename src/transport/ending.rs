@@ -21,8 +21,8 @@ use crate::{observe::counts::DropReason, sys::udp, wire::close::CloseReason};
 /// The timer's thread waits at most this long for room in the reactor's queue.
 const GONE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The datagram with CONNECTION_CLOSE can be lost, and the peer never acknowledges it. So this node sends it again
-/// after each of these pauses.
+/// The datagram with CONNECTION_CLOSE can be lost. This node would not notice, because QUIC does not acknowledge that
+/// frame. So this node sends the datagram again after each of these pauses.
 const CLOSE_REPEATS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(60)];
 
 impl Connection {
@@ -64,7 +64,7 @@ impl Connection {
         });
     }
 
-    /// Counts the messages that the peer has not acknowledged as lost, and returns their number.
+    /// Counts all unacknowledged messages as lost, and returns their number.
     fn count_losses(&self, state: &State) -> u64 {
         let outbox = &state.session.outbox;
         let (all, of_apps) = (outbox.unacknowledged(), outbox.unacknowledged_by_app());

@@ -252,8 +252,7 @@ impl Endpoint {
             .map_err(refused)
     }
 
-    /// Creates a connection and gives it to a worker thread. This thread first handles the commands
-    /// in `first`.
+    /// Creates a connection and gives it to a worker. The worker begins with the commands in `first`.
     fn start(
         &mut self,
         start: Start,

@@ -1,4 +1,4 @@
-//! A stream on which an application sends and receives its own bytes.
+//! A raw stream, on which an application sends and receives plain bytes.
 //!
 //! When an application writes, its bytes go into the connection's outbox. If the outbox has no
 //! room, the application waits. QUIC stores received bytes until the application reads them. If too
@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// This node's end of a stream on which applications exchange their own bytes.
+/// This node's end of a raw stream, on which applications exchange plain bytes.
 ///
 /// An application can keep a stream for longer than its node runs. So the reference to the connection is weak.
 /// Otherwise, the connection's socket would still occupy the node's port.

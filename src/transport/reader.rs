@@ -43,7 +43,7 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// The number of coming turns in which the reader assumes that the socket is empty after a small receive. This
+    /// For this many more turns, the reader assumes that the socket is empty after a receive of only a few bytes. This
     /// saves a system call in each of these turns.
     pub(super) trusted_turns: u32,
 }

@@ -67,9 +67,9 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// Two of quiche's counters, (received packets, probe timeouts), as they were when `note_silence` last saw that a
-    /// new packet had arrived. All later probe timeouts happened while the peer was silent. Once the reactor has been
-    /// told of the silence, the second value is `usize::MAX`, which prevents a second report.
+    /// A copy of two of quiche's counters: received packets and probe timeouts. `note_silence` updates the copy when it
+    /// sees that a new packet has arrived. So all later probe timeouts happened while the peer was silent. Once the
+    /// reactor has been told of the silence, the second value is `usize::MAX`, which prevents a second report.
     silence: (usize, usize),
 }
 
@@ -156,10 +156,10 @@ impl Session {
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // The next ping is due `own` after this node's last ping. It is due earlier if the peer has been silent for
-        // `quiet`, but never less than `interval` after the last ping. `own` and `quiet` differ between the two nodes,
-        // so that they do not ping at the same moment. One ping is enough, because the ping and its answer show each
-        // node that the other node is alive.
+        // `own` and `quiet` are durations. The next ping is due when `own` has passed since this node's last ping. It
+        // is due earlier if the peer has been silent for the duration `quiet`. But at least `interval` must pass after
+        // the last ping. `own` and `quiet` differ between the two nodes, so that the nodes do not ping at the same
+        // moment. One ping is enough, because the ping and its answer show each node that the other node is alive.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
@@ -191,8 +191,8 @@ impl Session {
         }
     }
 
-    /// Sends a regular health ping. Counts a miss if an earlier ping has no answer yet, unless an application has asked
-    /// for that ping.
+    /// Sends a regular health ping. Counts a miss if an earlier ping has no answer yet. Pings that an application has
+    /// asked for do not count as misses.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
         let mut pings = self.health.pings.values();

@@ -39,8 +39,8 @@ const MAX_SYNC_FRAMES: usize = 20_000;
 /// this node closes the connection.
 const MAX_PARTIAL_UNITS: usize = 4;
 
-/// The maximum number of threads that may read one stream at the same time. An application that uses more
-/// than one or two threads probably has a mistake.
+/// The maximum number of threads that may read one stream at the same time. An application that uses more than one or
+/// two threads probably has a bug.
 const MAX_READERS: usize = 16;
 
 /// One stream on which the peer sends data.

@@ -60,7 +60,7 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 /// this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
-/// If the peer does not answer the handshake in time, QUIC sends at most this many datagrams again.
+/// If the peer does not answer the handshake in time, QUIC retransmits at most this many datagrams.
 const HANDSHAKE_PROBES: usize = 2;
 
 /// [`Config::max_packets`] is measured in packets of this size. A smaller packet counts as a fraction of one.
@@ -96,8 +96,8 @@ pub(super) trait Host {
     fn reactor_age(&self) -> Duration;
     /// Returns the time between two health pings. This time is longer if the node has many peers.
     fn ping_interval(&self) -> Duration;
-    /// Returns the version of this node's list of applications, and their names. Returns `None` if the version is still
-    /// `known`.
+    /// Returns the version of this node's list of applications, and the names in that list. Returns `None` if the
+    /// version still equals the argument `known`.
     fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)>;
     /// Stores the names of the peer's applications.
     fn take_apps(&mut self, names: Vec<String>);
@@ -117,7 +117,7 @@ pub(super) trait Host {
     fn take_stream(&mut self, app: &str, id: u64) -> bool;
 }
 
-/// The answer of an application that was offered a message or a request.
+/// The result of offering a message or a request to an application.
 pub(super) enum Taken {
     Yes,
     /// The application has no room now. The caller must offer these bytes again later.
@@ -316,8 +316,8 @@ impl Session {
         let Some(&first) = datagram.first() else {
             return true;
         };
-        // Finds the id of the connection in the packet. In a short header, the id follows the first byte. In
-        // a long header, the version and the length of the id come first (RFC 9000 §17).
+        // Finds the packet's destination connection id. In a short header, the id follows the first byte. In a long
+        // header, the version and the length of the id come first (RFC 9000 §17).
         let id = if first & 0x80 == 0 {
             datagram.get(1..=ID_BYTES)
         } else {
@@ -419,8 +419,7 @@ impl Session {
         all.len()
     }
 
-    /// Processes the data that has arrived. Does not run the code of applications, because the caller does
-    /// this later.
+    /// Processes the data that has arrived. Runs no application code, because the caller runs that code later.
     pub(super) fn proceed(&mut self, turn: &mut Turn<'_>) {
         let stats = self.quic.stats();
         let wear = wear_of(&stats);
@@ -479,7 +478,7 @@ impl Session {
             return;
         }
         self.quic.on_timeout();
-        // QUIC may need several packets to repeat all lost data.
+        // QUIC may need several packets to retransmit all lost data.
         self.pace.expect_more(now);
         self.pace.must_send = true;
         self.note_silence();
@@ -544,8 +543,8 @@ impl Session {
         streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
     }
 
-    /// Handles a key that has encrypted `wear` packets, out of the `max_packets` that it may encrypt. Below that limit,
-    /// asks the reactor for a new connection, which has new keys. At the limit, closes this connection.
+    /// Enforces the limit `max_packets` for a key that has encrypted `wear` packets so far. Below the limit, asks the
+    /// reactor for a new connection, which has new keys. At the limit, closes this connection.
     ///
     /// A connection without raw streams (applications' streams of plain bytes) is replaced early, so that the next such
     /// stream starts with fresh keys. A connection with raw streams is replaced only at half of the limit. Those
@@ -706,9 +705,10 @@ impl Session {
     }
 }
 
-/// Returns how much a connection's keys have encrypted, in the unit of [`Config::max_packets`]. Each direction has its
-/// own key, and the result is for the key that has encrypted more. The peer's key counts too, because the peer may be
-/// unable to dial a new connection itself. Forged packets do not count, because quiche's statistics leave them out.
+/// Returns how many packets a connection's key has encrypted, counted as for [`Config::max_packets`]. Each direction
+/// has its own key, and the result is for the key that has encrypted more. The peer's key counts too, because the peer
+/// may be unable to dial a new connection itself. Forged packets do not count, because quiche's statistics leave them
+/// out.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so each packet counts 16 bytes more.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;
