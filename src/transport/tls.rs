@@ -104,9 +104,8 @@ pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     quiche::Config::with_boring_ssl_ctx_builder(quiche::PROTOCOL_VERSION, tls)
 }
 
-/// The maximum number of datagrams from applications that wait on a connection, for each direction.
-/// If the queue of received datagrams is full, quiche drops the oldest one. If the queue for
-/// sending is full, the application gets an error.
+/// The maximum number of application datagrams that a connection queues in each direction. If the queue of received
+/// datagrams is full, quiche drops the oldest one. If the queue for sending is full, the application gets an error.
 pub(super) const DATAGRAM_QUEUE: usize = 256;
 
 /// The maximum size of a datagram that a peer can send to this node. The value is as large as possible, so that only

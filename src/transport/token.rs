@@ -70,8 +70,8 @@ impl RetryTokens {
     }
 }
 
-/// Returns the bytes that a token signs. Both the address and `body` vary in length. The address gets a length prefix,
-/// so that no two inputs give the same bytes.
+/// Returns the bytes that a token's HMAC covers. Both the address and `body` vary in length. The address gets a length
+/// prefix, so that no two inputs give the same bytes.
 fn signed(addr: SocketAddr, scid: &[u8; ID_BYTES], body: &[u8]) -> Vec<u8> {
     let addr = encode_addr(addr);
     [&[addr.len() as u8], &addr[..], scid, body].concat()

@@ -37,11 +37,11 @@ use crate::{
 /// When a node ends, it waits at most this long for the worker threads that serve several connections.
 const END_PATIENCE: Duration = Duration::from_millis(250);
 
-/// The number of threads for connections that have no thread of their own. Handshakes are most of their work. With
-/// two threads, a slow signature check delays only half of the handshakes.
+/// The number of threads for connections that have no thread of their own. These threads mostly do handshakes. With two
+/// threads, a slow signature check delays only half of the handshakes.
 pub(crate) const IDLE_THREADS: usize = 2;
 
-/// The worker threads of a node that serve several connections each.
+/// A node's shared worker threads. Each of them serves several connections.
 pub(super) struct Workers {
     members: Vec<Member>,
 }
@@ -101,7 +101,7 @@ impl Workers {
             let name = format!("nd-{kind}-{}", place % 100_000);
             member.thread = Some(threads::spawn(&name, move || body.run())?);
         }
-        // Commands may already wait for the connection, so the worker must serve it at once.
+        // The connection may already have queued commands, so the worker must serve it at once.
         connection.wake();
         connections.insert(connection.id.0, connection);
         Ok(())

@@ -54,7 +54,7 @@ enum Origin {
     Own,
 }
 
-/// A table of certificates with a limited size. The key of each entry is a hash of the certificate, the
+/// A table that holds a limited number of certificates. The key of each entry is a hash of the certificate, the
 /// *fingerprint*.
 #[derive(Debug)]
 pub struct Certificates {
@@ -140,7 +140,7 @@ impl Certificates {
             .map(|(leaf, _)| &**leaf)
     }
 
-    /// Returns the certificate with this fingerprint in DER, so that the caller can pass it on.
+    /// Looks up a certificate by its fingerprint. Returns it in DER, so that the caller can pass it on.
     pub fn der(&self, fingerprint: &[u8; 32]) -> Option<&[u8]> {
         self.get(fingerprint).map(|leaf| &*leaf.der)
     }

@@ -160,8 +160,8 @@ pub struct Keyring {
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
     /// A merge accepts only keys whose generation is at most `seen_generation + 1`. If the peer offers any generation
-    /// above `seen_generation`, the merge raises `seen_generation` by one. An empty keyring uses the limit
-    /// [`MAX_FIRST_GENERATION`] instead.
+    /// above `seen_generation`, the merge raises `seen_generation` by one. An empty keyring is an exception: it accepts
+    /// generations up to [`MAX_FIRST_GENERATION`].
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -286,8 +286,9 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Normally, a refused key raises `seen_generation` to `limit`. For an empty keyring, `limit` is very high, so
-        // one such key would raise it too far. So an empty keyring counts only the keys that it has accepted.
+        // Normally, a refused key raises `seen_generation` to `limit`. But the `limit` of an empty keyring is very
+        // high, and one refused key would raise `seen_generation` too far. So an empty keyring counts only the keys
+        // that it has accepted.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -335,7 +336,8 @@ impl Keyring {
         let current = self.send_key()?.rank();
         let higher = self.keys.iter().filter(|key| key.rank() > current);
         let mut candidates: Vec<KeyId> = higher.map(GroupKey::id).collect();
-        // This function runs after each event, so it must be cheap. Without a newer key, it does not read `alive`.
+        // The reactor calls this function whenever it has handled events, so the function must be cheap. Without a
+        // newer key, it does not read `alive`.
         while !candidates.is_empty()
             && let Some(node) = alive.next()
         {

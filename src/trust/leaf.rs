@@ -167,8 +167,8 @@ pub fn certified_names(leaf_der: &[u8]) -> Result<(NodeId, ClusterName), String>
     Fields::read(leaf_der)?.names()
 }
 
-/// Checks that a certificate allows both TLS clients and TLS servers. If not, the error names the missing
-/// purpose.
+/// Checks that a certificate's extended key usage, if it has one, allows both `serverAuth` and `clientAuth`. If not,
+/// the error names the missing purpose.
 pub(super) fn serves_both_ends(der: &[u8]) -> Result<(), String> {
     Fields::read(der)?.serves_both_ends()
 }
@@ -335,8 +335,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Checks what BoringSSL requires from the certificate of a client or server in TLS 1.3. Also checks that
-    /// the certificate does not allow the node to issue other certificates.
+    /// Checks that the certificate meets BoringSSL's requirements for a client and for a server in TLS 1.3. Also checks
+    /// that the certificate does not allow the node to issue other certificates.
     fn usable_as_node(&self) -> Result<(), String> {
         let content = |id, tag| {
             let value = self.extension(id)?;

@@ -15,7 +15,7 @@
 //!
 //! **Receiver.** Nobody can compute the authentication tag at the end of a datagram without the group key, which all
 //! members share. The tag also covers associated data: the unencrypted header, and the node id and the boot id of the
-//! receiver. So if an attacker records a datagram and sends it to another process, that process cannot open it.
+//! receiver. So if an attacker captures a datagram and sends it to another process, that process cannot open it.
 //!
 //! **Keys.** No process seals datagrams with the group key itself. Each process derives its own key with
 //! HKDF-SHA256 from the group key, the cluster, the node id and the boot id. AES-GCM needs a number, the
@@ -136,7 +136,8 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Encrypts the datagrams that a node sends. A process can have several nodes, each with its own boot id.
+/// Encrypts the datagrams that a node sends. If a program runs several nodes, each has its own boot id and its own
+/// sealer.
 #[derive(Debug)]
 pub struct Sealer {
     cluster: ClusterName,

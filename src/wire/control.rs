@@ -106,7 +106,7 @@ pub enum Control {
     /// The first frame that each node sends; see [`Hello`].
     #[prost(message, tag = "1")]
     Hello(HelloWire),
-    /// The dialling node accepts the HELLO of the accepting node. The connection is established now.
+    /// The dialling node confirms that it agrees with the peer's HELLO. The connection is now established.
     #[prost(bool, tag = "2")]
     Ready(bool),
     /// Tells the peer that applications send their data on this connection from now on. Two nodes can have
@@ -129,8 +129,8 @@ pub enum Control {
     /// The signed record in which a member describes itself. Usually, the sender is this member.
     #[prost(message, tag = "8")]
     Record(SignedRecord),
-    /// The receiver of this frame is leaving the cluster, and has announced this in a record. The sender confirms that
-    /// it has accepted the record. Contains the incarnation of the record.
+    /// Tells a leaving peer that the sender has accepted the record in which the peer announces that it is leaving the
+    /// cluster. Contains the incarnation of that record.
     #[prost(uint64, tag = "9")]
     LeaveAck(u64),
     /// Tests whether the peer's reactor answers. The sender has already probed the peer with a gossip datagram, but has
@@ -188,9 +188,9 @@ pub struct Known {
     /// member has in the view of the sender. The module `membership` computes the marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// A node that answers a sync may notice that the asking node has records that it lacks. It then starts a sync in
-    /// the opposite direction. This flag is true if that is the only reason for this sync. The receiver must not react
-    /// with yet another sync. Otherwise, two nodes with different views would ask each other forever.
+    /// While a node answers a sync, it may notice that it lacks some of the asking node's records. It then starts a
+    /// sync in the opposite direction. This flag is true if a sync was started only for that reason. The receiver must
+    /// not react with yet another sync. Otherwise, two nodes with different views would ask each other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }
@@ -286,7 +286,7 @@ impl Control {
         ControlWire { body: Some(self) }.encode_to_vec()
     }
 
-    /// Decodes a frame. Returns `None` if a newer version has added the frame.
+    /// Decodes a frame. Returns `None` if the frame's type is unknown because it comes from a newer version.
     ///
     /// # Errors
     ///
@@ -392,7 +392,8 @@ impl SyncFrame {
         SyncWire { body: Some(body) }.encode_to_vec()
     }
 
-    /// Decodes a frame. If a newer version has added the frame, returns [`SyncFrame::Unknown`].
+    /// Decodes a frame. Returns [`SyncFrame::Unknown`] if the frame's type is unknown because it comes from a newer
+    /// version.
     ///
     /// # Errors
     ///

@@ -72,8 +72,8 @@ pub struct Record {
     pub apps: Option<Vec<String>>,
 }
 
-/// The maximum size of the names of applications in a record, in bytes. The limit leaves room for a certificate in the
-/// datagram that carries the record.
+/// The maximum total size of the application names in a record, in bytes. The limit leaves room for a certificate in
+/// the datagram that carries the record.
 pub const MAX_APPS_BYTES: usize = 200;
 
 /// Returns the names of applications if a record has room for them. The names must fit into [`MAX_APPS_BYTES`].
@@ -85,8 +85,8 @@ pub fn fitting_apps(names: Vec<String>, tags: &BTreeMap<String, String>) -> Opti
     is_fitting.then_some(names)
 }
 
-/// Encoded data and the signature of the node that created the data. Nodes send records and events of
-/// applications in this form.
+/// Encoded data and the signature of the node that created the data. Nodes send records in this form, and also the
+/// events of applications.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Signed {
     /// The encoded data.
@@ -109,7 +109,7 @@ pub struct VerifiedRecord {
     pub record: Record,
     /// The encoded record and its signature. This node passes on both without a change.
     pub signed: SignedRecord,
-    /// The certificate of the record's node in DER.
+    /// The DER-encoded certificate of the node that the record describes.
     pub certificate: Arc<[u8]>,
 }
 

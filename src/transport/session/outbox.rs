@@ -3,10 +3,10 @@
 //! Any thread can add data. The thread that sends next gives all waiting data to QUIC, so one packet can contain the
 //! data of many threads.
 //!
-//! A *unit* is one message, request or reply of an application. The frames that nodes exchange for their own
-//! work are units too. A connection has these outgoing streams:
+//! A *unit* is one message, request or reply of an application. Control frames and sync frames are units too. A
+//! connection has these outgoing streams:
 //!
-//! - one control stream for the nodes' own work, for example for health pings
+//! - one control stream for the protocol between the nodes, for example for health pings
 //! - up to three streams for each application: one for messages, one for requests and one for replies
 //! - one stream for each sync
 //! - the *raw* streams, on which applications send plain bytes
@@ -42,13 +42,13 @@ use crate::{
     },
 };
 
-/// The maximum number of streams for plain bytes that the applications of one node may open on a connection.
-/// The [`connection_window`](crate::transport::Config::connection_window) must have room for the unread bytes
-/// of all these streams.
+/// The maximum number of raw streams that the applications of one node may open on a connection. The
+/// [`connection_window`](crate::transport::Config::connection_window) must have room for the unread bytes of all these
+/// streams.
 pub(crate) const MAX_RAW_STREAMS: usize = 64;
 
-/// A handler thread waits with its reply while the send queue for replies is full. But if the peer has accepted no
-/// replies for this long, the thread drops its reply. The thread can then handle the requests of other peers.
+/// If the send queue for replies is full, a handler thread waits for room. But if the peer has accepted no replies for
+/// this long, the thread drops its reply. The thread can then handle the requests of other peers.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
 /// A thread that waits because a stream's send queue is full is woken when this many bytes of the queue are free.
@@ -79,7 +79,7 @@ const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 /// The maximum number of large requests (larger than one frame) that have their own streams at the same time. Further
 /// large requests share their application's stream for requests.
 ///
-/// Together, the requests with their own streams may also be no larger than the maximum size of one message. Otherwise,
+/// The total size of the requests with their own streams must not exceed the maximum size of one message. Otherwise,
 /// the peer could need too much memory for incomplete requests. Large replies have the same limits on number and size.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
@@ -88,8 +88,8 @@ pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 /// some work.
 pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 
-/// The id of the control stream, on which the nodes exchange data for their own work. This is always the
-/// first stream of the node that has opened the connection (RFC 9000 §2.1).
+/// The id of the control stream, which carries the protocol between the nodes. This is always the first stream of the
+/// node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
 /// All streams have the same priority in QUIC, so QUIC serves them round robin. Different priorities are unsafe in
@@ -118,7 +118,7 @@ pub(crate) struct Outbox {
     is_dialer: bool,
     next_uni: u64,
     next_bidi: u64,
-    /// The streams on which this node sends, from the oldest to the newest of each type.
+    /// The streams on which this node sends, by id. Among streams of the same QUIC stream type, the oldest comes first.
     pub(super) streams: BTreeMap<u64, SendStream>,
     /// The unanswered large requests that have their own streams. The key is the id of the request. The value
     /// contains the id of the stream and the size of the request.
@@ -130,24 +130,24 @@ pub(crate) struct Outbox {
     datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused because it lacks their application. A refused message first
-    /// counts in [`SendStream::unacknowledged`]. It moves to this count when the sending application is told of the
-    /// refusal, or when its stream is removed.
+    /// The number of messages that the peer has refused because it does not have the application. At first,
+    /// [`SendStream::unacknowledged`] counts a refused message. This field counts it instead once the sending
+    /// application has been told of the refusal, or once the stream has been removed.
     refused: u64,
-    /// True if each direction of a stream for plain bytes ends with an extra byte that the application does not see;
-    /// see [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
+    /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
+    /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
-    /// When an application finishes a stream for plain bytes, the last piece of its data holds a clone of this `Arc`.
-    /// QUIC drops the piece when the peer has acknowledged it. So the reference count shows whether any finished stream
-    /// is still under way.
+    /// When an application finishes a raw stream, the last piece of the stream's data holds a clone of this `Arc`. QUIC
+    /// drops the piece when the peer has acknowledged it. So the reference count shows whether any finished stream
+    /// still has unacknowledged data.
     ending: Arc<()>,
     /// The id of the stream that last gave data to QUIC. Streams are served round robin, beginning after this id.
     last_served: u64,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
     order: Vec<(u8, bool, u64)>,
-    /// The number of streams for plain bytes that applications of this node have opened and still use.
+    /// The number of raw streams that applications of this node have opened and still use.
     open_raws: usize,
-    /// True if the connection has ever had a stream for plain bytes.
+    /// True if the connection has ever had a raw stream.
     pub(crate) had_raws: bool,
     /// This node's requests that wait for a reply. The peer normally answers the oldest ones first.
     pub(crate) requests: VecDeque<Awaited>,
@@ -268,9 +268,8 @@ impl Outbox {
         stream.filter(|(_, stream)| stream.stopped.is_some())
     }
 
-    /// Forgets that the peer has refused the application's messages. The next message then opens a new stream.
-    /// Returns how many refused messages nobody has reported to their senders, or `None` if there was no
-    /// refusal.
+    /// Forgets that the peer has refused the application's messages. The next message then opens a new stream. Returns
+    /// the number of refused messages that the application has not been told about, or `None` if there was no refusal.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let (id, _) = self.refused(app)?;
         let untold = self.streams.remove(&id)?.unacknowledged();
@@ -278,8 +277,8 @@ impl Outbox {
         Some(untold)
     }
 
-    /// Returns how many of the application's messages the peer has refused since the last report, or `None` if there is
-    /// no refusal. These messages now count as reported, so the caller must tell their sender.
+    /// Returns the number of refused messages that `app` has not been told about, or `None` if there is no refusal. The
+    /// caller must tell `app`, because the next call does not count these messages again.
     #[cold]
     pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let (_, stream) = self.refused(app)?;
@@ -441,8 +440,8 @@ impl Outbox {
     /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
     /// handler for `app`.
     ///
-    /// If the process has reached its memory limit, such replies may still fill a sixteenth of the stream's queue.
-    /// Other peers may have used up the memory, so this peer should still get its answer.
+    /// If the process has reached its memory limit, such replies can still use up to a sixteenth of the stream's queue.
+    /// This peer should still get its answer, because other peers may be the ones that have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -518,7 +517,7 @@ impl Outbox {
         id
     }
 
-    /// Queues this node's `frames` of a sync on a stream. This node's direction of the stream ends after these frames.
+    /// Queues `frames` on the sync stream `id`, and ends this node's direction of the stream after them.
     #[cold]
     pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
         let stream = self.streams.entry(id);
@@ -530,7 +529,7 @@ impl Outbox {
         stream.fin = true;
     }
 
-    /// Returns the ids of the streams on which this node sends its frames of a sync.
+    /// Returns the ids of the sync streams on which this node sends.
     pub(crate) fn syncs(&self) -> impl Iterator<Item = u64> + '_ {
         let streams = self.streams.iter();
         streams.filter_map(|(id, stream)| (stream.kind == StreamKind::Sync).then_some(*id))
@@ -550,8 +549,7 @@ impl Outbox {
         Some(id)
     }
 
-    /// Notes that the application has dropped a stream for plain bytes, which then no longer counts towards
-    /// `MAX_RAW_STREAMS`.
+    /// Notes that the application has dropped a raw stream, which then no longer counts towards `MAX_RAW_STREAMS`.
     pub(crate) fn give_back_raw(&mut self, id: u64) {
         // Bit 0 of the id shows which node has opened the stream. `open_raws` counts only the streams that
         // this node has opened.
@@ -560,8 +558,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether the connection has a stream on which an application sends plain bytes, or whose bytes are
-    /// still under way.
+    /// Returns whether this node can still send on a raw stream, or has finished one whose data is still
+    /// unacknowledged.
     pub(crate) fn has_raws(&self) -> bool {
         let mut streams = self.streams.values();
         self.is_ending() || streams.any(|stream| stream.kind == StreamKind::Raw)
@@ -622,10 +620,9 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns whether this node has finished its direction of a stream for plain bytes, and the peer has not
-    /// acknowledged all of it yet. To detect the acknowledgement, this node ends the stream with an extra byte. A peer
-    /// with protocol version 1 gets no such byte. The result is then true only until QUIC has taken all data of the
-    /// stream.
+    /// Returns whether this node has finished its direction of a raw stream, and the peer has not acknowledged all of
+    /// it yet. To detect the acknowledgement, this node ends the stream with an extra byte. A peer with protocol
+    /// version 1 gets no such byte. The result is then true only until QUIC has taken all data of the stream.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -695,8 +692,8 @@ impl Outbox {
                 written.lost_datagrams += 1;
             }
         }
-        // Starts with the stream after `last_served`. So every stream of an urgency is served, even if QUIC accepts
-        // only a little data in each call.
+        // Starts with the stream after `last_served`. So all streams with the same urgency are served, even if QUIC
+        // accepts only a little data in each call.
         let ready = self.streams.iter().filter(|(_, it)| it.has_work());
         let ready = ready.map(|(id, it)| (urgency(it.kind), *id <= self.last_served, *id));
         let mut order = std::mem::take(&mut self.order);
@@ -788,8 +785,8 @@ impl Outbox {
         has_more
     }
 
-    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores streams for plain bytes.
-    /// Also ignores the control stream, because it keeps getting new health pings.
+    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores raw streams. Also ignores
+    /// the control stream, because it keeps getting new health pings.
     pub(crate) fn is_written_out(&self) -> bool {
         let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
         self.streams
@@ -805,8 +802,8 @@ impl Outbox {
         stream.is_none_or(|(_, stream)| stream.is_settled())
     }
 
-    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores streams for plain bytes and
-    /// the control stream.
+    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores raw streams and the control
+    /// stream.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_written_out() && self.has_answered(u64::MAX)
     }
@@ -880,16 +877,17 @@ impl Outbox {
 /// Describes the data that [`Outbox::write`] has given to QUIC.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Written {
-    /// The number of bytes that QUIC has taken, and the number of pieces.
+    /// The number of bytes that QUIC has taken, and the number of pieces (datagrams or chunks of stream data) in which
+    /// it took them.
     pub(crate) bytes: usize,
     pub(crate) pieces: usize,
     /// True if some of the data came from an application.
     pub(crate) has_spoken: bool,
-    /// The number of dropped datagrams, which no longer fit into a packet on this network path.
+    /// The number of datagrams that were dropped because they no longer fit into a packet on this network path.
     pub(crate) lost_datagrams: u64,
 }
 
-/// Returns the next id of a stream. The ids of one type differ by 4 (RFC 9000 §2.1).
+/// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000 §2.1).
 fn take_id(next: &mut u64) -> u64 {
     let id = *next;
     *next += 4;

@@ -50,8 +50,8 @@ const IDLE_AFTER: Duration = Duration::from_millis(200);
 /// the worker takes.
 const BURST: Duration = Duration::from_micros(30);
 
-/// The bytes of a packet around an application datagram: the first byte, the peer's connection id, the longest packet
-/// number, the AEAD tag (RFC 9000 §17.3), and the type and the length of the frame (RFC 9221 §4).
+/// The number of bytes that a packet adds to an application datagram: the first byte, the peer's connection id, the
+/// longest packet number, the AEAD tag (RFC 9000 §17.3), and the type and the length of the frame (RFC 9221 §4).
 const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
 
 /// The size of the largest application datagram that fits into one packet on every network path.
@@ -92,7 +92,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// If an acknowledgement has waited for `ACK_AFTER`, makes this turn send it without data.
+    /// Stops delaying an acknowledgement that has waited for `ACK_AFTER`. The current turn then sends it without data.
     pub(crate) fn on_time(&mut self, now: Instant) {
         if self.ack_owed_at.is_some_and(|at| now >= at + ACK_AFTER) {
             self.is_lonely = true;
@@ -126,7 +126,7 @@ impl Session {
     /// Returns true if the connection is idle. The timers of an idle connection may fire a little late, so that the
     /// timer thread can handle several connections in one wake-up. An idle connection meets these conditions:
     ///
-    /// - Applications may use it, and this node has sent no application data for [`IDLE_AFTER`].
+    /// - It is in the phase `InUse`, and this node has sent no application data for [`IDLE_AFTER`].
     /// - Nothing suggests that packets were lost, that the peer is gone, or that the connection ends.
     /// - The configured ping interval is at least five times as long as [`IDLE_AFTER`].
     pub(crate) fn is_idle(&self, now: Instant) -> bool {

@@ -25,8 +25,8 @@ use crate::{
 pub(crate) const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 /// The maximum number of bytes of replies that may wait on one stream. This node stops reading the peer's requests as
-/// soon as more than [`MAX_QUEUED_BYTES`] of replies wait. This limit is higher, because the requests that this node
-/// has already read still need room for their replies.
+/// soon as more than [`MAX_QUEUED_BYTES`] of replies wait. `MAX_AT_ONCE_BYTES` is higher than that, because the
+/// requests that this node has already read still need room for their replies.
 const MAX_AT_ONCE_BYTES: usize = 16 << 20;
 
 /// Pieces of data with up to `MAX_SMALL_BYTES` are copied into a common buffer of about `MAX_TAIL_BYTES`.
@@ -60,8 +60,8 @@ pub(crate) enum Confirmation {
 /// One stream on which this node sends, with the bytes that QUIC has not taken yet.
 pub(super) struct SendStream {
     pub(super) kind: StreamKind,
-    /// The application that sends on the stream. Empty for the node's own streams, and if the peer has opened the
-    /// stream.
+    /// The application that sends on the stream. The name is empty for control streams, for sync streams, and for
+    /// streams that the peer has opened.
     pub(super) app: Arc<str>,
     pub(super) queue: VecDeque<Bytes>,
     /// Small pieces of data that follow the bytes in `queue`. They share one buffer, because each separate piece that
@@ -185,7 +185,7 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // Up to `little` waiting bytes, the stream counts as empty and accepts data of any size. For most streams,
+        // If at most `little` bytes wait, the stream counts as empty and accepts data of any size. For most streams,
         // `little` is the maximum size of the preamble, which waits on every new stream.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
