@@ -10,8 +10,8 @@
 //!
 //! **Syncs.** In a *sync*, a node asks a connected node for all records that it does not know. For
 //! each member that the asking node knows, the question contains a *mark*: 8 bytes that stand for
-//! the member's record and status. The answer contains only the records whose marks are missing. If
-//! the question has marks that the other node does not know, that node *asks back*: it starts one
+//! the member's record and status. The other node answers with those of its records that have no mark
+//! in the question. It may also find marks that it does not know. Then it *asks back*: it starts one
 //! sync of its own. Peers of the first released version do not understand marks. A question to such
 //! a peer contains all records, and so does its answer.
 //!
@@ -24,10 +24,10 @@
 //! in the list of members. If the peer is still not a member after 2 s, they learn of the
 //! connection anyway.
 //!
-//! **Events of applications** spread by gossip. On a new connection, each node first sends its
-//! event clock ([`Control::EventClock`]). The clock tells the peer which events the sender created
-//! before the peer joined, and the peer refuses those. In a sync, both nodes also send their recent
-//! events, because gossip can lose events.
+//! **Events of applications** spread by gossip. A node must not deliver events from before it joined
+//! the cluster. So on a new connection, each peer tells it the number of the peer's last such event
+//! ([`Control::EventClock`]). In a sync, both nodes also send their recent events, because gossip can
+//! lose events.
 //!
 //! **Start.** A new node first tries to reach its seeds, which are configured addresses. If a seed
 //! answers, the node waits up to 2 s for the first sync. Then the node reports [`Event::Started`].
@@ -317,6 +317,7 @@ impl Cluster {
             && self.mesh.connection_to(peer) == Some(connection)
         {
             self.swim.handle_peer_doubted(now, peer, doubt);
+            self.mesh.bridge(now, peer);
         }
     }
 

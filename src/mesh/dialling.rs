@@ -190,6 +190,17 @@ impl Mesh {
         }
     }
 
+    /// Dials the members next to `node`, because the connection to `node` has become silent. Does so only if the
+    /// connection limit allows a single ring of near members. Two silent members cut such a ring in two, and it can take
+    /// a minute until they are declared dead.
+    pub fn bridge(&mut self, now: Instant, node: &NodeId) {
+        if !self.is_small() && self.near.members().count() <= 2 {
+            for other in self.near_members_of(node) {
+                self.ask(now, &other, now + DIAL_GRACE);
+            }
+        }
+    }
+
     /// Plans the next dial of the peer. If this node must not dial the peer, cancels the planned
     /// dial.
     pub(super) fn schedule(&mut self, now: Instant, node: &NodeId, pace: Pace) {

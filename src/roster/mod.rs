@@ -71,17 +71,11 @@ enum Last {
 }
 
 impl Last {
-    fn record(&self) -> &Record {
+    /// Returns the record in its decoded and in its signed form.
+    fn forms(&self) -> (&Record, &SignedRecord) {
         match self {
-            Self::Heard(verified) => &verified.record,
-            Self::Restored(both) => &both.0,
-        }
-    }
-
-    fn signed(&self) -> &SignedRecord {
-        match self {
-            Self::Heard(verified) => &verified.signed,
-            Self::Restored(both) => &both.1,
+            Self::Heard(verified) => (&verified.record, &verified.signed),
+            Self::Restored(both) => (&both.0, &both.1),
         }
     }
 }
@@ -160,7 +154,7 @@ impl Roster {
 
     /// Removes all members whose certificate is on the deny-list, and returns these members.
     pub fn expel(&mut self, is_denied: impl Fn(&[u8; 32]) -> bool) -> Vec<NodeId> {
-        self.take_out(|gone| is_denied(&gone.last.record().certificate))
+        self.take_out(|gone| is_denied(&gone.last.forms().0.certificate))
     }
 
     /// Handles a member that `membership` has forgotten. If this node should continue to dial the
@@ -175,7 +169,7 @@ impl Roster {
             self.gone.remove(node);
         }
         let gone = self.gone.get(node)?;
-        Some((gone.last.record().quic_addr, gone.gone_for(now)))
+        Some((gone.last.forms().0.quic_addr, gone.gone_for(now)))
     }
 
     /// Requests a save, because a member's record or this node's own record has changed.
@@ -259,8 +253,8 @@ impl Roster {
             gone_for: Duration::ZERO,
         });
         let gone = self.gone.values().map(|gone| Entry {
-            record: gone.last.signed().clone(),
-            certificate: certificate(&gone.last.record().certificate),
+            record: gone.last.forms().1.clone(),
+            certificate: certificate(&gone.last.forms().0.certificate),
             status: if gone.left {
                 MemberStatus::Left
             } else {
@@ -287,7 +281,7 @@ impl Roster {
     /// Adds a member that is dead or has left. If the roster is full, drops the member that has
     /// been gone for the longest time. Returns `false` if the dropped member is the new member.
     fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) -> bool {
-        let node = last.record().node.clone();
+        let node = last.forms().0.node.clone();
         if !self.gone.contains_key(&node) && self.gone.len() >= MAX_ENTRIES {
             self.dropped += 1;
             // Drops the member that has been gone for the longest time. A member that this node

@@ -60,9 +60,9 @@ const MAX_SENDS: usize = 64;
 /// this many turns, one turn does receive again, to test that assumption.
 const LOOK_FOR_MORE: u32 = 16;
 
-/// If the peer has sent no message, request or datagram for this time, it will probably send none soon. Only then may a
-/// caller that sends requests in a loop leave the socket unread between two requests ([`Reader::Vacant`]), instead of
-/// handing it back to the worker.
+/// A peer counts as quiet if it has sent no message, request or datagram for this time. A caller that sends requests in
+/// a loop reads the socket itself. If the peer is quiet, nobody needs to read the socket between two of these requests
+/// ([`Reader::Vacant`]). Otherwise the worker must read it, so that the peer's data does not wait.
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
