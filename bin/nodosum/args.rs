@@ -21,8 +21,8 @@ use crate::{
     values::{addr, leave_timeout, profiles, seed, tag, timeout, validity, watch_interval},
 };
 
-/// Returns the section of `help.txt` that begins with the line `== NAME`. If `name` is a command, its section becomes
-/// the end of that command's help.
+/// Returns the section of `help.txt` whose heading is `== ` followed by `name`. A section that is named after a command
+/// appears at the end of that command's help.
 pub(crate) fn help(name: &str) -> &'static str {
     let mut texts = include_str!("help.txt").split("== ");
     let text = texts.find_map(|text| text.strip_prefix(name)?.strip_prefix('\n'));
@@ -80,8 +80,8 @@ pub(crate) fn command() -> clap::Command {
     complete(Cli::command(), "nodosum")
 }
 
-/// Adds the section of `help.txt` to the help of `command`, and applies [`refine`] to its flags. Does the same for all
-/// its subcommands. `name` is the full name of the command, such as `nodosum tls ca`.
+/// Appends the command's section of `help.txt` to its help, and applies [`refine`] to its flags. Does the same for all
+/// subcommands. `name` is the full name of `command`, such as `nodosum tls ca`.
 fn complete(mut command: clap::Command, name: &str) -> clap::Command {
     let text = help(name);
     if !text.is_empty() {
@@ -217,7 +217,7 @@ pub(crate) struct Run {
     /// Name of the cluster; must agree with the certificate
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<ClusterName>,
-    /// QUIC and seed address; port 0 = auto [default: 127.0.0.1:7946]
+    /// QUIC/seed address; port 0 picks one [default: 127.0.0.1:7946]
     #[arg(long, value_name = "IP:PORT", value_parser = addr, default_value = "127.0.0.1:7946")]
     pub(crate) bind: SocketAddr,
     /// Local address for gossip [default: the port after --bind]
@@ -238,10 +238,10 @@ pub(crate) struct Run {
     /// Directory with ca.pem, node.pem and node.key
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
-    /// File with fingerprints of certificates not to accept
+    /// File with fingerprints of certificates to refuse
     #[arg(long, value_name = "FILE")]
     pub(crate) denied_file: Option<PathBuf>,
-    /// Serve page, metrics, health checks (plain HTTP) [default: off]
+    /// Plain HTTP for a page, metrics and health checks [default: off]
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) http: Option<SocketAddr>,
     /// Host name that clients may use for the HTTP server, besides its IP address; may be repeated
@@ -255,13 +255,13 @@ pub(crate) struct Run {
     /// Speed of the failure detector
     #[arg(long, default_value = "lan", value_parser = profiles(), value_name = "lan|wan|local")]
     pub(crate) profile: Profile,
-    /// Label of this node; may be repeated
+    /// Tag of this node; may be repeated
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
-    /// Save members here, to rejoin without a seed after a restart
+    /// Save the member list here, to rejoin on restart without a seed
     #[arg(long, value_name = "DIR")]
     pub(crate) state_dir: Option<PathBuf>,
-    /// Node that votes on leases; give all nodes the same 3 or 5
+    /// A voter for leases; give every node the same 3 or 5 voters
     #[arg(long = "voter", value_name = "NAME", value_delimiter = ',')]
     pub(crate) voters: Vec<NodeId>,
     /// Time until a lease expires [default: 10s; profile local: 2s]
@@ -284,7 +284,7 @@ pub(crate) struct Run {
     /// What to log, as in RUST_LOG [default: info,quiche=warn]
     #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER, value_parser = check_filter)]
     pub(crate) log: String,
-    /// Log lines: text, json or container
+    /// Log format: text, json or container
     #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
     pub(crate) log_format: LogFormat,
 }
@@ -305,7 +305,7 @@ pub(crate) struct Admin {
 
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// How many nodes
+    /// Number of nodes to run
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(2..=50))]
     pub(crate) nodes: u8,
     /// Total run time; after the last step, the nodes send requests until the time is up
@@ -358,7 +358,7 @@ pub(crate) struct CaCreate {
     /// Directory to write ca.pem and ca.key to
     #[arg(long, value_name = "DIR")]
     pub(crate) out: PathBuf,
-    /// How long it is valid
+    /// How long the authority is valid
     #[arg(long, value_name = "DURATION", default_value = "3650d", value_parser = validity)]
     pub(crate) valid_for: Duration,
 }
@@ -383,7 +383,7 @@ pub(crate) struct CertCreate {
     /// Directory to write ca.pem, node.pem and node.key to
     #[arg(long, value_name = "DIR")]
     pub(crate) out: PathBuf,
-    /// How long it is valid, at most as long as the authority
+    /// Validity of the certificate; it never outlasts the authority
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = validity)]
     pub(crate) valid_for: Duration,
 }
@@ -416,7 +416,7 @@ pub(crate) struct Members {
     pub(crate) explain: bool,
     #[command(flatten)]
     pub(crate) watch: Watch,
-    /// Only these: alive, suspect, dead, left
+    /// Only members with these statuses: alive, suspect, dead, left
     #[arg(long, value_parser = MEMBER_STATUSES, value_delimiter = ',', value_name = "STATUS")]
     pub(crate) status: Vec<String>,
     /// Only members whose name matches this regular expression
@@ -425,11 +425,11 @@ pub(crate) struct Members {
     /// Only members with this tag; may be repeated
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
-    /// Only members that run this application. Members with the first release of nodosum are
-    /// shown too, because they do not report their applications
+    /// Only members that run this application. Members that run the first release of nodosum are shown too, because
+    /// they do not report their applications
     #[arg(long, value_name = "NAME")]
     pub(crate) app: Option<String>,
-    /// Order: node, status, rtt or incarnation
+    /// Sort by node, status, rtt or incarnation
     #[arg(long, default_value = "node", value_parser = names(&members::ORDERS), value_name = "KEY")]
     pub(crate) sort: String,
 }
@@ -440,13 +440,13 @@ pub(crate) const MEMBER_STATUSES: [&str; 4] = ["alive", "suspect", "dead", "left
 pub(crate) struct Conns {
     #[command(flatten)]
     pub(crate) watch: Watch,
-    /// Only these: handshaking, established, draining, down
+    /// Only these states: handshaking, established, draining, down
     #[arg(long, value_parser = CONN_STATES, value_delimiter = ',', value_name = "STATE")]
     pub(crate) status: Vec<String>,
     /// Only peers whose name matches this regular expression
     #[arg(long, value_name = "RE")]
     pub(crate) name: Option<Regex>,
-    /// Order: peer, state, rtt, up, sent, received or lost
+    /// Sort by peer, state, rtt, up, sent, received or lost
     #[arg(long, default_value = "peer", value_parser = names(&conns::ORDERS), value_name = "KEY")]
     pub(crate) sort: String,
 }
@@ -471,7 +471,7 @@ pub(crate) struct Wait {
     pub(crate) admin: Admin,
     #[command(flatten)]
     pub(crate) conditions: Conditions,
-    /// When to give up
+    /// Give up after this time
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = timeout)]
     pub(crate) timeout: Duration,
 }
@@ -526,13 +526,13 @@ pub(crate) struct Request {
     pub(crate) admin: Admin,
 }
 
-/// What is sent.
+/// The arguments of a command that sends a message or a request.
 #[derive(Debug, Args)]
 pub(crate) struct Message {
     /// The application on the receiving side
     #[arg(long, value_name = "NAME")]
     pub(crate) app: String,
-    /// When to give up
+    /// Give up after this time
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
     pub(crate) timeout: Duration,
     /// The bytes to send; `-` reads them from standard input
@@ -587,7 +587,7 @@ pub(crate) struct Tags {
 pub(crate) struct Owners {
     /// The key, as programs pass it to Node::owners
     pub(crate) key: String,
-    /// How many members
+    /// Number of owners to show
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) count: u32,
     /// Only members with this tag; if repeated, all tags must match
@@ -607,7 +607,7 @@ pub(crate) struct Lock {
     /// Give up if another node has the lease
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// When to give up
+    /// Give up after this time
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = timeout)]
     pub(crate) timeout: Duration,
     /// Run as the guard for the parent with this process id
@@ -622,7 +622,7 @@ pub(crate) struct Join {
     /// QUIC addresses of members
     #[arg(value_name = "HOST:PORT", value_parser = seed, required = true)]
     pub(crate) seeds: Vec<String>,
-    /// When to give up
+    /// Give up after this time
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = timeout)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -682,7 +682,7 @@ pub(crate) struct Top {
     /// Print each update as plain text; the default if the output is not a terminal
     #[arg(short, long)]
     pub(crate) batch: bool,
-    /// Order: peer, state, rtt, lost, in, out, up or idle
+    /// Sort by peer, state, rtt, lost, in, out, up or idle
     #[arg(long, default_value = "peer", value_parser = names(&top::ORDERS), value_name = "KEY")]
     pub(crate) sort: String,
     /// Only peers whose name matches this regular expression

@@ -22,8 +22,8 @@ use crate::{
     print::{Failure, cannot, clean},
 };
 
-/// The client waits for a reply for the time-out of the command plus this margin. The node reports an expired time-out
-/// with an error, and the margin lets that error arrive. This is also the time limit for sending a request.
+/// How much longer than the command's time-out the client waits for a reply. When the time-out expires, the node sends
+/// an error, and this margin gives the error time to arrive. The same duration is the time limit for sending a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.
@@ -154,7 +154,8 @@ impl Client {
     }
 }
 
-/// Sends a command that the node can answer immediately. Returns the JSON object of the reply, which must not be empty.
+/// Sends a command that the node can answer immediately, and returns the JSON object of the reply. An empty object is
+/// an error.
 pub(crate) fn call(admin: &Admin, command: Command) -> Result<Json, Failure> {
     let object = Client::ask(admin, command, &[], None)?.object()?;
     match object.fields() {

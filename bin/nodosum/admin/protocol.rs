@@ -81,7 +81,8 @@ pub(crate) enum Command {
     Settings,
 }
 
-/// A query to other nodes. If `nodes` is not empty, only these nodes are asked. A node must also have all `tags`.
+/// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, they must also be
+/// listed there.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(crate) name: String,
@@ -96,8 +97,8 @@ pub(crate) struct Owners {
     pub(crate) tags: BTreeMap<String, String>,
 }
 
-/// A request to change the tags of the node. The reply lists all its tags. With `set` and `delete` both empty, the
-/// request only reads the tags.
+/// A request to change the tags of the node. The reply lists all tags of the node. If `set` and `delete` are both
+/// empty, the request only reads the tags.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TagChange {
     pub(crate) set: BTreeMap<String, String>,

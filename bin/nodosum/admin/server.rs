@@ -262,8 +262,8 @@ pub(super) fn write_lease(mut stream: &UnixStream, lease: &Lease) -> io::Result<
     Ok(())
 }
 
-/// Forwards the answers to a query to the client as they arrive. Returns early if the client disconnects. `absent`
-/// names the nodes that the query selects, but that cannot answer because they are dead or have left the cluster.
+/// Sends the client each answer to its query as soon as the answer arrives. Returns early if the client disconnects.
+/// `absent` lists the selected nodes that cannot answer, because they are dead or have left the cluster.
 pub(super) fn write_answers(
     stream: &UnixStream,
     mut answers: Answers,

@@ -38,8 +38,8 @@ pub(crate) fn force_leave(admin: &Admin, node: NodeId) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
-/// Runs `nodosum wait`: asks the node to answer when the conditions from the command line hold. If no node is running
-/// yet, tries to connect again until the time-out.
+/// Runs `nodosum wait`. Sends the conditions from the command line to the node, which answers as soon as they hold. If
+/// no node is running yet, this function keeps trying to connect until the time-out.
 pub(crate) fn wait(args: &Wait) -> Result<Exit, Failure> {
     let deadline = Deadline::after(args.timeout);
     let mut conditions = args.conditions.clone();

@@ -609,8 +609,8 @@ fn address(admin: &Admin) -> Result<Option<Finding>, Failure> {
 }
 
 /// Checks `told`, the address that the node advertises. If this host does not have that address, a router or a
-/// container engine must forward it to the node (NAT), so the doctor sends a test datagram there. A missing answer is
-/// only a warning, because some routers do not support NAT hairpinning.
+/// container engine must forward its traffic to the node (NAT). In that case, the doctor sends a test datagram to the
+/// address. If no answer arrives, the doctor only warns, because some routers do not support NAT hairpinning.
 fn translated(told: SocketAddr) -> Option<Finding> {
     let is_reached = is_here(told.ip())
         || socket_to(told).is_ok_and(|it| ask(&it, SIZES[0], CLOCK_PATIENCE).is_some());

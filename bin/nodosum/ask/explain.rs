@@ -116,9 +116,9 @@ fn evidence(out: &mut String, evidence: &Json) {
     }
 }
 
-/// Appends the history of one suspicion, `case`, to `out`, in chronological order. The history consists of the
-/// accusations against the suspected member, the probes that the running node has sent to that member, and the states
-/// of their connection.
+/// Appends the history of the suspicion `case` to `out`, in chronological order. The history lists the accusations
+/// against the suspected member and the probes that the running node has sent to it. It also shows the state of the
+/// connection to the member when it was suspected and when it was declared dead.
 fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     let confirmations = match case.number("confirmations_wanted") {
         0 => "so few need no confirmation",

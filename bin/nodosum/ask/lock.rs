@@ -93,8 +93,9 @@ fn stands_still(pid: i32) -> bool {
 /// Runs `command`, and waits until this process has no descendants left. Passes the signal TERM on to the children of
 /// this process.
 ///
-/// Calls `danger` regularly to ask whether the children must be stopped. If it returns a signal, the children get that
-/// signal. Its argument is true once the process that `command` started has exited, even if descendants still run.
+/// Calls `danger` regularly to ask whether the children must be stopped. If `danger` returns a signal, the children get
+/// that signal. The argument of `danger` is true once the command's own process has exited, even if its descendants
+/// still run.
 fn supervise(
     command: &mut Command,
     mut danger: impl FnMut(bool) -> Option<Signal>,

@@ -80,7 +80,7 @@ pub(super) fn exit_of(view: &Json, answered: &str, failed: &str) -> Exit {
     }
 }
 
-/// Returns a row for the column `OUTCOME`.
+/// Returns the table row of one node. The column `OUTCOME` shows `error`, or `ok` if there is no error.
 pub(super) fn outcome(node: &Json, error: Option<&str>) -> Json {
     let row = Json::object().with("node", node.clone());
     row.with("error", error)

@@ -120,9 +120,11 @@ fn with_rates(conn: &Json, before: &[Json]) -> Json {
         .with("out_rate", rate("out_rate", "sent_bytes"))
 }
 
-/// Returns the increase per second of a counter between the samples `before` and `now`. The array holds three JSON
-/// keys: `key` names the counter, `clock` names the time of the sample in seconds, and `rate` names the stored result.
-/// If no time has passed, this function returns the result that is stored in `before`.
+/// Returns how much a counter has increased per second between the samples `before` and `now`. If no time has passed
+/// between them, returns the rate that is stored in `before`.
+///
+/// `rate`, `key` and `clock` are JSON keys in a sample. The stored rate is under `rate`, the counter is under `key`,
+/// and the time of the sample, in seconds, is under `clock`.
 fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
     let before = before?;
     let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);
@@ -402,7 +404,7 @@ fn if_up(conn: &Json, key: &str) -> String {
     }
 }
 
-/// Returns a text that explains why a connection is missing, and when the node tries to connect again.
+/// Returns a text that explains why there is no connection to a peer, and when the node will dial it again.
 fn note(conn: &Json) -> String {
     let state = conn.text("state");
     let error = conn["last_error"].as_str();

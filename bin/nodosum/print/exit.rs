@@ -21,9 +21,13 @@ pub(crate) enum Exit {
     Unmet,
     /// 5: something in the configuration is wrong, such as a certificate, a name, an address or a permission.
     Configuration,
-    /// Any other exit code. `nodosum lock` passes on the code of the command that it has run, and has three of its own:
-    /// 75 if another node holds the lease, 69 if no majority of the voters votes or the lease is lost, and 127 if it
-    /// cannot run the command. `nodosum demo` returns 128 + n if signal number n has interrupted it.
+    /// Any other exit code. `nodosum demo` returns 128 + n if signal number n has interrupted it.
+    ///
+    /// `nodosum lock` passes on the exit code of the command that it has run. It also has three codes of its own:
+    ///
+    /// - 75: another node holds the lease.
+    /// - 69: too few voters vote to form a majority, or the lease is lost.
+    /// - 127: the command cannot be run.
     Command(u8),
 }
 

@@ -33,9 +33,9 @@ pub(crate) enum Format {
     Table,
     /// A table with more columns
     Wide,
-    /// One object
+    /// One JSON object
     Json,
-    /// One object for each row
+    /// One JSON object for each row
     Jsonl,
     /// Tab-separated; numbers are plain seconds or bytes
     Tsv,
@@ -97,7 +97,7 @@ impl Column {
     }
 }
 
-/// The flags that choose the format of the output. The default is a normal table with its titles.
+/// The flags that choose the format of the output. The default is a table with a header row.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct Layout {
     /// table, wide, json, jsonl, tsv or name
@@ -187,8 +187,8 @@ fn plain(value: &Json) -> String {
     }
 }
 
-/// Returns the text of a cell for people, with a unit. The suffix of the key, `_seconds` or `_bytes`, determines the
-/// unit.
+/// Formats the value of `key` so that people can read it easily. If the key ends in `_seconds` or `_bytes`, the text
+/// includes a unit of measurement, such as `ms` or `KiB`.
 pub(crate) fn readable(object: &Json, key: &str) -> String {
     let value = value(object, key);
     let seconds = value.as_f64();
@@ -248,7 +248,7 @@ impl Failure {
     }
 }
 
-/// Prints the answer of a node as [`render`] describes it.
+/// Formats the answer of a node with [`render`], and prints it.
 pub(crate) fn show(
     read: &Read,
     columns: &[Column],
@@ -298,8 +298,8 @@ pub(crate) fn write(output: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
     stdout.flush()
 }
 
-/// Writes a note for people to standard error. Ignores errors, because the command also succeeds if nobody reads the
-/// note.
+/// Writes a human-readable note to standard error. Ignores write errors, because a lost note does not make the command
+/// fail.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

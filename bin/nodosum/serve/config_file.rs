@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// The maximum size of a configuration file in bytes. This limit protects the memory if the user gives the path of a
-/// huge file by mistake.
+/// The maximum size of a configuration file, in bytes. It limits the memory use if the user gives the path of a huge
+/// file by mistake.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// The maximum number of mistakes in one error message.
@@ -104,8 +104,8 @@ fn parse(text: &str) -> Result<Vec<Setting>, Vec<Mistake>> {
     }
 }
 
-/// Returns an error message with the corrected line if only quotes are missing, as in `node = n1`. Returns `None` if
-/// `line` has another mistake.
+/// Checks whether the only mistake in `line` is a value without quotes, as in `node = n1`. If so, returns an error
+/// message that shows the corrected line. Otherwise returns `None`.
 fn with_quotes(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=')?;
     let value = value.split('#').next()?.trim();

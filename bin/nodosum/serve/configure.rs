@@ -18,7 +18,7 @@ use crate::{
 pub(crate) const NEW_CERTIFICATE: &str = "make one by 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
                                           ('nodosum tls ca create' makes the authority), and put it there";
 
-/// Tells the user how to repair the files of a certificate.
+/// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or key.
 pub(crate) fn cure(error: &IdentityError) -> &'static str {
     match error {
         IdentityError::Read { source, .. } if source.kind() == ErrorKind::NotFound => {
@@ -74,9 +74,12 @@ pub(crate) fn check_combination(args: &Run) -> Result<(), Failure> {
     check_tags(&args.tags)
 }
 
-/// Checks the addresses of a node. Returns a problem and its fix, or `None` if there is no problem. The node is bound
-/// to `bind`, which must be an address of this host. It advertises the addresses in `told`. These must not be loopback
-/// addresses if any of `others`, the addresses of other nodes, is on another host.
+/// Checks the addresses of a node. Returns a problem and its fix, or `None` if there is no problem.
+///
+/// `bind` is the address that the node is bound to. It must be an address of this host.
+///
+/// `told` holds the addresses that the node advertises, and `others` holds the addresses of other nodes. If one of
+/// those nodes is on another host, the node must not advertise a loopback address.
 pub(crate) fn wrong_address(
     bind: SocketAddr,
     told: [SocketAddr; 2],
@@ -115,7 +118,7 @@ pub(crate) fn check_settings(args: &Run) -> Result<(), Failure> {
     }
 }
 
-/// Passes a setting to the builder if it has a value.
+/// Passes `value` to the builder by calling `set`. If `value` is `None`, the builder stays unchanged.
 fn with<T>(builder: Builder, value: Option<T>, set: impl Fn(Builder, T) -> Builder) -> Builder {
     match value {
         Some(value) => set(builder, value),

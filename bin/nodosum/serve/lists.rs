@@ -15,7 +15,7 @@ use nodosum::{Fingerprint, unversioned::check_seed};
 
 use crate::{args::Run, print::clean, serve::config_file::read_text, values::seed};
 
-/// The maximum size of the file with seeds in bytes. This size is enough, because a node has at most 256 seeds.
+/// The maximum size of the seeds file, in bytes. This size is enough, because a node has at most 256 seeds.
 const MAX_SEEDS_BYTES: u64 = 64 * 1024;
 
 /// The maximum size of the deny-list in bytes. This size is enough for the maximum of 16,384 fingerprints, even if each
@@ -40,7 +40,7 @@ pub(crate) fn read_seeds(path: &Path) -> Result<BTreeSet<String>, String> {
     Ok(entries(&text).flat_map(|(_, entry)| seed(entry)).collect())
 }
 
-/// Reads the deny-list that the settings name. Returns an empty set if there is none.
+/// Reads the deny-list from the file `run.denied_file`. Returns an empty set if no such file is configured.
 pub(crate) fn denied_of(run: &Run) -> Result<BTreeSet<Fingerprint>, String> {
     let Some(path) = &run.denied_file else {
         return Ok(BTreeSet::new());

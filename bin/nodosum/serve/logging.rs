@@ -47,7 +47,7 @@ pub(crate) enum LogFormat {
     Text,
     /// One JSON object per line
     Json,
-    /// Like json, but levels below WARN go to standard output, whose lines container engines do not treat as errors
+    /// Like json, but levels below WARN go to standard output, so container engines do not treat them as errors
     Container,
 }
 
@@ -104,8 +104,8 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
 }
 
 /// Returns the format of the log. Until `nodosum run` has read its settings, only `--log-format` and
-/// `NODOSUM_LOG_FORMAT` decide the format. Commands other than `run` ignore that variable and use text, because people
-/// read their errors.
+/// `NODOSUM_LOG_FORMAT` decide the format. Other commands ignore that variable and always use text, because their error
+/// messages are meant for people.
 pub(crate) fn format() -> LogFormat {
     let early = || {
         env::args_os().find(|word| word == "run")?;
@@ -191,7 +191,7 @@ fn change(change: impl FnOnce(&mut Filters)) {
     }
 }
 
-/// Adds the filters that `nodosum log` shows to `object`. Returns `None` if the process has not called [`init`].
+/// Adds three keys to `object`, for the output of `nodosum log`. Returns `None` if the process has not called [`init`].
 ///
 /// - `filter` is the current filter.
 /// - `configured` is the filter of the configuration.
@@ -224,7 +224,7 @@ impl Filters {
 }
 
 impl ProcessLog {
-    /// Returns the current filters. If the time limit of `other` has passed, this function first removes `other`.
+    /// Returns the current filters. If the override `other` has expired, this function removes it first.
     fn filters(&self) -> MutexGuard<'_, Filters> {
         let mut filters = self.filters.lock();
         let until = filters.other.as_ref().and_then(|(_, until)| *until);
@@ -268,8 +268,8 @@ impl ProcessLog {
     }
 }
 
-/// Formats a text that is not a log record, so that it fits between the log lines. Examples are a panic message and the
-/// reason for a failed start. In the JSON format, the whole text becomes the message of one line.
+/// Formats a text that is written to the log but is not a log record, such as a panic message or the reason for a
+/// failed start. In the JSON format, the whole text becomes the message of one log line.
 pub(crate) fn between_lines(level: Level, text: &str) -> String {
     if format() == LogFormat::Text {
         return marked(level, text.to_owned());
@@ -301,9 +301,9 @@ fn with_marks(level: Level, lines: &str) -> String {
     lines.flat_map(|line| [mark, line]).collect()
 }
 
-/// Returns true if standard error goes to systemd's journal. systemd puts the device and inode number of the journal's
-/// stream into `JOURNAL_STREAM`. They must match standard error, because a process whose output is redirected inherits
-/// the variable too.
+/// Returns true if standard error goes to systemd's journal. systemd puts the device and inode numbers of the journal's
+/// stream into `JOURNAL_STREAM`. A process inherits this variable even if its output is redirected. So this function
+/// compares the two numbers with those of standard error.
 fn is_read_by_journal() -> bool {
     let stream = env::var("JOURNAL_STREAM").unwrap_or_default();
     let found = fstat(io::stderr());

@@ -96,7 +96,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Starts the admin server, and writes the file of `--ports-file`. After an error, the caller must shut down the node.
+/// Starts the admin server, and writes the file that `--ports-file` names. After an error, the caller must shut down
+/// the node.
 fn serve(node: &Node, args: &Run, socket: Bound) -> Result<Server, Failure> {
     let admin = socket.path.clone();
     let server = Server::start(node.clone(), socket)?;

@@ -72,7 +72,8 @@ impl Settings {
     }
 }
 
-/// One setting, as text. The configuration file and the environment variables contain such settings too.
+/// One setting, as text. The same type holds the entries that are read from the configuration file and from environment
+/// variables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setting {
     pub(crate) key: String,

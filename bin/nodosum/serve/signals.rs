@@ -39,7 +39,7 @@ pub(crate) struct Signals {
     /// Receives the number of the first signal that ends the node: 15 for TERM, 2 for INT, or 1 for the HUP of a closed
     /// terminal.
     pub(crate) stop: Receiver<u8>,
-    /// Receives HUP, which asks for a reload of the settings, and USR1, which asks for the status in the log.
+    /// Receives HUP and USR1. On HUP, the node reloads its settings. On USR1, it writes its status to the log.
     pub(crate) asks: Receiver<i32>,
 }
 

@@ -195,8 +195,8 @@ impl Demo {
         Ok(started)
     }
 
-    /// Starts the node whose certificate is in `dir`. `addrs` are its addresses for connections and for gossip. All
-    /// nodes join the cluster through the first one.
+    /// Starts the node whose certificate is in `dir`. `addrs` are its addresses for connections and for gossip. The
+    /// first node of the demo is the seed of all later nodes.
     fn start(&mut self, dir: &Path, addrs: [SocketAddr; 2]) -> Result<(), Failure> {
         let builder = Node::builder(Identity::from_dir(dir).map_err(Failure::failed)?)
             .bind(addrs[0])
