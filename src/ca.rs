@@ -244,8 +244,8 @@ impl Authority {
         })
     }
 
-    /// Tests the authority with two new certificates. Only the certificate for a name inside the cluster may
-    /// be valid.
+    /// Tests the authority with two new certificates. The one for a name inside the cluster must be valid. The one for
+    /// a name outside the cluster must be invalid.
     fn prove_itself(&self, certificate: &X509) -> Result<(), CaError> {
         let verified = |cluster: &str| -> Result<_, CaError> {
             let params = self.params("probe", cluster, Duration::from_secs(60))?;

@@ -8,12 +8,14 @@
 //! **Records.** Each node signs a [`Record`] that describes the node itself. The version number of
 //! a record is its *incarnation*.
 //!
-//! **Syncs.** In a *sync*, a node asks a connected node for all records that it does not know. For
-//! each member that the asking node knows, the question contains a *mark*: 8 bytes that stand for
-//! the member's record and status. The other node answers with those of its records that have no mark
-//! in the question. It may also find marks that it does not know. Then it *asks back*: it starts one
-//! sync of its own. Peers of the first released version do not understand marks. A question to such
-//! a peer contains all records, and so does its answer.
+//! **Syncs.** In a *sync*, a node asks a peer for all records that the asking node does not know.
+//! The question contains one *mark* for each member that the asking node knows. A mark is a
+//! fingerprint of the member's record and status, in 8 bytes. The peer answers with the records
+//! whose marks are not in the question. If the question contains marks that the peer does not know,
+//! the peer *asks back*: it starts one sync of its own.
+//!
+//! A peer that runs the first release of nodosum does not understand marks. In a sync with that
+//! peer, both the question and the answer contain all records.
 //!
 //! **New connections.** Both nodes send their own record. The handshake has proved who the peer is,
 //! so each node trusts this record. The node that dialled also starts a sync in two cases: it did
@@ -24,10 +26,10 @@
 //! in the list of members. If the peer is still not a member after 2 s, they learn of the
 //! connection anyway.
 //!
-//! **Events of applications** spread by gossip. A node must not deliver events from before it joined
-//! the cluster. So on a new connection, each peer tells it the number of the peer's last such event
-//! ([`Control::EventClock`]). In a sync, both nodes also send their recent events, because gossip can
-//! lose events.
+//! **Events of applications** spread by gossip. A node must not deliver events that were created
+//! before it joined the cluster. So on a new connection, each node sends a [`Control::EventClock`].
+//! It contains the number of the last event that the sender created before the receiver joined. In
+//! a sync, both nodes also send their recent events, because gossip can lose events.
 //!
 //! **Start.** A new node first tries to reach its seeds, which are configured addresses. If a seed
 //! answers, the node waits up to 2 s for the first sync. Then the node reports [`Event::Started`].
@@ -130,8 +132,8 @@ pub enum Event {
     Member(membership::Event),
     /// An event about a peer or a seed.
     Peer(mesh::Event),
-    /// A connected peer is now also a member. If the peer is still no member 2 s after it has
-    /// connected, the event comes anyway. The event always comes after `Connected` and before
+    /// A connected peer is now also a member. If the peer has not become a member within 2 s of
+    /// connecting, the event comes anyway. The event always comes after `Connected` and before
     /// `Disconnected`.
     Met {
         /// The peer.
@@ -184,9 +186,9 @@ pub struct Cluster {
     /// For each connection on which this node waits for the complete answer to a sync: the time at
     /// which it asked. A connection has at most one such sync.
     asked: BTreeMap<ConnectionId, Instant>,
-    /// The connections on which this node plans to start a sync, each with the time of planning and
-    /// a flag. The flag is true if this node asks only because the peer's own sync request showed
-    /// records that this node lacks; see [`Known::is_asked_back`].
+    /// The syncs that this node plans to start, by connection. Each entry has the time at which the
+    /// sync was planned, and the flag [`Known::is_asked_back`]. The flag is true if the only reason
+    /// for the sync is a question from the peer, which showed that this node lacks records.
     to_ask: BTreeMap<ConnectionId, (Instant, bool)>,
     /// Remembers dead members and members that left.
     pub roster: Roster,
@@ -394,8 +396,9 @@ impl Cluster {
         let mut records = entries.iter().map(|entry| &entry.record);
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
-        // The peer's own record is first-hand here. So if it is newer than the known one, this node
-        // accepts it directly instead of treating it like gossip.
+        // If the entries contain the peer's own record, that record comes straight from its author.
+        // So if it is newer than the stored record, this node accepts it directly and does not
+        // treat it like gossip.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -573,7 +576,8 @@ impl Cluster {
     }
 
     /// Removes members whose certificate is on the deny-list, but at most `most` in one call.
-    /// Returns the removed members that this node had reported as up, and not yet as left.
+    /// Returns the removed members that this node had reported as up. Members that had already left
+    /// are not returned.
     ///
     /// The caller must close the connections to the returned members. From now on, the caller must
     /// refuse all records with a denied certificate.
@@ -605,9 +609,10 @@ impl Cluster {
         self.mesh.give_way(now, connection, reason);
     }
 
-    /// Plans a sync with the member `node`. If `node` is not connected, this node instead asks the
-    /// next connected peer in the order of names. That case is usual in a large cluster, where few
-    /// members are connected. Any of them has the new records too.
+    /// Plans a sync with the member `node`. If `node` is not connected, this node asks the
+    /// connected peer whose name comes next. This is usual in a large cluster, where few members
+    /// are connected. Any connected peer will do, because it also has the records that this node
+    /// lacks.
     pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
         let next = self.mesh.connected().find(|(other, _)| *other >= node);
         if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
@@ -752,8 +757,9 @@ impl Cluster {
                     mesh.member_remembered(now, node, addr, gone_for);
                 }
             }
-            // If another member raised the suspicion, pings the suspect now instead of at the next
-            // regular ping. So this node notices at once if the suspect's port is closed.
+            // If another member raised the suspicion, this node pings the suspect now and does not
+            // wait for the next regular ping. If the suspect's port is closed, this node thus
+            // notices it at once.
             membership::Event::Suspect { node, by } => {
                 if *by != swim.me().record.node
                     && let Some(connection) = mesh.connection_to(node)
@@ -869,8 +875,8 @@ impl Cluster {
         }
     }
 
-    /// Notes that this node must start a sync on this connection. `is_asked_back` is true if the
-    /// only reason is that the peer's own question has shown records that this node lacks.
+    /// Plans a sync on this connection. `is_asked_back` is true if the only reason for the sync is
+    /// a question from the peer, which showed that this node lacks records.
     fn want_sync(&mut self, now: Instant, connection: ConnectionId, is_asked_back: bool) {
         let (_, is_back) = self.to_ask.entry(connection).or_insert((now, true));
         *is_back &= is_asked_back;

@@ -168,10 +168,12 @@ pub enum SendErrorKind {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The connection ended before the peer had acknowledged the message. For
-    /// [`App::flush`](crate::App::flush), at least one message was not acknowledged. An inline
-    /// handler also gets this error if the connection had ended before the call, because the
-    /// handler cannot wait for the next connection. In that case, the node has not sent the
+    /// The connection ended before the peer had acknowledged the message. If
+    /// [`App::flush`](crate::App::flush) returns this error, at least one message was not
+    /// acknowledged.
+    ///
+    /// An inline handler cannot wait for the next connection. So it also gets this error if the
+    /// connection had already ended before the call. In that case, the node has not sent the
     /// message.
     #[error("connection to {peer} ended: {reason}")]
     Disconnected {
@@ -399,8 +401,8 @@ pub enum CommandError {
     /// A seed, which is the address of another node, does not have the form `HOST:PORT`.
     #[error("{0:?} is not HOST:PORT")]
     InvalidSeed(String),
-    /// The call would give the node too many seeds, which are addresses of other nodes. The node
-    /// has kept its old seeds.
+    /// The node would have too many seeds after this call, so it has kept its old seeds. A seed is
+    /// the address of another node.
     #[error("more than {0} seeds")]
     TooManySeeds(usize),
     /// No seed answered. A seed is the address of another node. The list contains the reason for
@@ -417,10 +419,13 @@ pub enum CommandError {
     /// This node has no key with this id. The keys encrypt the gossip between nodes.
     #[error("no gossip key {0}")]
     UnknownKey(KeyId),
-    /// The node still encrypts gossip with this key, so it removed nothing.
-    /// [`Node::remove_key`](crate::Node::remove_key) always removes a key together with all older
-    /// keys. First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members
-    /// have the new key. Then remove the old keys.
+    /// The node has removed no key, because the call would have removed the key with which the node
+    /// encrypts gossip. The error contains the id of that key.
+    /// [`Node::remove_key`](crate::Node::remove_key) removes not only the given key, but also all
+    /// older keys.
+    ///
+    /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
+    /// the new key. Then remove the old keys.
     #[error("gossip key {0} is in use, and older keys go with newer ones; rotate first")]
     KeyInUse(KeyId),
     /// The new list of denied certificates is too long. Remove the expired certificates from the

@@ -122,8 +122,8 @@ impl App {
         self.0.end();
     }
 
-    /// Returns the nodes on which an application with this name is registered and that this node can reach, ordered by
-    /// name. This node is one of them.
+    /// Returns the reachable nodes that have registered an application with this name, including this node. The list is
+    /// sorted by node name.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -136,9 +136,10 @@ impl App {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// The result also contains the peers whose applications are unknown, because they may have this application. A
-    /// peer announces its applications only a moment after it has connected, and a peer that runs the first release of
-    /// nodosum never does. If such a peer lacks the application, a request to it returns [`RequestError::NoHandler`].
+    /// The result also contains the peers that have not announced their applications, because they may have this one. A
+    /// peer announces its applications shortly after it has connected. A peer that runs the first release of nodosum
+    /// never announces them. If a listed peer does not have the application, a request to it returns
+    /// [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
         let name = self.name();
         let runs =
@@ -264,9 +265,9 @@ impl App {
     /// takes at most `timeout`, so one slow node can use up the time of the next ones. To reach all nodes that run this
     /// application, including this one, pass [`members`](Self::members).
     ///
-    /// This call does not wait for a missing connection, unless this node dials the member only [on
-    /// demand](MemberInfo::on_demand). On-demand members that are not connected yet get the message last, in the order
-    /// in which they connect.
+    /// If a member is not connected, this call normally does not wait for it. It waits only for members that this node
+    /// dials [on demand](MemberInfo::on_demand). If these members are not connected yet, they get the message last, in
+    /// the order in which they connect.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
@@ -276,9 +277,9 @@ impl App {
         for node in to {
             snapshot.ask(node, deadline);
         }
-        // Tries to send without first checking for a connection, because the result of a check could be out of date at
-        // once. At its connection limit, this node may close any connection at any moment to open another one. That
-        // includes a connection that the loop above has just asked for.
+        // Tries to send without first checking for a connection, because the connection could close right after the
+        // check. At its connection limit, this node may close any connection at any moment to open another one. It may
+        // even close a connection that the loop above has just asked for.
         let mut far = Vec::new();
         for node in to {
             match send(node) {
@@ -824,8 +825,8 @@ pub struct PendingReply(Pending);
 enum Pending {
     OfPeer(transport::SentRequest),
     OfSelf(loopback::OwnRequest),
-    /// A request that was queued until its far member is connected. Contains the member, and the channel on which the
-    /// reply or the error arrives.
+    /// A request that was queued to wait for a connection to a far member. Contains the member, and the channel on
+    /// which the reply or the error arrives.
     Far(NodeId, Receiver<Result<Vec<u8>, RequestError>>),
 }
 

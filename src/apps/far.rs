@@ -48,9 +48,9 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// Each entry is a member and the name of an application. In the current pass over the waiting requests, a request of
-/// that application to that member could not be sent. The pass skips the application's other requests to the member,
-/// because even a failed attempt copies the payload.
+/// The destinations for which sending has failed in the current pass over the waiting requests. A destination is a
+/// member and the name of an application. The pass skips all further requests to these destinations, because even a
+/// failed attempt copies the payload.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {

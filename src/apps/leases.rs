@@ -21,8 +21,8 @@ use crate::{
 /// The name of the internal application that carries questions to the voters, and their answers.
 pub(crate) const APP: &str = "nodosum.lease";
 
-/// The minimum time that a request for a lease waits for the voters to say who holds the lease. It applies even if the
-/// caller's time-out (`patience`) is shorter.
+/// A call that asks for a lease needs time to learn from the voters who holds the lease. The call waits up to this long
+/// for that answer, even if the caller's time-out (`patience`) is shorter.
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// Reads the clocks of this host.
@@ -117,7 +117,7 @@ impl Leases {
         let mut core = self.core.lock();
         while core.voters().next().is_some() {
             let Some(claimed) = core.claims.get_mut(&lease.fence) else {
-                // There is no claim yet, or the last one could not win.
+                // This call has not claimed the lease yet, or its last claim could not win the vote.
                 drop(core);
                 (lease.fence, core) = self.turn(|core, now| core.claim(now, name));
                 continue;

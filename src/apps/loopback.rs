@@ -3,8 +3,8 @@
 //! Messages, requests and streams wait in the same inboxes as data from other nodes, with the same limits.
 //!
 //! An *inline* handler normally runs on the thread that has received the data. Here, that would be the sending thread.
-//! But the sending thread may hold a lock that the handler needs. A handler that always sends to itself would also use
-//! up the stack. So a separate thread of the node runs the inline handlers.
+//! But the sending thread may hold a lock that the handler needs. Also, a handler that keeps sending to its own
+//! application would recurse until the stack overflows. So a separate thread of the node runs the inline handlers.
 
 use std::{
     collections::BTreeMap,
@@ -63,10 +63,11 @@ pub(super) struct Loopback {
     /// nothing: dropping its sender ends the thread. The thread starts when it is first needed.
     jobs: Mutex<Option<(Sender<Job>, Sender<Infallible>)>>,
     streams: Mutex<Vec<Weak<Flows>>>,
-    /// Lets [`Home::await_idle`] wait only for the requests that began before it was called. The pair contains the
-    /// current token and the list of earlier tokens. Each request holds a clone of the token that was current when the
-    /// request began. `await_idle` moves the current token to the list, creates a new one, and waits until no request
-    /// holds a listed token.
+    /// Tracks the open requests with tokens, so that [`Home::await_idle`] can ignore requests that begin while it
+    /// waits. Contains the current token and a list of earlier tokens.
+    ///
+    /// When a request begins, it clones the current token. `await_idle` moves the current token to the list and creates
+    /// a new one. It then waits until no request holds a token from the list.
     rounds: Mutex<(Started, Vec<Started>)>,
 }
 
@@ -433,8 +434,8 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));
         }
-        // If the deadline has not passed, the request has no outcome. Dropping `tell` without calling it makes the
-        // statistics count the request as abandoned.
+        // If `tell` is still there, the requester has given up before the reply and before the deadline. This code
+        // drops `tell` without calling it, so the statistics count the request as abandoned.
         let tell = self.call.tell.lock().take();
         drop(tell);
     }

@@ -29,8 +29,9 @@ const MAX_SUBSCRIBERS: usize = 256;
 #[derive(Debug)]
 struct Subscriber {
     events: Sender<Event>,
-    /// Shows whether the subscriber still has its [`Events`], which holds the strong reference. The
-    /// channel would show that `Events` was dropped only when the node sends the next event.
+    /// Shows whether the subscriber has dropped its [`Events`], which holds the strong reference.
+    /// The channel alone is not enough, because the node notices a closed channel only when it
+    /// sends the next event.
     subscription: Weak<()>,
     seq: u64,
     /// `Some` while the last event sent to this subscriber is a `Lagged`. Contains the number of
@@ -155,8 +156,8 @@ impl Subscribers {
 
 /// Receives the events of a node, in order. To end the subscription, drop this value.
 ///
-/// At most 1,024 events wait for the subscriber. At this limit, the node drops new events, and an
-/// [`EventKind::Lagged`] event follows the events that wait.
+/// The subscriber's queue holds at most 1,024 events. If the queue is full, the node drops new
+/// events and adds an [`EventKind::Lagged`] event at the end of the queue.
 #[derive(Debug)]
 #[must_use = "the subscription ends when this value is dropped"]
 pub struct Events {

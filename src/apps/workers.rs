@@ -1,5 +1,5 @@
-//! The threads of a node that run the handlers of applications. A further thread sends the requests that had to wait
-//! for a connection.
+//! The threads on which a node runs the handlers of applications. The thread that sends queued requests to far members
+//! is also managed here.
 
 use std::{cell::Cell, time::Instant};
 

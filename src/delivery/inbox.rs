@@ -145,9 +145,9 @@ impl Budget {
         }
         if let Some(place) = place {
             state.waiting.remove(place);
-            // The entry that was just removed may have stood for several items of this connection,
-            // from different streams. So this wakes the connection, which then asks for room for
-            // its other items.
+            // A connection has only one entry in the queue, even if items on several of its streams
+            // need room. That entry is now gone. So this wakes the connection, which then asks for
+            // room for its other items.
             waker.wake();
         }
         Some(self.reserve(&mut state, bytes))

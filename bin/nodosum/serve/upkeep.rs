@@ -41,9 +41,10 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 
 /// How many times the upkeep checks the expiry date during the lifetime of a certificate. Each check in the last third
-/// of the lifetime warns that renewal is due, so there are about ten warnings, however long the lifetime is. Tools
-/// renew a certificate exactly when that third begins. The number is not a multiple of three, so that no check falls on
-/// that moment.
+/// of the lifetime warns that renewal is due. So there are about ten warnings, however long the lifetime is.
+///
+/// Tools renew a certificate exactly when the last third begins. A check at that moment would warn about a certificate
+/// that is just being renewed. To avoid this, the number is not a multiple of three.
 const EXPIRY_CHECKS: u32 = 32;
 
 /// The minimum time between two checks of the certificate's expiry date.
@@ -72,8 +73,8 @@ pub(crate) struct Upkeep {
     seeds: BTreeSet<String>,
     /// The last error about the seeds. If the same error occurs again, the upkeep does not log it.
     wrong_seeds: Option<String>,
-    /// The inodes and change times of the certificate files: as the last check saw them (`certificate_seen`), and as
-    /// they were at the last attempt to load the files (`certificate_read`).
+    /// The inodes and change times of the certificate files. `certificate_seen` has the values from the last check.
+    /// `certificate_read` has the values from the last attempt to load the files.
     certificate_seen: Stamps,
     certificate_read: Stamps,
     /// The advice in the last warning about the node's addresses. The upkeep does not log the same advice twice in a
@@ -199,8 +200,8 @@ impl Upkeep {
     /// Reloads the settings after a HUP signal, and reports the reload to systemd.
     pub(crate) fn reload(&mut self, node: &Node) {
         self.notify.reloading();
-        // With the stored status cleared, the next call of `turn` sends the status again. That report tells systemd
-        // that the node is ready again.
+        // Clears the stored status, so that the next call of `turn` sends the status to systemd again. That message
+        // also tells systemd that the node is ready after the reload.
         self.status.clear();
         let loaded = settings::load();
         let loaded = loaded.and_then(|new| check_combination(&new.run).map(|()| new));
@@ -273,7 +274,8 @@ fn reload_tags(node: &Node, before: &Run, after: &Run) -> Outcome {
 const CERTIFICATES_KEPT: &str = "certificates not reloaded; those before stay in use";
 
 /// The inode and the ctime (seconds, nanoseconds) of each certificate file, or `None` if the file is missing. The ctime
-/// also changes with the file's owner or mode. Such a change matters, because it can make the file readable.
+/// also changes when the file gets a new owner or mode. This matters, because the node may then be able to read a file
+/// that it could not read before.
 type Stamps = [Option<(u64, i64, i64)>; 3];
 
 fn stamps(settings: &Run) -> Stamps {
