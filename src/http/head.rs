@@ -40,7 +40,7 @@ impl Head {
     }
 }
 
-/// The status and the text with which the server refuses a request. Then it closes the connection.
+/// The status and the text with which the server refuses a request. After a refusal, the server closes the connection.
 pub(crate) type Refusal = (&'static str, &'static str);
 
 /// The refusal of a request that is not valid HTTP/1, for example because it has two `Host` headers.

@@ -356,8 +356,9 @@ impl Page<'_> {
             return html! { p class="none" { (none) } };
         }
         let is_long = rows.len() > MAX_ROWS;
-        // Keeps a row if its HTML contains all words of the page's search filter. A word may match only an HTML tag or
-        // attribute. That does no harm: the script in the browser filters again by the visible text.
+        // Keeps a row if its HTML contains all words of the page's search filter. So a row also stays if a word occurs
+        // in an HTML tag or attribute, and not in the visible text. That does no harm: the script in the browser
+        // filters again by the visible text.
         let is_wanted = |row: &Markup| {
             let row = row.0.to_lowercase();
             self.wanted

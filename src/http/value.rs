@@ -49,7 +49,7 @@ impl Json {
         self.with(key, Self::List(values.collect()))
     }
 
-    /// Adds the keys of another object that this one does not have yet.
+    /// Adds the keys and values of the object `other`. Skips each key that this object already has.
     pub fn complete(&mut self, other: Self) {
         if let (Self::Object(fields), Self::Object(others)) = (self, other) {
             let is_new = |(key, _): &(String, Self)| fields.iter().all(|(name, _)| name != key);

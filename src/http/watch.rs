@@ -167,7 +167,7 @@ impl Memory {
     }
 }
 
-/// Collects the data for the page. The thread `nd-http` owns it.
+/// Collects the data for the page. The thread `nd-http` owns this collector.
 pub(crate) struct Watch {
     pub(super) shared: Arc<Shared>,
     pub(super) memory: Memory,
@@ -199,9 +199,9 @@ impl Watch {
         }
     }
 
-    /// Refreshes the data that is too costly to collect while nobody reads the page: the reasons for suspicions, the
-    /// load of threads, the round-trip times between other nodes, and the leases. Does nothing if the last refresh was
-    /// less than half a second ago.
+    /// Refreshes the costly data: the reasons for suspicions, the load of threads, the round-trip times between other
+    /// nodes, and the leases. This node collects that data only while somebody reads the page. Does nothing if the last
+    /// refresh was less than half a second ago.
     pub(super) fn renew(&mut self) {
         let now = waker::now();
         let age = self.renewed_at.map(|at| now.saturating_duration_since(at));

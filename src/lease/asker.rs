@@ -9,8 +9,8 @@ use crate::names::NodeId;
 /// With five, the node keeps its lease even if three requests in a row get lost.
 const QUESTIONS: u64 = 5;
 
-/// How many times in one lease time a node checks for expired leases and votes. When its lease ends, the node notices
-/// this within a fortieth of the lease time. That is still before another node can get the lease.
+/// How many times per lease time a node checks whether leases or votes have expired. When its lease ends, the node
+/// notices this within a fortieth of the lease time. That is still before another node can get the lease.
 const TURNS: u64 = 40;
 
 /// The reason that this node reports for a voter that has not answered.

@@ -1,4 +1,4 @@
-//! Leases: at most one node of the cluster holds a lease, whatever the network and the processes do.
+//! Leases: each lease has at most one holder in the cluster, whatever the network and the processes do.
 //!
 //! A few nodes are *voters*. A node holds a lease while a majority of them votes for it. Each vote expires after a
 //! fixed duration, the *lease time*. So no node writes to a disk, and the clocks of the hosts need not be synchronised.
@@ -6,19 +6,19 @@
 //! *prepare* and *propose*. Here, one vote serves as the answer to both, so one round trip is enough.
 //!
 //! **Question.** A node has a *claim* for each lease that it wants or holds. It sends its claims to all voters in a
-//! *question*, five times in each lease time. A question contains the time at which it was sent, and the answer repeats
-//! this time (`asker`).
+//! *question*, five times in each lease time. The node that sends a question is the *asker* (module `asker`). A
+//! question contains the time at which it was sent, and the answer repeats this time.
 //!
-//! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the last
-//! question about the claim. When the vote ends, the voter votes for the waiting claim with the lowest
-//! fence, and tells the node that made this claim (`voter`).
+//! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the last question
+//! about the claim. When the vote ends, the voter votes for the waiting claim with the lowest fence, and tells the node
+//! that made this claim (module `voter`).
 //!
 //! **Why two nodes never hold one lease.** Two majorities have a voter in common, and this voter votes
 //! for one claim at a time. So it is enough that each vote ends for the asker before it ends for the
 //! voter:
 //!
-//! - The *asker* is the node that sent the question. It measures the time of a vote from the moment before
-//!   sending. The voter measures it from the arrival of the question.
+//! - The asker measures the time of a vote from the moment before it sends the question. The voter measures it from the
+//!   arrival of the question.
 //! - The asker relies on a vote for only 4/5 of the lease time. The margin covers clock drift. While NTP slews a clock,
 //!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
 //!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
@@ -92,7 +92,8 @@ pub struct Claim {
     /// The name of the lease. It is empty in the answer to a claim, because the fence identifies the claim.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// A process never uses a fence twice. So the fence also says which claim an answer is about.
+    /// The claim's fencing token. A process never uses a fence twice. So the fence also says which claim an answer is
+    /// about.
     #[prost(uint64, tag = "2")]
     pub fence: u64,
     /// The Unix time at which the holder got the lease, in microseconds. Zero while the claim still waits for the

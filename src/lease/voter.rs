@@ -1,4 +1,4 @@
-//! The voter's side of leases: for each lease, it votes for one of the claims.
+//! The voter's side of leases: for each lease, a voter votes for one of the claims.
 
 use std::collections::BTreeMap;
 
@@ -150,13 +150,13 @@ impl Core {
         });
     }
 
-    /// Returns the reason why this node does not vote for the claims of a question.
+    /// Returns the reason why this voter refuses `question`, or `None` if it accepts the question.
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // If the question asks for votes, the asker's list of voters may differ from this node's list by one name. If
-        // it has no claims, it only asks which leases are held. The lists must then be equal, so that the answer
-        // reports even a difference of one name.
+        // If the question asks for votes, the asker's list of voters may differ from this node's list by one name. A
+        // question without claims only asks which leases are held. For such a question, the two lists must be equal, so
+        // that the answer reports even a difference of one name.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

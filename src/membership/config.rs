@@ -60,7 +60,7 @@ pub struct Config {
 }
 
 /// The rules that a node follows in addition to the basic SWIM algorithm. Some of them are parts of Lifeguard, an
-/// extension of SWIM.
+/// extension of SWIM. In the descriptions of the fields, "Off:" introduces what happens if the field is false.
 ///
 /// In production, nodes follow all rules. Only experiments switch rules off, to model other systems or to measure the
 /// effect of one rule. All nodes of an experiment use the same rules. Signatures cannot be switched off, because
@@ -218,7 +218,8 @@ impl Config {
         if n < wanted + 2 { 0 } else { wanted }
     }
 
-    /// Returns the shortest possible suspicion time. A suspicion lasts only this long if all these conditions are true:
+    /// Returns the shortest possible suspicion time. A suspicion ends after this short time if all these conditions are
+    /// true:
     ///
     /// - The suspect's host has reported that the suspect's port is closed.
     /// - This node's probe of the suspect has failed.

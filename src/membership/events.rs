@@ -35,9 +35,10 @@
 //!
 //! **New members.** This node delivers no events from before it joined, even if another member sends them again. For
 //! this purpose, each peer sends its [`EventClock`] to this node: at the start of a connection and with each sync. The
-//! clock contains the number of the peer's last event before this node joined. This node refuses the peer's events up
-//! to that number. Here, *joined* means that the peer added this node to its member table. If the connection to the
-//! peer starts later, this node still accepts the events that the peer sent in between.
+//! event clock contains the number of the last event that the peer created before this node joined. This node refuses
+//! the peer's events up to that number. Here, *joined* means that the peer added this node to its member table. The
+//! connection to the peer may start later. This node still accepts the events that the peer sent between the join and
+//! the start of the connection.
 //!
 //! Some origins have not sent their [`EventClock`] to this node yet. For these origins, this node uses the Lamport time
 //! in the first [`EventClock`] that it has received from any peer. This node refuses their events up to that time.
@@ -48,10 +49,10 @@
 //! member gets the events that it has missed, even after a short network failure. One sync is not always enough,
 //! because the other member can have missed the same event. So the next sync goes to a different member.
 //!
-//! **The clock.** Each node has a Lamport clock, which is the highest Lamport time that the node knows. Each received
-//! event can advance the clock, but by at most [`MAX_LAMPORT_STEP`]. So a member that sends a false time cannot move
-//! the clock to its maximum. If a false time advances the clocks of only some members, the other clocks soon catch up.
-//! They follow the times in later events.
+//! **The Lamport clock.** Each node has a Lamport clock, which is the highest Lamport time that the node knows. Each
+//! received event can advance the clock, but by at most [`MAX_LAMPORT_STEP`]. So a member that sends a false time
+//! cannot move the clock to its maximum. If a false time advances the clocks of only some members, the other clocks
+//! soon catch up. They follow the times in later events.
 //!
 //! This node delivers an event even if its time is more than [`MAX_LAMPORT_STEP`] ahead of the clock, because the
 //! signature is valid. But this node does not store such a time in the window. Otherwise, a false time could become the
@@ -153,11 +154,11 @@ struct Window {
     boot: BootId,
     highest: u64,
     seen: u128,
-    /// The highest Lamport time of the events that this node has delivered from this process. Times that are too far
-    /// ahead of this node's clock do not count.
+    /// The highest Lamport time of the events that this node has delivered from the process `boot`. Times that are too
+    /// far ahead of this node's clock do not count.
     delivered: u64,
-    /// This node refuses all events of this process up to this Lamport time. It may have delivered them already, and
-    /// then removed the window in which it had marked them.
+    /// This node refuses all events of the process `boot` up to this Lamport time. This node may have delivered them
+    /// already, and then removed the window in which it had marked them.
     floor: u64,
 }
 
@@ -512,9 +513,9 @@ impl Swim {
     }
 
     /// Returns the event clock that this node sends to `peer`. The clock tells the peer which events this node created
-    /// before the peer joined. `boot` is the boot id of the peer's process. If the member table does not contain this
-    /// process as a live member, the process has not joined yet. The clock then covers all events that this node has
-    /// created so far.
+    /// before the peer joined. `boot` is the boot id of the peer's process. If the member table does not list the
+    /// peer's process as a live member, that process has not joined yet. The clock then covers all events that this
+    /// node has created so far.
     pub fn event_clock(&self, peer: &NodeId, boot: Option<BootId>) -> EventClock {
         let events = &self.user_events;
         let is_known = |member: &&Member| Some(member.record.record.boot) == boot;

@@ -68,7 +68,8 @@ pub(super) struct Rare {
     /// The number of probes that the member failed in a row without becoming suspect. Each recent refutation allows one
     /// such failure.
     pub(super) failed_in_row: u32,
-    /// The number of recent false alarms: suspicions that the member began and the accused members refuted.
+    /// The number of this member's recent false alarms. In a false alarm, this member begins a suspicion, and the
+    /// suspect refutes it.
     false_alarms: DecayingCount,
 }
 
@@ -372,7 +373,7 @@ impl Member {
         rare.failed_in_row = 0;
     }
 
-    /// Counts a false alarm: a suspicion that this member began and the accused member refuted.
+    /// Counts a false alarm: this member began a suspicion, and the suspect refuted it.
     pub(super) fn note_false_alarm(&mut self, now: Instant, memory: Duration) {
         let false_alarms = &mut self.rare_mut().false_alarms;
         false_alarms.add(now, memory, MAX_FALSE_ALARMS);

@@ -27,8 +27,8 @@
 //! - An *answer* shows that the member's reactor thread is running. For one probe interval, the answer counts as a
 //!   successful probe. During this interval, accusations by other members begin no suspicion. This node still pings the
 //!   member by datagram, because gossip works only if datagrams arrive.
-//! - A *doubt* is a sign that the member may be dead. For example, the connection was lost, or the member left pings
-//!   unanswered. A doubt cancels all earlier answers and can start an immediate probe. A doubt alone never makes the
+//! - A *doubt* is a sign that the member may be dead. For example, the connection was lost, or the member did not
+//!   answer pings. A doubt cancels all earlier answers and can start an immediate probe. A doubt alone never makes the
 //!   member a suspect. But if the member's host reports a closed port, this doubt can shorten a suspicion. An attacker
 //!   can forge doubts, so each member gets at most one immediate probe in each interval.
 //!
@@ -42,12 +42,12 @@
 //! only with a higher incarnation.
 //!
 //! **Spreading** (`spreading`, `events`). News consists of changed records, statements about members, and events of
-//! applications. Every ping and every answer also carries news. While there is news, this node also sends it to a few
-//! random members at regular intervals. This node sends each piece of news a limited number of times. Members that died
-//! recently also receive news, so that they can refute their death.
+//! applications. Every ping and every reply to a ping also carries news. While there is news, this node also sends it
+//! to a few random members at regular intervals. This node sends each piece of news a limited number of times. Members
+//! that died recently also receive news, so that they can refute their death.
 //!
-//! From time to time, a member asks another one over their connection for all records that it does not know. This is
-//! called a *sync*. It delivers the news that gossip has lost.
+//! From time to time, this node asks a connected member for all records that this node does not know. This is called a
+//! *sync*. A sync delivers the news that gossip has lost.
 //!
 //! **Forgetting.** A member that died or left stays in the table for a while. Its entry is then called a *tombstone*.
 //! The tombstone stays for longer than any message needs to arrive. So an old message cannot bring the member back.
@@ -177,9 +177,9 @@ pub struct Swim {
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
     /// node has also lost its connection to that member.
     pub is_joining: bool,
-    /// The pause after the next sync. In a sync, this node asks a member for the records that it lacks. Each sync
-    /// doubles the pause, up to the normal interval. A new node starts with a short pause, because it may not know all
-    /// members yet.
+    /// The pause after the next sync. In a sync, this node asks a member for the records that this node lacks. Each
+    /// sync doubles the pause, up to the normal interval. A new node starts with a short pause, because it may not know
+    /// all members yet.
     sync_pause: Duration,
     /// The member that this node chose for its last regular sync. Next time, this node prefers another member, which
     /// may have other news.
@@ -314,8 +314,8 @@ impl Swim {
         self.on_record(now, record, Source::Member(from));
     }
 
-    /// Handles the entries that the member `from` has sent in a sync. An entry contains a member's record, and the
-    /// status that this member has in the table of `from`. The effect of an entry depends on this status:
+    /// Handles the entries that the member `from` has sent in a sync. Each entry describes one member: it contains the
+    /// member's record, and the member's status as `from` sees it. The effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
     /// - Suspect or dead: this node begins or shortens a suspicion. But if the entry says "dead" and the member is new
@@ -536,9 +536,9 @@ impl Swim {
     /// because lost datagrams can also cause them.
     fn is_left_to_others(&mut self, now: Instant) -> bool {
         let live = self.members.live();
-        // If this node received nothing during the last interval, this node itself probably has a network problem.
-        // Immediate probes of other members would then fail, and this node would accuse all these members. So this node
-        // starts no immediate probe. The regular probes continue.
+        // If this node received nothing during the last interval, this node itself probably has a network problem. Its
+        // immediate probes would then fail, and it would accuse all their targets. So this node starts no immediate
+        // probe. The regular probes continue.
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);

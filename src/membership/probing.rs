@@ -20,9 +20,10 @@
 //! Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many hasty
 //! checks.
 //!
-//! If the member's port is closed, a hasty check ends sooner than a regular probe. This node still waits as long for
-//! the answer to each ping, because all pings of the check start at the same time. A closed port also means that the
-//! check usually needs no helpers: the other members notice the closed port on their own connections.
+//! If the member's port is closed, a hasty check ends sooner than a regular probe. The check saves this time by
+//! starting all pings at once. Each ping still has as much time for its answer as in a regular probe. A closed port
+//! also means that the check usually needs no helpers: the other members notice the closed port on their own
+//! connections.
 //!
 //! **Patience.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
 //! a member one additional probe, up to four, before it becomes a suspect again. These probes follow each other
@@ -99,7 +100,7 @@ pub(super) struct Relay {
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     pub(super) own: BTreeMap<u32, Probe>,
-    /// The number of the probe in `own` for each target.
+    /// For each target, the sequence number of its probe. That number is the key in `own`.
     by_target: BTreeMap<NodeId, u32>,
     relays: BTreeMap<u32, Relay>,
     last_seq: u32,
@@ -298,7 +299,8 @@ impl Swim {
         if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        // Only `MAX_CHECKS` checks run at a time. So the maximum delay of this check grows with the number of suspects.
+        // Each suspect may need a check, but only `MAX_CHECKS` checks run at a time. So the checks run in batches, and
+        // this check waits for at most one probe interval per batch.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
         let (soonest, latest) = (
             self.config.probe_timeout,
@@ -536,9 +538,10 @@ impl Swim {
         // Ignores the failed probe of an alive member in two cases:
         //
         // - The cluster is large, and this node has never had a connection to the member. A new member may not know
-        //   this node yet, and then does not answer. So only the members that are connected to it begin a suspicion.
-        //   This exception ends when the member has been alive in this node's table for `config.tombstone`. If it has
-        //   died, the connected members may have forgotten it by then, and nobody else would accuse it.
+        //   this node yet, and then does not answer. So only the new member's peers begin a suspicion. This exception
+        //   ends when this node's table has listed the member as alive for `config.tombstone`. By that time, the member
+        //   may have died, and its peers may have forgotten it. If the exception did not end, nobody would accuse that
+        //   member.
         // - This node is still joining and has not lost its connection to the member. The member may just be busy with
         //   other new nodes.
         let is_new = now < member.since + self.config.tombstone;
@@ -546,8 +549,8 @@ impl Swim {
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {
             return;
         }
-        // If the member has a newer record than at the start of the probe, the failure does not count. But other
-        // members may already suspect that newer record too. So this node plans another probe.
+        // If the member's record has changed since the start of the probe, the failure does not count. But the member
+        // may still be dead: other members may already have accused it again. So this node plans another probe.
         let is_outdated = member.incarnation() != probe.incarnation;
         let status = member.status();
         let may_be_tried_again = rules.own && !is_outdated && member.is_alive();
@@ -594,8 +597,8 @@ impl Swim {
         } else {
             asked - probe.nacks.len()
         };
-        // The score does not increase if the target was already dead, because it could not answer. If this node asked
-        // no helpers, there are two more exceptions:
+        // The score does not increase if the target was already dead, because a dead target cannot answer. If this node
+        // asked no helpers, there are two more exceptions:
         //
         // - This node will probe the target again. A higher score would only make that probe longer.
         // - In a large cluster, another member has accused the target. So the problem is not at this node.
