@@ -6,12 +6,13 @@
 //! incarnation.
 //!
 //! If this node receives the record of an unknown node, it adds that node as a new member. If the sender considers the
-//! new member dead or left, this node adds only a *tombstone*. A tombstone is the entry of a dead or left member.
+//! new member dead or left, this node adds only a *tombstone*. A tombstone is the entry of a member that has died or
+//! left.
 //!
 //! **Restarts.** Each process of a node has its own boot id. After a restart, a new process replaces the old process.
-//! If the old process then signs a newer record, two running processes use the same name. This node then reports a
+//! If the old process then signs a newer record, two running processes use the same name. This node reports this
 //! conflict once. A record that another member passes on does not always show which process is newer. So this node
-//! trusts a process with which it has had a handshake more than a process that it knows only from such a record.
+//! trusts its own handshake with a process more than such a record.
 //!
 //! **Limits.** A lying member can invent incarnations. Three limits keep incarnations so low that each member can
 //! always sign a higher one:
@@ -56,15 +57,17 @@ use super::{
 /// add 1 to an incarnation without an overflow.
 pub(super) const MAX_INCARNATION: u64 = 1 << 62;
 
-/// A newer record can increase a member's incarnation (version number) by at most this step. Some members may use the
-/// time in milliseconds as their incarnation, so the limit must be high. But even a liar needs thousands of such steps
-/// to reach [`MAX_INCARNATION`].
+/// The maximum amount by which one record can increase a member's incarnation (version number). Some members may use
+/// the time in milliseconds as their incarnation, so the limit must be high. Even so, a lying member needs thousands of
+/// records to reach [`MAX_INCARNATION`].
 pub(super) const MAX_RECORD_STEP: u64 = 1 << 48;
 
 /// Each accusation against this node names an incarnation (version number) of this node's record. If that incarnation
 /// is higher than the current one by more than this limit, this node ignores the accusation. An honest accuser never
-/// names a much higher incarnation. To refute an accusation, this node signs a record with an incarnation above the
-/// named one. So with each datagram, an attacker can raise this node's incarnation by at most this limit. The attacker
+/// names a much higher incarnation.
+///
+/// To refute an accusation, this node signs a record with an incarnation above the named one. An attacker could use
+/// false accusations to drive the incarnation up. But each datagram raises it by at most this limit, so the attacker
 /// would need 2^42 datagrams to use up all incarnations.
 const MAX_STATEMENT_STEP: u64 = 1 << 20;
 
@@ -77,7 +80,7 @@ const LEAVE_FANOUT: usize = 32;
 /// such records behind, so a restart is not mistaken for a conflict.
 pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 
-/// After a name conflict, this node waits for this time before it answers the other process with a newer record again.
+/// After a name conflict, this node answers the other process with a newer record at most once in this interval.
 /// Without this pause, both processes would flood the cluster with newer and newer records.
 const RIVAL_PAUSE: Duration = Duration::from_secs(10);
 
@@ -149,9 +152,9 @@ impl Swim {
             self.spread_own_again(now);
             return;
         }
-        // `claim` has a valid signature of this node, so it probably comes from an earlier process of this node. This
-        // process may have started again at incarnation 1, and must overtake that record. So, unlike in `on_accused`,
-        // there is no limit on how much higher the incarnation of `claim` may be.
+        // `claim` has a valid signature of this node, so it probably comes from an earlier process of this node. The
+        // current process may have started again at incarnation 1, and must sign a record that is newer than `claim`.
+        // So, unlike in `on_accused`, there is no limit on how much higher the incarnation of `claim` may be.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -159,8 +162,8 @@ impl Swim {
             if !self.may_answer_rival(now, claim) {
                 return;
             }
-            // Plans a sync, which brings this node's new record to the sender. Gossip cannot do this. The sender still
-            // has the record of the other process, so it accepts only datagrams with the boot id of that process.
+            // Plans a sync, which brings this node's new record to the sender. Gossip would not reach the sender: it
+            // still has the record `claim`, so it accepts a datagram from this node only with the boot id in `claim`.
             if let Source::Member(from) | Source::Sync(from) = source {
                 self.sync_after_signing = Some(from.clone());
             }
@@ -250,15 +253,15 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // This node has removed the member from its table, and this record is not newer than the last one that it
-            // had. If the sender reports the member as alive, this node adds the member as dead and probes it. The
-            // member may really be alive:
+            // This node has removed the member from its table, and this record is not newer than the member's last
+            // known record. If the sender reports the member as alive, this node adds the member again with the status
+            // dead, and probes it. The probe is needed because the member may really be alive:
             //
             // - After a long network failure, two members may have forgotten each other.
             // - The member may have restarted without its state directory, and so with a low incarnation.
             //
-            // Without the probe, this node would reject the record for up to an hour. One case gets no probe: the
-            // record comes from the same process as the last known record, but is older. That process may have left the
+            // Without the probe, this node would reject the record for up to an hour. There is no probe if the record
+            // is older than the last known record and comes from the same process. That process may have left the
             // cluster since.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
@@ -481,7 +484,7 @@ impl Swim {
             return true;
         };
         // This record comes from an old process of the member, which a newer process has replaced. But the old process
-        // can outlive the newer one. This node accepts the record in two cases:
+        // can outlive the newer one, so this node still accepts the record in two cases:
         //
         // - The old process itself sent the record. It can connect only while the newer process is not connected.
         // - The newer process is dead or has left. The old process must have seen the last record of the newer process,

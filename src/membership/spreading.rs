@@ -10,11 +10,11 @@
 //!
 //! **Feedback.** Many members often make the same statement at the same time. If another member sends the same
 //! statement as this node, this node sends its own statement fewer times. Otherwise most messages would repeat known
-//! news. This rule is the feedback of Demers and others (*Epidemic algorithms*, PODC 1987).
+//! news. Demers and others call this rule "feedback" (*Epidemic algorithms*, PODC 1987).
 //!
-//! **Syncs.** From time to time, a member asks another one over their connection for all records that it does not know.
-//! If thousands of members join at the same time, gossip cannot carry all the news. This node then drops the pieces
-//! that it has sent most often, and the syncs deliver them.
+//! **Syncs.** From time to time, this node asks a connected member for all records that this node does not know. If
+//! thousands of members join at the same time, gossip cannot carry all the news. This node then drops the pieces that
+//! it has sent most often, and the syncs deliver them.
 
 use std::{
     cmp::Reverse,
@@ -61,8 +61,8 @@ pub(super) enum Kind {
     Statement,
 }
 
-/// The position of a piece of news in the queue. The parts are the number of transmissions, the size, the serial
-/// number and the kind. This node sends the piece with the lowest rank first.
+/// The *rank* of a piece of news is its position in the queue. Its parts are the number of transmissions, the size, the
+/// serial number and the kind. This node sends the piece with the lowest rank first.
 ///
 /// The kind never affects the order, because all serial numbers are different. It is a part of the rank only to save
 /// memory: as a field of `Piece`, it would make each piece larger.
@@ -86,9 +86,11 @@ pub(super) struct NewsQueue {
 }
 
 impl NewsQueue {
-    /// Adds a piece of news, and removes the older piece of the same kind about the same member. The new piece counts
-    /// as already sent `transmits` times. With a higher number, it waits behind more urgent pieces and is sent fewer
-    /// times. If the queue is full, also removes the piece that this node has sent most often, and returns true.
+    /// Adds a piece of news, and removes the older piece of the same kind about the same member. If the queue is full,
+    /// also removes the piece that this node has sent most often, and returns true.
+    ///
+    /// The new piece is treated as if this node had already sent it `transmits` times. The higher `transmits` is, the
+    /// later and the less often this node sends the piece.
     pub(super) fn push(&mut self, node: NodeId, kind: Kind, news: Vec<u8>, transmits: u32) -> bool {
         self.remove(&node, kind);
         let is_full = self.len() >= MAX_PIECES;
@@ -235,8 +237,8 @@ impl Swim {
     /// news is large, so it waits behind other news and is sent half as often.
     ///
     /// A datagram has room for only one record with its certificate, but a sync carries many. So in a large cluster,
-    /// this node does not gossip the record if the previous record with a new certificate arrived less than a probe
-    /// interval ago. The other members then get the record in a sync.
+    /// this node leaves bursts of such records to the syncs. If such a record arrives less than a probe interval after
+    /// the previous one, this node does not gossip it. The other members then get the record in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -324,8 +326,8 @@ impl Swim {
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;
-            // Skips a member whose host has reported a closed port (ICMP). No process there would receive the news, but
-            // each piece would use up one of its limited transmissions.
+            // Skips a member whose host has reported a closed port (ICMP). No process there would receive the news.
+            // This node sends each piece only a limited number of times, so it must not waste a transmission.
             !member.is_refused() && (member.is_live() || is_newly_dead)
         });
         // No member is left that can receive news, so the rounds of gossip stop. The next member that joins starts
@@ -388,8 +390,8 @@ impl Swim {
                 payload.extend(statement);
             }
         }
-        // Adds no news if the receiver is probably gone, because each piece would waste one of its limited
-        // transmissions.
+        // Adds no news if the receiver is probably gone, because this node sends each piece only a limited number of
+        // times. This transmission would be wasted.
         if !is_gone {
             let max_transmits = self.config.retransmits(self.members.live());
             let max_bytes = self.config.max_payload_bytes;
@@ -469,9 +471,9 @@ impl Swim {
     }
 
     /// Returns one *mark* for each member: a short fingerprint of the member's record and status. This node sends the
-    /// marks in a sync, and the peer answers only with the entries whose marks are missing. There are also marks for
-    /// members that were already dead or had left when this node first heard of them. Otherwise peers would send these
-    /// entries again.
+    /// marks in a sync, and the peer answers only with the entries whose marks are not in this list. There are also
+    /// marks for members that were already dead or had left when this node first heard of them. Without these marks,
+    /// peers would send the entries of those members again.
     pub fn marks(&self) -> Vec<u64> {
         self.members.iter().map(Member::mark).collect()
     }

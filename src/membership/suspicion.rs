@@ -30,8 +30,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// If the suspect's port is closed and the cluster is too small for confirmations by other members, this many failed
-/// probes by this node shorten the suspicion instead.
+/// A cluster can be too small for confirmations by other members. If the suspect's port is closed, this node then
+/// shortens the suspicion when this many of its own probes have failed.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.

@@ -2,7 +2,7 @@
 //!
 //! There is at most one timer for each value of `Timer`. If this node sets a timer again, the timer moves to the new
 //! time. Timers with the same time fire in the order of the `Timer` variants. Timers of the same variant fire in the
-//! order of their node ids or probe numbers. So a test with the same seed always gives the same result.
+//! order of their node ids or probe numbers. So a test with the same random seed always gives the same result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -25,7 +25,7 @@ pub struct Transmit {
 /// A change that this node has noticed in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A new member has joined, or a dead or left member has come back.
+    /// A new member has joined, or a member that had died or left has come back.
     Up {
         /// The member.
         node: NodeId,
@@ -167,8 +167,8 @@ pub struct Counters {
     /// Accusations that this node rejected, because the accused member had answered over the connection within the last
     /// probe interval.
     pub vetoes: u64,
-    /// Accusations that began no suspicion, because members had recently refuted other accusations by the same accuser.
-    /// This node probed the accused member instead.
+    /// Accusations that this node did not believe, because the accuser had recently raised false alarms. A false alarm
+    /// is an accusation that the accused member then refuted. This node probed the accused member instead.
     pub disbelieved: u64,
     /// Changes of a member's status from alive to suspect.
     pub suspicions: u64,
@@ -188,8 +188,8 @@ pub struct Counters {
     pub misdirected: u64,
     /// Answers that belong to no running probe, or that come from a node that this node did not ask.
     pub stray_answers: u64,
-    /// Statements (that a member is suspect, dead or forced out) about nodes that are not in the member table. Also
-    /// counts forwarded accusations whose original accuser is dead, has left or is unknown.
+    /// Statements that a node is suspect, dead or forced out, if that node is not in the member table. Also counts
+    /// forwarded accusations whose original accuser is dead, has left or is unknown.
     pub unknown_members: u64,
     /// Outdated records. Also statements about a record version that is not the version in the member table.
     pub stale: u64,

@@ -21,9 +21,9 @@
 //! - Accusations by a member that is dead or has left do not count.
 //!
 //! **Vetoes.** If a member has answered over its connection within the last probe interval, this answer is a *veto*.
-//! Accusations then begin no suspicion of that member, and reports of its death do not shorten a suspicion. This node
-//! does not forward these accusations, because members could otherwise forward them to each other forever. Instead,
-//! this node tells the accused member, which can then refute the accusation.
+//! Accusations then begin no suspicion of that member, and statements that it is dead do not shorten a suspicion. This
+//! node does not forward these accusations, because members could otherwise forward them to each other forever.
+//! Instead, this node tells the accused member, which can then refute the accusation.
 //!
 //! **Corrections.** Sometimes a member accuses another member that has left, or that this node has already declared
 //! dead. This node then sends a correction to the accuser, but at most one in each gossip interval. If the accuser
@@ -33,7 +33,7 @@
 //! The usual cause is that the accuser itself loses datagrams. Such an accuser could turn healthy members into suspects
 //! again and again. So after two recent false alarms, new accusations by that accuser begin no suspicion. This node
 //! also does not forward them. Instead, this node tells the accused member and immediately probes it. If the accusation
-//! is true, the detection takes only one probe longer.
+//! is true, this probe is the only delay in detecting the failure.
 //!
 //! An attacker can invent accusations in the name of an honest member. The honest member then seems to raise false
 //! alarms, but the harm is small. Its accusations still confirm suspicions that other members began. Its accusations in
@@ -44,8 +44,8 @@
 //! then connected to few members. So it rarely gets the ICMP "port unreachable" that shows that a crashed member's port
 //! is closed. These rules apply:
 //!
-//! - Only members that are or were connected to the suspect begin a suspicion. The exception is a suspect whose status
-//!   has not changed for `Config::tombstone`: any member can accuse it (see `on_probe_failed`).
+//! - Only members that are or were connected to the suspect begin a suspicion. But if the suspect's status has not
+//!   changed for the duration `Config::tombstone`, any member can accuse it (see `on_probe_failed`).
 //! - The few members that hear the accusation tell the suspect, but do not pass the accusation on.
 //! - Only a *verdict* spreads to all members. A verdict is the statement that the suspect is dead. A member sends it
 //!   when its suspicion time is over, or after one failed probe if the suspect's port is closed.
@@ -69,10 +69,10 @@
 //!
 //! The members detect a crash in three steps:
 //!
-//! - A probe of the crashed member fails after at most `(2n − 2) · P`. Each node probes all members in turn, and
-//!   changes their order after each pass. In the worst case, a node probes the member first in one pass, and the member
-//!   then crashes immediately. In the next pass, the crashed member is the last one. The time between these two probes
-//!   is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time is only
+//! - A probe of the crashed member fails after at most `(2n − 2) · P`. Each node probes all members one after another,
+//!   and changes their order after each pass. In the worst case, a node probes the member first in one pass, and the
+//!   member then crashes immediately. In the next pass, the crashed member is the last one. The time between these two
+//!   probes is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time is only
 //!   `1.6 · P + P`, and does not grow with `n`.
 //! - The other members hear of the suspicion within the time `D`.
 //! - Each of these members also probes the suspect. This probe is over after at most `S_min / 2 + P`, which is never
@@ -93,15 +93,15 @@
 //! pings over their connections to the crashed process. The host answers each ping with an ICMP "port unreachable",
 //! called a *report* below. The detection then has four steps:
 //!
-//! - The first member receives such a report within the time `H`. Each connection has a ping in every ping interval,
-//!   which is 1 s with up to 10 peers, and 5 s with 50 or more. With 10 peers, `H` is usually 0.1 s, and at most about
-//!   1.25 s. With more peers, `H` is usually shorter, because more members send pings.
-//! - The first member accuses the crashed member. Every other member then sends a ping over its own connection at once.
-//!   So every member soon receives a report, even if its next regular ping is seconds away.
+//! - Some member receives the first report. `H` is the time until then. A member sends one ping on each connection in
+//!   every ping interval. This interval is 1 s with up to 10 peers, and 5 s with 50 or more. With 10 peers, `H` is
+//!   usually 0.1 s, and at most about 1.25 s. With more peers, `H` is usually shorter, because more members send pings.
+//! - The member that has received the report accuses the crashed member. Every other member then sends a ping over its
+//!   own connection at once. So every member soon receives a report, even if its next regular ping is seconds away.
 //! - Each member immediately probes the crashed member, by datagram and over the connection. It does not ask other
 //!   members to ping the crashed member, because they probe it themselves. The probe lasts
-//!   `Q = max(timeout, P − timeout)`, where `timeout` is `Config::probe_timeout`. The report can be false, so an answer
-//!   has as much time as in a regular probe.
+//!   `Q = max(timeout, P − timeout)`, where `timeout` is `Config::probe_timeout`. The report can be false, so the
+//!   probed member gets as much time to answer as in a regular probe.
 //! - Each member accuses the crashed member in its own datagrams, so each accusation counts as a confirmation. With
 //!   the `lan` profile, each member sends its news to three members five times per second. Two confirmations are
 //!   enough, and they arrive after two or three of these rounds. The suspicion then lasts only `P`. This time is
@@ -112,10 +112,10 @@
 //! If a process is paused or gets no CPU time, its port stays open. The suspicion of such a process lasts from
 //! `S_min` to `S_max`. The same is true if the whole host has failed, because nobody then reports a closed port.
 //!
-//! With the `lan` profile, a cluster of up to three members is too small for confirmations. Instead, this node probes
-//! the suspect again, immediately after the first failed probe. It also asks other members to ping the suspect. The
-//! suspicion becomes as short as `P` only if the second probe also fails. The second probe takes 0.5 s to 1 s. So one
-//! lost answer and one forged report are not enough to declare a member dead.
+//! With the `lan` profile, a cluster of up to three members is too small for confirmations. In such a cluster, this
+//! node probes the suspect again, immediately after the first failed probe. It also asks other members to ping the
+//! suspect. The suspicion becomes as short as `P` only if the second probe also fails. The second probe takes 0.5 s to
+//! 1 s. So one lost answer and one forged report are not enough to declare a member dead.
 //!
 //! This node uses a report of a closed port only if the report arrives on its own connection. Otherwise a lying member
 //! could shorten the suspicions of other nodes.
@@ -207,9 +207,9 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards the accusation if it is a report of death that has shortened the suspicion. An accusation
-                // that only confirms the suspicion is forwarded only if the setting `rules.own` is off. If the setting
-                // is on, members do not count forwarded confirmations.
+                // Forwards a statement that the suspect is dead if it has shortened the suspicion. Forwards a mere
+                // confirmation only if the setting `rules.own` is off, because members otherwise do not count forwarded
+                // confirmations.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -460,7 +460,8 @@ impl Swim {
     /// deadline.
     pub(super) fn plan_verdict(&mut self, now: Instant, node: &NodeId) {
         if let Some(suspicion) = self.members.suspicion_mut(node) {
-            // The timer is never earlier than `now`. An earlier timer would look as if this process had been paused.
+            // The timer is never earlier than `now`. A timer in the past would fire late, and this node would conclude
+            // that its process had been paused.
             let deadline = suspicion.deadline().max(now);
             self.timers.set(Timer::Suspicion(node.clone()), deadline);
         }

@@ -17,9 +17,11 @@
 //! **Late frames.** Two USE frames on different connections can arrive in the wrong order. For
 //! example, node A decides and node B follows. A first chooses a connection that B dialled. Then A
 //! chooses a connection that A dialled. The second USE arrives before the first USE. B must then
-//! ignore the first USE, because it is out of date. B can tell, because A prefers the connection
-//! that A dialled (see the last rule above). For the time [`DIAL_GRACE`] after that choice, A never
-//! switches to an older connection that B dialled.
+//! ignore the first USE, because it is out of date.
+//!
+//! B recognises an outdated USE by the last rule above. Once A has chosen a connection that A
+//! dialled, A does not switch to an older connection that B dialled until [`DIAL_GRACE`] has
+//! passed. So if a USE for such an older connection arrives in this time, it is out of date.
 
 use std::time::Instant;
 
@@ -178,14 +180,14 @@ impl Mesh {
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
             // The handshake shows a new process of the peer. Other connections that are still in
-            // their handshake may lead to an earlier process, and must not replace this one.
-            // Connection ids rise with time. So if a connection's id is at most `met`, `check`
-            // accepts it only if it leads to the new process. The value of `met` depends on who
-            // dialled `connection`:
+            // their handshake may lead to an earlier process, and must not replace `connection`.
+            // Connection ids rise with time, so `met` stores the highest id that such a connection
+            // can have. Up to this id, `check` accepts only connections to the new process. The
+            // value of `met` depends on who dialled `connection`:
             //
-            // - The peer: the new process was already running when `connection` began. So only
-            //   older connections can lead to an earlier process.
-            // - This node: the new process may have started during the handshake. So all
+            // - If the peer dialled, the new process was already running when `connection` began.
+            //   So only older connections can lead to an earlier process.
+            // - If this node dialled, the new process may have started during the handshake. So all
             //   connections that have begun until now can lead to an earlier process.
             peer.met = Some(if side == Side::Dialed {
                 begun
@@ -248,8 +250,8 @@ impl Mesh {
     }
 
     /// Emits the event that `connection` is now in use. If the peer has left the cluster, the event
-    /// is held back until `member_up` finds the peer alive again. A node that has left can still be
-    /// running, but it closes each new connection at once.
+    /// is held back until `member_up` finds the peer alive again. The reason is that such a peer
+    /// can still be running, but closes each new connection at once.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {

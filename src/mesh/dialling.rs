@@ -5,14 +5,14 @@
 //! firewall blocks one direction.
 //!
 //! **Pauses.** After a failed dial, this node waits for a random time below a limit. The limit
-//! doubles with every failure. It returns to its minimum after a connection that lasted
+//! doubles with every failure. The limit returns to its minimum after a connection that lasted
 //! [`STABLE_AFTER`](super::STABLE_AFTER). This node also dials members that are gone, because they
-//! may come back. For these, the pauses grow with the absence, up to [`DEAD_RETRY`] or
-//! [`LEFT_RETRY`].
+//! may come back. The longer a member has been gone, the longer the pauses become, up to
+//! [`DEAD_RETRY`] or [`LEFT_RETRY`].
 //!
 //! **Slots.** The setting `max_dials` limits the number of dials at the same time. Half of these
 //! slots are reserved for members that are alive and have at most one failed dial. So thousands of
-//! dead members cannot delay these dials.
+//! dead members cannot delay the dials of healthy members.
 //!
 //! **Dead but connected.** The member table can list a connected peer as dead, for example because
 //! its host was too busy to answer. This node does not dial the peer, but continues to ping it.
@@ -27,7 +27,8 @@
 //!
 //! **Large clusters.** In a large cluster, this node dials only the near members, and those that an
 //! application asks for ([`Mesh::ask`]). A dial for an application has slots of its own, so it does
-//! not wait for other dials. It also does not wait for the node with the lower id to dial first.
+//! not wait for other dials. This node makes such a dial without waiting for the peer, even if the
+//! peer has the lower id.
 
 use std::{
     net::SocketAddr,
@@ -69,8 +70,9 @@ pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// failure that a quick retry cannot mend, for example a bad certificate.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// After this many failed dials, a peer counts as failing. All failing peers together may use only
-/// half of `max_dials`. A single failure is not enough, because the peer may just be starting.
+/// After this many failed dials, a peer counts as failing. One failed dial does not make a peer
+/// failing, because the peer may just be starting. The dials of all failing peers together may use
+/// only half of `max_dials`.
 const FAILING: u32 = 2;
 
 /// While an application waits for a peer, the pause between dials stops growing after this number
@@ -190,9 +192,10 @@ impl Mesh {
         }
     }
 
-    /// Dials the members next to `node`, because the connection to `node` has become silent. Does so only if the
-    /// connection limit allows a single ring of near members. Two silent members cut such a ring in two, and it can take
-    /// a minute until they are declared dead.
+    /// Dials the ring neighbours of `node`, because `node` no longer answers on its connection.
+    /// Does nothing unless the cluster is large and `max_connections` allows only one ring (see the
+    /// module `near`). Without these dials, two silent members would split the ring into two parts
+    /// until they are declared dead. That can take a minute.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {

@@ -14,7 +14,7 @@
 //! *link* is a connection that is up and not drained.
 //!
 //! If the cluster has at most [`Config::max_connections`] members, this node keeps a connection to
-//! each other one. In a larger cluster, it keeps connections only to a few members, which the
+//! every other member. In a larger cluster, it keeps connections only to a few members, which the
 //! module `near` chooses. It connects to any other member only when an application needs that
 //! member. It drains such a connection when it needs room for a new one.
 
@@ -49,9 +49,9 @@ pub use seeds::{RESOLVE_TIMEOUT, SEED_INTERVAL};
 /// cluster.
 pub const MAX_SEEDS: usize = 256;
 
-/// In each pair of nodes, the node with the lower id dials first. The other node waits for this
-/// time, plus a random extra of up to a third of it. If there is still no connection, the other
-/// node dials too.
+/// In each pair of nodes, the node with the lower id dials first. This constant is the time that
+/// the other node waits. A random delay makes the wait up to a third longer. If there is still no
+/// connection, the other node dials too.
 const DIAL_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a connection must last to count as stable. Shorter connections count as failures, and
@@ -59,8 +59,9 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The time between two health pings on one connection is this value, multiplied by the number of
-/// living members. So a node that is connected to all members, for example to 30, sends ten pings
-/// per second in total. In a large cluster, a node sends fewer, because it has few connections.
+/// living members. For example, a node that is connected to all of 30 members pings each one every
+/// 3 s. That is ten pings per second in total. In a large cluster, a node sends fewer, because it
+/// has few connections.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -83,8 +84,8 @@ pub struct Config {
     /// node remembers.
     pub max_peers: usize,
     /// The maximum number of hints. A hint is the address of a node that this node has heard about,
-    /// but cannot verify yet. At this limit, this node ignores new hints, because it will hear them
-    /// again.
+    /// but cannot verify yet. At this limit, this node ignores new hints. That does no harm,
+    /// because gossip repeats them.
     pub max_hints: usize,
     /// The maximum number of seeds, which are addresses for joining the cluster. At this limit, a
     /// new seed replaces the seed that failed most often. If no seed has failed, this node refuses
@@ -180,8 +181,9 @@ pub enum Event {
         /// The node at the address of the seed.
         node: NodeId,
     },
-    /// This node could not reach a seed, and tries again later. If the seed was refused because of
-    /// [`Config::max_seeds`], this node does not try again.
+    /// This node could not reach a seed, and tries again later. The event also reports a seed that
+    /// this node did not add, because it already has [`Config::max_seeds`] seeds. This node does
+    /// not try such a seed again.
     SeedFailed {
         /// The seed, as the caller of [`Mesh::join`] wrote it.
         seed: String,

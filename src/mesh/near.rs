@@ -10,10 +10,10 @@
 
 use crate::{names::NodeId, pure::Rng};
 
-/// The maximum number of rings. A node then has at most 8 near members. If half of all members fail
-/// at the same moment, one node in 256 loses all its near members, and soon finds the next members
-/// on the rings. With more rings, nodes that join a large cluster together would spend much of
-/// their time on handshakes.
+/// The maximum number of rings. With four rings, a node has at most 8 near members. If half of all
+/// members fail at the same moment, only one node in 256 loses all its near members. That node soon
+/// finds new neighbours on the rings. With more rings, nodes that join a large cluster together
+/// would spend much of their time on handshakes.
 const RINGS: usize = 4;
 
 /// The place of a node on each ring.
@@ -23,7 +23,8 @@ type Places = [u32; RINGS];
 #[derive(Debug)]
 pub(super) struct Near {
     own: Places,
-    /// For each ring, the nearest member in each of the two directions: its distance and its name.
+    /// The two neighbours on each ring, one in each direction. Each entry has the neighbour's
+    /// distance and name.
     next: Vec<[Option<(u32, NodeId)>; 2]>,
 }
 
@@ -46,8 +47,8 @@ impl Near {
         sides.any(|(next, there)| next.as_ref().is_none_or(|(nearest, _)| there <= *nearest))
     }
 
-    /// Returns the members next to this node. A member can appear several times, once for each ring
-    /// and direction in which it is the nearest.
+    /// Returns the neighbours of this node on all rings. A member can appear several times, once
+    /// for each ring and direction in which it is the nearest.
     pub(super) fn members(&self) -> impl Iterator<Item = &NodeId> {
         let next = self.next.iter().flatten().flatten();
         next.map(|(_, node)| node)

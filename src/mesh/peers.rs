@@ -1,9 +1,10 @@
 //! Stores the peers that this node knows, and why this node knows each of them.
 //!
-//! - *Members* are nodes of the cluster. They are alive, or they are *gone*: dead or left. The list
-//!   of members drops a dead member after a day. But this node dials the member for a week by
-//!   default. So the two nodes can connect again after a long outage. A node with a state directory
-//!   also dials these former members after a restart.
+//! - *Members* are nodes of the cluster. They are alive, or they are *gone*: dead or left. A dead
+//!   member is removed from the member table after a day, and is then a *former member*. But by
+//!   default, this node keeps dialling a dead member for a week. So the two nodes can connect again
+//!   after a long outage. A node with a state directory also dials these former members after a
+//!   restart.
 //! - A *hint* is the address of a node that this node has heard about, but cannot verify yet.
 //! - All other connected peers are *strangers*.
 
@@ -30,8 +31,11 @@ pub(super) const HINT_DIALS: u64 = 3;
 /// the oldest entry.
 const MAX_SUPERSEDED: usize = 8;
 
-/// Why this node knows a peer: it is only connected (`Stranger`), this node has heard an unverified
-/// address of it (`Hint`), or it is a member (`Alive` or `Gone`).
+/// Why this node knows a peer:
+///
+/// - `Stranger`: the peer is connected, but is not a member.
+/// - `Hint`: this node has heard an address of the peer, but has not verified it.
+/// - `Alive` or `Gone`: the peer is or was a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum PeerKind {
     #[default]
@@ -99,9 +103,9 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// The time of the peer's last USE frame for a connection that the peer has dialled, and this
-    /// node's highest connection id at that time. `Mesh::handle_used` needs both to recognise an
-    /// outdated USE that arrives out of order on another connection.
+    /// When the peer last chose (with the frame USE) a connection that it had dialled itself. The
+    /// second value is this node's highest connection id at that time. `Mesh::handle_used` needs
+    /// both to recognise an outdated USE that arrives out of order on another connection.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. This is the
@@ -182,9 +186,10 @@ impl Mesh {
         peer.has_given_way &= !is_news;
         peer.addr = Some(addr);
         peer.recorded_boot = Some(boot);
-        // `verify` makes this node dial the peer although it is connected. If the member has come
-        // back, the old value is out of date. The flag is set if a connection may lead to the
-        // member's old process or old address.
+        // `verify` makes this node dial the peer although it is connected. The first line clears
+        // the flag if the member has just become alive, because the flag is then out of date. The
+        // second line sets the flag if a connection may lead to the member's old process or old
+        // address.
         peer.verify &= !came_back;
         peer.verify |= !peer.links.is_empty() && (restarted || (moved && is_dialled_here));
         if came_back || restarted {
@@ -193,7 +198,7 @@ impl Mesh {
         if is_news {
             peer.failures = 0;
         }
-        // Stops the dial to the old address, because a wrong node could answer there.
+        // Stops the dial to the old address, because another node could answer there now.
         if was_elsewhere && let Some(dial) = peer.dialing {
             self.abandon_dial(dial, CloseCode::AddressChanged);
         }
@@ -260,8 +265,8 @@ impl Mesh {
     }
 
     /// Returns true if `max_connections` allows a connection to every living member, and one more.
-    /// Without that extra connection, two parts of a cluster could refuse each other when a network
-    /// partition ends.
+    /// The extra connection is needed when a network partition ends. Without it, the nodes on both
+    /// sides could be at their limit and refuse each other.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
     }
@@ -363,9 +368,9 @@ impl Mesh {
         has_room
     }
 
-    /// Removes the peer if it is neither connected nor being dialled, and is not worth keeping.
-    /// That applies to a peer that is no member (`Stranger`), and to an unverified address (`Hint`)
-    /// after [`HINT_DIALS`] dials.
+    /// Removes a peer that is not a member (`Stranger`), or an unverified address (`Hint`) that
+    /// this node has dialled [`HINT_DIALS`] times. Does nothing while the peer is connected or
+    /// being dialled.
     pub(super) fn drop_if_unneeded(&mut self, node: &NodeId) {
         let Some(peer) = self.peers.get(node) else {
             return;

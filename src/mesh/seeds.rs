@@ -1,17 +1,19 @@
 //! Dials the seeds. A seed is an address through which this node joins or rejoins the cluster.
 //!
 //! **Attempts.** In each attempt, the system looks up the host name of the seed. This node then
-//! dials the found addresses one after another, until a new peer answers. While any peer is
-//! connected, it skips the addresses of members. If a connected peer answers at another address,
-//! this node ends the new connection before the peer uses it. Attempts for different seeds do not
-//! wait for each other.
+//! dials the found addresses one after another, until it reaches a node to which it was not
+//! connected. If it reaches a connected peer instead, it closes the new connection before the peer
+//! uses it. While this node has any connection, it skips the addresses of living members. Attempts
+//! for different seeds do not wait for each other.
 //!
 //! **Pauses.** This node tries every seed again and again, for as long as it runs. A seed can lead
-//! to another node each time, for example through a load balancer. So parts of a cluster that have
-//! lost each other, or have never met, find each other. The pauses grow with the number of
-//! connected peers. So a seed gets about one attempt in each [`SEED_INTERVAL`] from the whole
-//! cluster, whatever its size. Without any peer, the pauses are short at first, and grow with every
-//! failure up to 10 s, or up to 2 s while the host name is unknown.
+//! to another node each time, for example through a load balancer. So the attempts can unite parts
+//! of a cluster that have lost contact or have never met.
+//!
+//! The pause between two attempts grows with the number of connected peers or living members. So
+//! all nodes together try a seed about once in each [`SEED_INTERVAL`], whatever the size of the
+//! cluster. If this node has no peer, the pause is short at first, and grows with every failure.
+//! Its limit is 10 s, or 2 s while the host name has no address.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

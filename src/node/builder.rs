@@ -226,12 +226,14 @@ impl Builder {
     /// systems allow only 1,024 file descriptors for each process by default.
     ///
     /// If the cluster has more members than `count`, the node keeps permanent connections to at most 8 of them. It
-    /// connects to any other member when an application sends something there. To make room, it closes the connection
-    /// that has been unused for the longest time, after the work on that connection is done.
+    /// connects to any other member when an application sends something to that member. To make room, it closes the
+    /// connection that has been unused for the longest time, after the work on that connection is done.
     ///
     /// Connections to nodes that run the first release of nodosum do not count towards the limit, because those nodes
-    /// insist on a connection to every member. The minimum is 1. With a limit below 24, the permanent connections leave
-    /// little room for others. Default: 256.
+    /// insist on a connection to every member.
+    ///
+    /// The minimum for `count` is 1. If `count` is below 24, the permanent connections leave little room for other
+    /// connections. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
         self.mesh.max_connections = count.max(1);
         self
@@ -270,9 +272,9 @@ impl Builder {
         self
     }
 
-    /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait for this
-    /// time. All nodes of the cluster must use the same value, which can be from 0.5 s to 10 min. Default: 10 s, and 2
-    /// s with [`Profile::Local`].
+    /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait this long for
+    /// the lease. All nodes of the cluster must use the same value, which can be from 0.5 s to 10 min. Default: 10 s,
+    /// and 2 s with [`Profile::Local`].
     pub fn lease_time(mut self, time: Duration) -> Self {
         self.lease_time = Some(time);
         self
@@ -322,9 +324,9 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// If a handler needs the [`Node`], give the handler a [`OnceLock`](std::sync::OnceLock) for a
-    /// [`WeakNode`](crate::WeakNode), and fill the `OnceLock` after the start. If the node does not start, the handlers
-    /// of the application stop.
+    /// If a handler needs the [`Node`], give the handler an empty [`OnceLock`](std::sync::OnceLock), and put a
+    /// [`WeakNode`](crate::WeakNode) into it after the start. If the node does not start, the handlers of the
+    /// application stop.
     ///
     /// # Errors
     ///

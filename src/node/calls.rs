@@ -41,7 +41,7 @@ impl Node {
     /// Each subscriber has its own channel with room for 1,024 events. If a subscriber reads too slowly, the node drops
     /// events for this subscriber only, and tells it with [`EventKind::Lagged`](crate::EventKind::Lagged).
     ///
-    /// A node has up to 256 subscribers. A further one gets only the event
+    /// A node can have up to 256 subscribers. Any further subscriber gets only the event
     /// [`EventKind::TooManySubscribers`](crate::EventKind::TooManySubscribers).
     pub fn events(&self) -> Events {
         self.handle.shared.subscribers.subscribe()

@@ -8,8 +8,9 @@ use crate::{error::NotReady, names::NodeId, node::Node, observe::rows::MemberInf
 
 impl Node {
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
-    /// members, ordered by name. This node can always reach itself. Another member must be alive or suspected, and it
-    /// must be connected. In a large cluster, it is enough that this node would connect to the member on demand.
+    /// members, ordered by name. This node can always reach itself. Another member counts as reachable if it is
+    /// connected, and is alive or suspected. In a large cluster, a member to which this node connects on demand also
+    /// counts as connected.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -93,10 +94,10 @@ impl Node {
     /// has left the cluster does not count.
     ///
     /// After a network partition, at most one side has a majority, unless new members join meanwhile. So a program can
-    /// stop its work on the other sides. But this is no consensus:
+    /// stop its work on the other sides. But this function is not a consensus protocol:
     ///
     /// - A node notices a partition only after some seconds. During this time, both sides can have a majority in their
-    ///   own view. At other times, no side has one.
+    ///   own view. It can also happen that no side has a majority.
     /// - A node that starts during a partition knows the members on the other side only from its
     ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them, and can be a
     ///   majority all by itself. While a node still tries to join, the result is always false.

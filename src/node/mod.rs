@@ -44,8 +44,8 @@ pub use stop::ShutdownReport;
 /// A running node. All clones of a `Node` refer to the same node, and cloning is cheap. When the last clone is dropped,
 /// the node shuts down within a second.
 ///
-/// Call [`shutdown`](Self::shutdown) before the end of `main`. Rust never drops a `Node` in a `static`, or a clone that
-/// another thread still has. Messages that are waiting to be sent would then be lost.
+/// Call [`shutdown`](Self::shutdown) before the end of `main`. When `main` ends, Rust drops neither a `Node` in a
+/// `static` nor a clone that another thread still has. Messages that are waiting to be sent would then be lost.
 ///
 /// A handler that runs on this node must not own a clone of the `Node`, because the last clone would then never be
 /// dropped. Give the handler a [`WeakNode`].
