@@ -45,8 +45,8 @@ pub enum Ready {
     Peers(usize),
     /// At least this number of members is alive, including this node.
     Members(usize),
-    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is alive. A node
-    /// with seeds is connected to at least one peer. If the cluster has more members than
+    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is alive. If the
+    /// node has seeds, it must also be connected to at least one peer. If the cluster has more members than
     /// [`max_connections`](crate::Builder::max_connections), the node needs only its permanent connections, not those
     /// that it opens on demand.
     FullMesh,
@@ -117,13 +117,14 @@ type Rows = BTreeMap<NodeId, Arc<Row>>;
 /// a request for metrics takes only milliseconds, even in a large cluster.
 const MAX_PEERS_COUNTED: usize = 1_000;
 
-/// A thread that waits for a change of the published state checks its condition at least this often. The condition can
-/// depend on which applications a member has registered, and a change of that list wakes no thread. A thread that waits
-/// for a connection also asks the reactor for it again at this interval.
+/// The longest time that a waiting thread sleeps before it checks the published state again. The thread may be waiting
+/// for a member to register an application, and that change wakes no thread.
+///
+/// A thread that waits for a connection also repeats its request to the reactor at this interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// When an application needs a connection on demand, this node tries to connect for at least this long, even if the
-/// call does not wait. So the application's next call can find the connection open.
+/// The minimum time for which this node tries to open an on-demand connection that an application needs. The node keeps
+/// trying even if the application's call has already returned. So the next call can find the connection open.
 const ASKED_FOR: Duration = Duration::from_secs(5);
 
 /// The maximum number of ended connections that this node remembers. At this limit, a new entry replaces the
@@ -167,8 +168,9 @@ impl Totals {
     }
 }
 
-/// A function that reads the statistics of a connection. `Connection::info` updates them first. `Connection::last_info`
-/// is cheaper, because it returns the last published ones.
+/// A function that reads the statistics of a connection: either `Connection::info` or `Connection::last_info`. `info`
+/// updates the statistics before it returns them. `last_info` is cheaper, because it returns the statistics that were
+/// last published.
 type ReadInfo = fn(&Connection) -> Arc<ConnectionInfo>;
 
 /// All published state of this node.
@@ -352,8 +354,7 @@ impl Snapshot {
         self.peers.read().get(node).cloned()
     }
 
-    /// If this node connects to the member `to` only on demand and has no connection to it now, asks the reactor to
-    /// dial it and returns true.
+    /// Asks the reactor to dial `to`, if `to` is an on-demand member without a connection. Returns true in that case.
     pub(crate) fn ask(&self, to: &NodeId, deadline: Instant) -> bool {
         let is_missing = !self.peers.read().contains_key(to) && self.is_on_demand(to);
         if is_missing {
@@ -424,9 +425,11 @@ impl Snapshot {
         found.map_or_else(|| self.connection(to), Ok)
     }
 
-    /// Returns true if this node may still get a connection to `to` before `deadline`. If the time `ask_at` has come,
-    /// also asks the reactor to dial, and sets `ask_at` to the time at which to ask again. Asking once is not enough:
-    /// if either node has too many connections, it can close the new one before the caller has used it.
+    /// Returns true if this node may still get a connection to `to` before `deadline`.
+    ///
+    /// If the time `ask_at` has come, this function also asks the reactor to dial, and sets `ask_at` to the time of the
+    /// next request. Asking once is not enough: a node that has too many connections can close the new connection
+    /// before the caller has used it. That applies to this node and to `to`.
     pub(crate) fn may_come(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
         if now >= *ask_at && now < deadline {
@@ -529,8 +532,8 @@ impl Snapshot {
         counts
     }
 
-    /// Returns all connections. Members without a connection also get a row, except this node, members that left, and
-    /// members to which this node connects on demand. `info` reads the statistics of a connection.
+    /// Returns one row for each connection, and one for each member without a connection. The second group leaves out
+    /// this node, members that left, and on-demand members. `info` reads the statistics of a connection.
     pub(crate) fn connections(&self, info: ReadInfo) -> Vec<ConnectionInfo> {
         let known = self.rows();
         let links = self.links();

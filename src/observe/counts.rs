@@ -237,7 +237,7 @@ pub struct GossipFigures {
     /// - `direct`: the member answered this node by datagram.
     /// - `indirect`: the member answered another member, which probed it for this node.
     /// - `connection`: the member answered the probe's own ping over the QUIC connection.
-    /// - `evidence`: another answer over the connection showed that the member is alive, so the probe ended early.
+    /// - `evidence`: the probe ended early, because the member answered something else over the QUIC connection.
     /// - `failed`: there was no answer in time.
     /// - `abandoned`: the probe ended without a result, for example because the member left.
     pub probes: BTreeMap<&'static str, u64>,
@@ -315,7 +315,7 @@ pub struct Figures {
     /// The number of bytes that are waiting to be sent, on all connections of this process. A process can contain
     /// several nodes.
     pub outbox_bytes: usize,
-    /// The maximum of `outbox_bytes`. At this limit, applications must wait before they can send more.
+    /// The limit for `outbox_bytes`. At this limit, applications must wait before they can send more.
     pub outbox_capacity_bytes: usize,
     /// The number of threads of this node, for each role.
     pub threads: BTreeMap<&'static str, usize>,

@@ -332,7 +332,7 @@ pub struct RefusedCounts {
     /// - Too many lists with new keys arrived at once, so this node ignored the list.
     /// - The [`generation`](KeyInfo::generation) of a key in the list was too high.
     pub keyrings: u64,
-    /// In a sync, a node asks a peer for the member records that it lacks. This number counts syncs that this node
+    /// In a sync, a node fetches its missing member records from a peer. This number counts syncs that this node
     /// refused, because too many were in progress. It also counts connections that this node closed, because the peer
     /// started too many syncs.
     pub syncs: u64,
@@ -346,7 +346,7 @@ pub struct RefusedCounts {
     /// version number as the stored record, but different content. After a restart of a member, this field also counts
     /// records of the member's old process.
     pub conflicting: u64,
-    /// Messages that name a different incarnation of a member than this node has stored. The incarnation is the
+    /// Messages in which a member's incarnation differs from the one that this node has stored. The incarnation is the
     /// version number of the member's record. Usually, the network has delayed the message, and this node already has a
     /// newer record.
     pub stale: u64,
@@ -368,9 +368,9 @@ pub struct EventCounts {
     pub received: u64,
     /// Copies of events and queries that this node had already received.
     pub copies: u64,
-    /// Events and queries that this node dropped before it had forwarded them often enough. Normally, each node
-    /// forwards each of them several times by gossip. A node drops one if its gossip queue is full, or if the event is
-    /// too large for a datagram. Usually no event is lost, because other nodes pass it on too.
+    /// Events and queries that this node stopped forwarding too early. Normally, a node forwards each event or query
+    /// several times by gossip. It drops an event or query if its gossip queue is full, or if the event or query is too
+    /// large for a datagram. Usually nothing is lost, because other nodes forward it too.
     pub dropped: u64,
     /// Queries that this node did not answer. Either too many queries were waiting, or the time-out had passed.
     pub unanswered: u64,
@@ -520,9 +520,9 @@ pub struct Status {
     pub seeds: Vec<SeedInfo>,
     /// The events and queries of applications.
     pub events: EventCounts,
-    /// True if other members answer over QUIC connections, but not over gossip datagrams. Probably, a firewall blocks
-    /// the UDP port for gossip. News about members then spreads slowly. This node then sends its own events also over
-    /// its connections.
+    /// True if other members answer over QUIC connections, but not over gossip datagrams. A firewall probably blocks
+    /// the UDP port for gossip. While this is true, news about members spreads slowly, and this node sends its own
+    /// events over its connections too.
     pub gossip_blocked: bool,
     /// This node's estimate of its own health ("local health" in Lifeguard). 0 means healthy. With a higher score, this
     /// node is probably slow, so it waits longer for the answers of other members.
@@ -554,14 +554,14 @@ pub struct Status {
     pub certificate_ends: SystemTime,
 }
 
-/// Returns the time from which a certificate should be renewed. Two thirds of its life are then over, whether it lasts
-/// a day or a year.
+/// Returns the time from which a certificate should be renewed: after two thirds of its validity period, whether that
+/// period is a day or a year.
 pub(crate) fn renewal_due(begins: SystemTime, ends: SystemTime) -> SystemTime {
     ends - ends.duration_since(begins).unwrap_or_default() / 3
 }
 
 impl Status {
-    /// Returns the time from which this node's certificate should be renewed. Two thirds of its life are then over.
+    /// Returns the time from which this node's certificate should be renewed: after two thirds of its validity period.
     pub fn renewal_due(&self) -> SystemTime {
         renewal_due(self.certificate_begins, self.certificate_ends)
     }

@@ -2,8 +2,9 @@
 //!
 //! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed address. The first
 //! connection *settles* the address: this node takes the local address from which it reaches that peer. If the host
-//! later loses this address, the next connection settles it again. If the settings name a host instead, the node looks
-//! up this name again and again.
+//! later loses this address, the next connection settles it again.
+//!
+//! If the settings contain a host name to advertise, the node looks up this name in DNS at regular intervals.
 
 use std::{
     net::SocketAddr,
@@ -75,8 +76,8 @@ impl Reactor {
         }
     }
 
-    /// Updates the advertised address with the result of a DNS look-up of the name `found`. The results for seeds
-    /// arrive here too, so this function ignores every name except the one that this node advertises.
+    /// Updates the advertised address with the result of a DNS look-up. `found` is the name that was looked up. The
+    /// results for seeds arrive here too, so this function ignores every name except the one that this node advertises.
     pub(super) fn on_own_name(
         &mut self,
         now: Instant,

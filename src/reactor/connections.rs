@@ -121,9 +121,9 @@ impl Reactor {
         self.tell(connection, vec![self.keys_held()]);
     }
 
-    /// Tells all connections to a member whether this node considers the member dead. The connections to a dead member
-    /// end as soon as the member stops answering. Without this rule, applications would wait for replies until the idle
-    /// time-out.
+    /// Tells each of a member's connections whether this node considers the member dead. If it does, the connection
+    /// ends as soon as the member stops answering on it. Without this rule, applications would wait for replies until
+    /// the idle time-out.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);

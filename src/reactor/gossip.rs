@@ -252,9 +252,9 @@ impl Reactor {
     }
 }
 
-/// Returns true if the caller can read the socket again immediately after this error. Either a signal has interrupted
-/// the read, or an earlier datagram from this node has caused an ICMP "port unreachable". Logs every other error,
-/// unless it only means that no datagram is waiting.
+/// Returns true if the caller can read the socket again immediately after this error. Two errors allow that: a signal
+/// has interrupted the read, or an earlier datagram from this node has caused an ICMP "port unreachable". Logs every
+/// other error, except `WouldBlock`, which only means that no datagram is waiting.
 fn is_passing(target: &str, error: &io::Error) -> bool {
     match error.kind() {
         io::ErrorKind::Interrupted | io::ErrorKind::ConnectionRefused => return true,

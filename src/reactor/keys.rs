@@ -27,9 +27,9 @@ use crate::{
 /// this key while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// After this node has denied a certificate, it needs a gossip key that the denied node does not know. A key that
-/// arrives within this time after the denial may have been made before it, so the denied node may know it. Such a key
-/// therefore does not cancel this node's plan to make a new one.
+/// After this node has denied a certificate, it schedules a key rotation. If a new key arrives from a peer first, the
+/// rotation is not needed. But a key that arrives within this time after the denial does not cancel the rotation. That
+/// key may be older than the denial, so the denied node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// In one second, peers can change this node's set of gossip keys at most eight times.
@@ -58,8 +58,8 @@ pub(super) struct Rekey {
     /// The newest key that a denied node may know. If this node has received a newer key by the time `at`, it does not
     /// make one itself.
     known: Option<KeyId>,
-    /// True if this node has denied more certificates after it made this plan. Other nodes may still accept these
-    /// certificates, and would send the planned key to the denied nodes. So this node must later make another key.
+    /// True if this node has denied more certificates since it scheduled this rotation. Other nodes may still accept
+    /// these certificates, and would send the new key to the denied nodes. So a second rotation must follow.
     is_repeated: bool,
 }
 
@@ -227,8 +227,8 @@ impl Reactor {
 
     fn plan_rekey(&mut self, now: Instant) {
         let mut chance = [0];
-        // Ignores a failure of the random generator. Making the new key then fails too, and `rekey_if_due` logs that
-        // error.
+        // Ignores a failure of the random generator. `rekey_if_due` needs the same generator for the new key, and logs
+        // the error if it fails there.
         let _ = SystemRandom::new().fill(&mut chance);
         self.rekey = Some(Rekey {
             at: now + REKEY_AFTER + REKEY_AFTER * u32::from(chance[0]) / 256,

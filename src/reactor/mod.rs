@@ -74,8 +74,8 @@ const _: () = assert!(resolver::CAPACITY >= mesh::MAX_SEEDS);
 /// The size of the buffer for one datagram from the QUIC listener. Every UDP datagram fits into this buffer.
 const MAX_LISTENED_BYTES: usize = 65_536;
 
-/// Limits the warnings about handshakes in which a certificate was refused, so that strangers cannot fill the log. Each
-/// remote address causes at most one warning in a minute, and at most 1,024 addresses do so in that time.
+/// Limits the warnings about handshakes in which a certificate was refused, so that strangers cannot fill the log. In
+/// one minute, this node logs at most one warning for each remote address, and at most 1,024 in total.
 const REFUSAL_LINES: Limit = ("refusal", Duration::from_secs(60), 1_024);
 
 /// Limits the warning that two running processes use the same node id: at most one in a minute for each id.
@@ -115,8 +115,9 @@ pub(crate) struct Reactor {
     /// In a large cluster, this node's record lists the names of its applications. This field is the version of the
     /// application registry from which the names were last copied. 0 forces a new copy.
     told_apps: u64,
-    /// Counts the keyrings that peers have sent. `is_rare` gets this count as its rate-limit key, so each keyring has a
-    /// different one. The limit thus applies to the keyrings of all peers together, and not to each peer.
+    /// Counts the keyrings that peers have sent. The count serves as the rate-limit key for `is_rare`, which limits the
+    /// number of different rate-limit keys. Each keyring increments the count. So `is_rare` limits the number of
+    /// keyrings from all peers together, and not from each peer.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
@@ -125,8 +126,8 @@ pub(crate) struct Reactor {
     /// Information about the earlier connections to each disconnected member. The next connection to the member gets
     /// this information. So [`App::flush`](crate::App::flush) can still report messages that were lost earlier.
     pasts: BTreeMap<NodeId, Past>,
-    /// The members for which this node has already logged at level INFO that they disconnected, died or left. Further
-    /// such lines have level DEBUG until the member comes back.
+    /// The members whose departure (disconnected, dead or left) this node has already logged at level INFO. It logs
+    /// further departures of these members at level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
     moments: Moments,
     /// The threads that wait until this node has left the cluster. Each entry has a deadline and a channel for the
@@ -325,7 +326,8 @@ impl Reactor {
                     cluster::Event::Member(event) => self.on_member(now, event),
                     cluster::Event::Peer(event) => self.on_peer(now, event),
                     cluster::Event::Met { node } => {
-                        // The peer can be a seed whose dial has failed before. That seed must now appear as connected.
+                        // The peer may be a seed that this node failed to dial earlier. That seed must now appear as
+                        // connected.
                         self.publish_seeds();
                         self.emit(EventKind::Connected { node });
                     }
@@ -379,9 +381,11 @@ impl Reactor {
         }
     }
 
-    /// Applies a rate limit to the action `what`. Returns true, and notes the action, if the caller may do it now for
-    /// `key`. Returns false if, within the last `pause`, the action was already done for this key or for `most`
-    /// different keys.
+    /// Applies a rate limit to the action `what`. Returns true if the caller may do the action now for `key`, and notes
+    /// it as done. Returns false in two cases:
+    ///
+    /// - The action was done for `key` less than `pause` ago.
+    /// - The action was done for `most` different keys less than `pause` ago.
     fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
         self.lately.retain(|_, until| now < *until);
         let key = (what, key.to_string());

@@ -102,9 +102,10 @@ impl Shared {
         timeout: Duration,
         command: impl FnOnce(&mut Reactor, Instant, Sender<T>) + Send + 'static,
     ) -> Result<T, CommandError> {
-        // The application's logger may call this function in two cases in which waiting would deadlock. If this is the
-        // reactor thread, no other thread can run the command. If this thread holds the lock of a connection, a logger
-        // on the reactor thread may be waiting for that lock. So the time-out is zero in both cases.
+        // The application's logger may call this function. Waiting could then deadlock in two cases, so the time-out is
+        // zero in both:
+        // - This is the reactor thread. No other thread can run the command.
+        // - This thread holds the lock of a connection. A logger on the reactor thread may be waiting for that lock.
         let is_here = thread::current().name() == Some(THREAD) || holds_lock();
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);

@@ -20,9 +20,9 @@ use crate::{
 /// question or answer of a sync. Verifying this many takes some tens of milliseconds. The next sync brings the others.
 const MAX_FORCED: usize = 256;
 
-/// The maximum number of member lists (questions or answers of syncs) that this node receives at the same time. This
-/// limits the memory for the lists, because each list can keep up to [`MAX_FORCED`] statements in memory, and 8 bytes
-/// for each member that the peer knows.
+/// The maximum number of member lists (questions or answers of syncs) that this node receives at the same time. The
+/// limit bounds the memory for these lists. Each list can hold up to [`MAX_FORCED`] forced leaves, plus 8 bytes for
+/// each member that the peer knows.
 const MAX_SYNCS: usize = 128;
 
 /// The maximum number of unfinished syncs that the peer may have started on one connection. Normally, there is only
@@ -42,10 +42,11 @@ pub(super) struct Incoming {
     is_untaken: bool,
     members: usize,
     /// The forced leaves that this node has not verified yet. A forced leave is a signed statement that removes a dead
-    /// member. They are verified at the end of the list, because a later entry can contain the certificate of the
-    /// signer.
+    /// member. This node verifies the statements when the whole list has arrived, because a later entry can contain the
+    /// certificate of a signer.
     forced: Vec<membership::ForcedLeave>,
-    /// The records that the peer already has. Only a question lists them. This node leaves them out of its answer.
+    /// The records that the peer already has. The peer lists them only in a question, not in an answer. This node
+    /// leaves these records out when it answers the question.
     known: Known,
 }
 

@@ -55,9 +55,9 @@ pub use image::{Entry, Image, MAX_ENTRIES, MAX_FILE_BYTES};
 /// enough.
 const SAVE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The time between two saves while a member is gone and nothing changes. Each save stores for how
-/// long each member has been gone. So after a crash, the stored durations are too short by at most
-/// this time.
+/// The time between two saves while nothing changes, but at least one member is gone. The file
+/// stores how long each member has been gone, and these durations keep growing. After a crash, the
+/// stored durations are too short by at most this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// The last record of a member that is gone.
@@ -146,7 +146,7 @@ impl Roster {
         self.insert(now, Last::Heard(Arc::clone(record)), left, before);
     }
 
-    /// Removes a member that is alive again.
+    /// Notes that a member is alive again: removes it from the members that are gone.
     pub fn handle_up(&mut self, node: &NodeId) {
         self.gone.remove(node);
         self.changed = true;

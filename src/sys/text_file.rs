@@ -9,9 +9,14 @@ use std::{
 
 use rustix::process::{Gid, getegid, getgroups};
 
-/// Returns true if the permissions of a file keep it secret. Only the owner may have access, with one exception: if
-/// root owns the file, the file's group may read it, provided that this is root's group or a group of this process.
-/// systemd and Kubernetes give keys to a service in this way.
+/// Returns true if the permissions of a file keep it secret. Normally, only the owner may have access.
+///
+/// The file's group may also have read access, if both of these conditions hold:
+///
+/// - Root owns the file.
+/// - The group is root's group or a group of this process.
+///
+/// systemd and Kubernetes use such permissions to give keys to a service.
 pub fn is_secret(file: &Metadata) -> bool {
     let group = Gid::from_raw(file.gid());
     let is_own = || getegid() == group || getgroups().is_ok_and(|own| own.contains(&group));
