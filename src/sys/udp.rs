@@ -257,9 +257,10 @@ pub(crate) fn accept(
     };
     let socket = at(listener)?;
     // `connect` has chosen the source address from the routing table. The peer accepts answers only from `asked`, so if
-    // the two differ, this code opens a socket bound to `asked` instead. That socket is outside the listener's
-    // reuseport group, whose BPF program steers unknown senders to the listener. So between `bind` and `connect`, it
-    // can get datagrams of other senders. The connection passes them to the reactor.
+    // the two differ, this code opens a socket bound to `asked` instead. The new socket is outside the listener's
+    // reuseport group, so the group's BPF program cannot steer unknown senders away from it. Between `bind` and
+    // `connect`, the new socket can therefore get datagrams of other senders. The connection passes them to the
+    // reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),
@@ -406,14 +407,14 @@ pub(crate) struct Received {
     pub(crate) asked: Option<IpAddr>,
 }
 
-/// A buffer for the control messages of one receive: the size of joined datagrams (`UDP_GRO`), or the address to which
-/// a datagram was sent (`IP_PKTINFO`). The buffer also has room for the header and for alignment.
+/// A buffer for the control messages of one receive: the GRO segment size (`UDP_GRO`), or the address to which a
+/// datagram was sent (`IP_PKTINFO`). The buffer also has room for the header and for alignment.
 #[repr(C, align(8))]
 struct ControlRoom([u8; 64]);
 
-/// Receives one datagram, or several datagrams from one sender that the kernel has joined. `buffer`
-/// must have [`RECEIVE_BYTES`] bytes, so that no data is cut off. If there is no data and
-/// `may_block` is true, waits up to [`RECEIVE_PATIENCE`].
+/// Receives one datagram, or several if the kernel has joined datagrams from the same sender (GRO). `buffer` must have
+/// [`RECEIVE_BYTES`] bytes, so that no data is cut off. If there is no data and `may_block` is true, waits up to
+/// [`RECEIVE_PATIENCE`].
 #[expect(
     unsafe_code,
     reason = "the size of the segments comes in a control message"

@@ -190,11 +190,12 @@ impl Connection {
 
     /// Waits until the work on this connection is finished, for a graceful shutdown of the node. The work is finished
     /// when both nodes have answered all requests, and the peer has acknowledged all messages and all streams that this
-    /// node has finished. Ignores requests that this node sends after the call. Returns at `deadline` at the latest.
+    /// node has finished. Ignores requests that this node sends after the wait has begun. Returns at `deadline` at the
+    /// latest.
     ///
     /// `soon` is a first, shorter time limit. After it, the function no longer waits for acknowledgements of messages,
-    /// because the peer's application may never read them. It still waits for those of the finished streams. Whether it
-    /// still waits for requests to be answered depends on the peer:
+    /// because the peer's application may never read them. It still waits until the peer has acknowledged the finished
+    /// streams. Whether it still waits for requests to be answered depends on the peer:
     ///
     /// - The peer has reported how many replies it still expects. Such a peer sends no new
     ///   requests, so the function waits for the remaining replies.
@@ -472,7 +473,7 @@ impl Connection {
             session.outbox.has_changed = true;
             counters.note_given_up(withdrawal);
             // Updates the request statistics. After the deadline, the request counts as timed out. Before the deadline,
-            // `flight` is dropped without a call of `end`, which counts the request as abandoned.
+            // this code drops `flight` without calling `end`, so the request counts as abandoned.
             if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
                 flight.end(RequestEnd::Timeout, now);
             }

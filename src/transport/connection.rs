@@ -131,8 +131,8 @@ pub(super) struct State {
     /// `None` while a thread has taken the sender out to send. So only one thread sends at a time, and the packets stay
     /// in order.
     pub(super) sender: Option<Sender>,
-    /// True if a thread has put data into the outbox without sending it. The thread that has taken `sender` sends this
-    /// data, or else the worker.
+    /// True if a thread has put data into the outbox without sending it. If a thread has taken `sender`, that thread
+    /// sends the data. Otherwise, the worker sends it.
     pub(super) has_more: bool,
     /// Wakes the worker when the socket has data.
     pub(super) poller: Poller,

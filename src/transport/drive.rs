@@ -6,10 +6,10 @@
 //! threads can share a packet, and no thread waits for another thread's system call.
 //!
 //! If sends follow each other within microseconds (a *burst*), the thread only queues its data and wakes the worker.
-//! This saves a system call for each small message. Even in a burst, the thread itself sends if inline handlers are
-//! running, if a caller is reading the socket, or if `Config::workers` is not 0.
+//! This saves a system call for each small message. Even in a burst, the thread sends the data itself if inline
+//! handlers are running, if a caller is reading the socket, or if `Config::workers` is not 0.
 //!
-//! **Receiving.** Either the worker reads the socket, or a thread that waits for a reply. The module
+//! **Receiving.** The socket is read either by the worker or by a thread that waits for a reply. The module
 //! [`reader`](super::reader) chooses the thread.
 //!
 //! **Time.** The end of each turn tells the [`timer`](super::timer) when the connection needs its next turn.
@@ -304,8 +304,8 @@ impl Connection {
             self.context.reactor.wake();
         }
         if was_crowded && session.notices.len() <= MAX_KEPT_NOTICES {
-            // The session stops reading streams that cause notices while too many notices wait. The worker can now read
-            // these streams again.
+            // While too many notices were waiting, the session did not read the streams that cause new notices. The
+            // worker can now read these streams again.
             self.waker.wake();
         }
         !session.notices.is_empty()

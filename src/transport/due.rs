@@ -58,8 +58,8 @@ impl Due {
         self.look_at.store(LOOKING, SeqCst);
     }
 
-    /// Plans the timer's next check for the time at which the connection needs work. Returns this
-    /// time. The caller must hold the timer's lock.
+    /// Sets the time of the timer's next check to the time at which the connection needs work. Returns this time. The
+    /// caller must hold the timer's lock.
     pub(super) fn plan(&self) -> Time {
         loop {
             let at = self.at.load(SeqCst);

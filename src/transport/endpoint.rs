@@ -577,13 +577,13 @@ impl Endpoint {
 
     /// Removes a connection after `Notice::Gone`, and waits until its thread has ended. Until this call, an ended
     /// connection still gets its late datagrams. If its handshake never completed, it also still counts as a handshake
-    /// in progress. Otherwise, strangers could occupy more threads than the limits on handshakes allow.
+    /// in progress. This count keeps strangers from occupying more threads than the limits on handshakes allow.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {
                 self.routes.remove(route);
             }
-            // The thread is about to return, so this wait is short.
+            // The connection's worker thread is about to return, so this wait is short.
             let worker = link.connection.worker.lock().take();
             if let Some(worker) = worker {
                 let _ = worker.join();

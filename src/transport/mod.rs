@@ -131,7 +131,7 @@ pub struct Config {
     ///
     /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then path MTU
     /// discovery finds the largest size that the path carries. If the path MTU later shrinks, the connection switches
-    /// to smaller datagrams, and keeps them until a new connection to the peer replaces it.
+    /// to a smaller size. It keeps that size until the connection is replaced by a new one.
     pub max_datagram_bytes: usize,
     /// The flow-control window of one stream: the maximum number of unread bytes from the peer. At this limit, the peer
     /// must wait until the application reads. Default: 512 KiB.
@@ -157,10 +157,10 @@ pub struct Config {
     pub max_requests_in_flight: usize,
     /// The time for which a thread busy-polls a socket before the thread sleeps. Default: 0. Maximum: 10 ms.
     ///
-    /// A thread polls before it sleeps to wait for a reply. The thread that receives for a connection also polls while
-    /// the peer sends requests in a loop. Polling avoids the delay of waking a thread, which is tens of microseconds.
-    /// But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its peers answer
-    /// fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
+    /// A thread that waits for a reply polls first, and then sleeps. The thread that receives for a connection also
+    /// polls while the peer sends requests in a loop. Polling avoids the delay of waking a thread, which is tens of
+    /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its
+    /// peers answer fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
     /// The maximum number of packets that a node encrypts with the AES-GCM key of one connection. The limit assumes
     /// packets of 2,048 bytes. If the packets are smaller, the node can encrypt more of them.

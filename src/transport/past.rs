@@ -41,10 +41,10 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum number of replaced connections that a connection remembers, so that its new messages do not overtake
-/// theirs. There are normally only one or two, because most replaced connections end within seconds. One stays longer
-/// only while applications use its streams, and by then it rarely has messages left. So it is safe to forget the
-/// oldest.
+/// A connection remembers the connections that it has replaced, so that new messages do not overtake older ones. This
+/// is the maximum number that it remembers. There are normally only one or two, because most replaced connections end
+/// within seconds. A replaced connection stays longer only while applications use its streams, and by then it rarely
+/// has messages left. So it is safe to forget the oldest.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

@@ -71,8 +71,8 @@ impl Reading {
         self.by = Reader::Worker;
     }
 
-    /// Checks a vacant socket. Gives it to the worker thread if a request has no reply yet
-    /// (`is_awaited`), or if the socket has been vacant for [`VACANT`].
+    /// Does nothing unless the socket is vacant, which means that no thread reads it. Gives a vacant socket to the
+    /// worker thread if a request has no reply yet (`is_awaited`), or if the socket has been vacant for [`VACANT`].
     pub(super) fn look(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
@@ -81,9 +81,9 @@ impl Reading {
         }
     }
 
-    /// Returns the time at which the timer must check whether the socket has been without a reader for too long. A
-    /// caller that sends requests in a loop still reads the socket, but will soon leave it vacant. So the check is
-    /// already planned for such a caller, which then does not have to wake the timer.
+    /// Returns the time at which the timer must check whether the socket has been without a reader for too long. Also
+    /// returns a time while a caller that sends requests in a loop is still reading. That caller will soon leave the
+    /// socket vacant, and does not have to wake the timer if the check is already planned.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

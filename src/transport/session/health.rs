@@ -47,8 +47,8 @@ const PROBE_TIMEOUTS: usize = 3;
 /// must answer the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
-/// On a silent connection, the node that has dialled pings earlier than the other node, so that their pings do not
-/// cross. This is the maximum head start. A longer one would only make the other node notice a crash later.
+/// On a silent connection, the dialler sends its ping earlier than the acceptor, so that their pings do not cross. This
+/// is the dialler's maximum head start. A longer one would only make the acceptor notice a crash later.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
 pub(super) struct Health {
@@ -127,7 +127,7 @@ impl Session {
     /// Returns true if this node must find out quickly whether the peer is gone. There are two cases:
     ///
     /// - The cluster considers the peer dead.
-    /// - A new connection replaces this connection, and callers may wait until its remaining data has arrived.
+    /// - A new connection replaces this one, and callers may be waiting for this one to deliver its remaining data.
     fn is_watched(&self) -> bool {
         self.phase == Phase::Draining || self.health.is_doubtful
     }

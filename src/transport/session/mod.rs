@@ -56,8 +56,8 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 
 /// The maximum number of unfinished syncs on one connection, whichever node has started them.
 ///
-/// In a sync, both nodes send frames, and this node keeps its own in memory until the peer has received them. So at
-/// this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
+/// In a sync, both nodes send frames, and this node keeps its own frames in memory until the peer has received them. So
+/// at this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
 /// If the peer does not answer the handshake in time, QUIC retransmits at most this many datagrams.
