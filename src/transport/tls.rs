@@ -94,9 +94,9 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     Ok(quic)
 }
 
-/// Creates settings for a connection that this node accepts only to close it at once. The callback below pauses TLS at
-/// the ClientHello, so the connection costs no key exchange or signature. `RETRY` is BoringSSL's name for this pause,
-/// and has nothing to do with a QUIC Retry.
+/// Creates settings for an incoming connection that this node will close at once. The callback below pauses TLS at the
+/// ClientHello, so the connection costs no key exchange or signature. `RETRY` is BoringSSL's name for this pause, and
+/// has nothing to do with a QUIC Retry.
 pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     let tls = SslContextBuilder::new(SslMethod::tls());
     let mut tls = tls.map_err(|_| quiche::Error::TlsFail)?;

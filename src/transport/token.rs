@@ -6,10 +6,12 @@
 //! contains a connection id and an expiry time. The token is signed with a key, and valid only for
 //! this address.
 //!
-//! A stateless reset token (RFC 9000 §10.3) proves that a node no longer knows a connection, usually after a restart. A
-//! node calculates the token from the connection id and a key. The key is derived only from the node's private key, so
-//! it is the same after a restart. If the node restarts with a new private key, it calculates wrong tokens for its
-//! earlier connections. A peer then cannot verify the reset, and checks instead whether the node still answers.
+//! A node sends a stateless reset (RFC 9000 §10.3) if it no longer knows a connection, usually after a restart. The
+//! reset token proves that the reset comes from that node. The node calculates the token from the connection id and a
+//! secret. This secret depends only on the node's private key, so it is the same after a restart.
+//!
+//! If the node restarts with a new private key, it calculates wrong tokens for its earlier connections. A peer cannot
+//! verify a reset with a wrong token, so it checks whether the node still answers.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -53,8 +55,8 @@ impl RetryTokens {
         token
     }
 
-    /// Checks a token that arrived from `addr` in a packet for the connection id `scid`. Returns
-    /// the `odcid` in the token, or `None` if the token is forged or too old.
+    /// Checks a token that arrived from `addr` in a packet for the connection id `scid`. Returns the original
+    /// destination connection id, which the token contains. Returns `None` if the token is forged or too old.
     pub(crate) fn open(
         &self,
         addr: SocketAddr,

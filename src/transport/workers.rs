@@ -9,10 +9,9 @@
 //! code delays no other connection. In a large cluster, most connections are unused. `Connection::serve` in `drive.rs`
 //! decides when a connection moves.
 //!
-//! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of threads.
-//! With dozens of busy peers, the system then switches between threads less often. But
-//! a worker also runs *inline* handlers, which are functions of applications. Each inline handler
-//! delays all other connections of its worker.
+//! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of threads. If a node has
+//! dozens of busy peers, this saves context switches. But a worker also runs *inline* handlers, which are functions of
+//! applications. While an inline handler runs, all other connections of its worker must wait.
 
 #![expect(clippy::disallowed_methods, reason = "sleeps begin by the real clock")]
 
@@ -155,7 +154,7 @@ impl Shared {
             None => false,
             Some(true) if self.is_for_idle => match start_alone(connection) {
                 Ok(()) => false,
-                // The system has refused another thread, so this shared thread keeps the connection and runs its
+                // The new thread could not be started. So this shared thread keeps the connection and runs its
                 // application code.
                 Err(_) => {
                     let back = connection.move_to(self.set.clone(), connection.id.0);
@@ -168,8 +167,8 @@ impl Shared {
     }
 }
 
-/// Ends a connection because a call on its worker's poll set has failed. The worker could not wait for the connection's
-/// events any more.
+/// Ends a connection after an error of its worker's poll set. Without the poll set, the worker cannot wait for the
+/// connection's events.
 fn fail(connection: &Connection, error: &io::Error) {
     connection.end(CloseReason::Io(error.to_string()));
 }

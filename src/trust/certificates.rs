@@ -39,11 +39,11 @@ const MAX_PER_NODE: usize = 2;
 /// contains 16 MiB of certificates, and never more than 64 MiB.
 const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 
-/// The parsed certificates that the nodes of this process share, so that each node need not check them again.
+/// A cache of parsed certificates. All nodes of this process share it, so only one of them has to check a certificate.
 static KNOWN: Checked<Leaf> = Checked::new();
 
-/// The way in which a certificate has arrived. The variants are sorted from the least to the most important. The table
-/// keeps two certificates for each node. If a third one arrives, the less important of the two is evicted.
+/// Where a certificate came from. The variants are sorted from the least to the most important. The table keeps two
+/// certificates for each node. To make room for a third, it evicts the stored one with the less important origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     /// A third node has passed on the certificate.

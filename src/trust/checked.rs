@@ -16,8 +16,9 @@ const MIN_CHECKED: usize = 1_024;
 
 /// The results of earlier checks. A result stays available as long as a node still uses it.
 ///
-/// The lock comes from `std`, because all nodes of the process share it. For fairness, `parking_lot` sometimes hands a
-/// lock to a sleeping thread. On a busy host, that thread would block all others while it waits for a CPU.
+/// All nodes of the process share the lock, so it is the unfair `Mutex` of `std`. The fair `Mutex` of `parking_lot`
+/// sometimes passes the lock directly to a sleeping thread. On a busy host, that thread would block all others while it
+/// waits for a CPU.
 pub(super) struct Checked<T>(Mutex<Results<T>>);
 
 struct Results<T> {

@@ -52,8 +52,9 @@ use crate::{
     },
 };
 
-// A node signs three kinds of data: records, statements and events. For domain separation, each kind is signed with its
-// own prefix. So nobody can use the signature of a record for a statement or an event.
+// A node signs three kinds of data: its records, statements about other nodes, and events of applications. Each kind is
+// signed with its own prefix (domain separation). So nobody can use the signature of a record for a statement or an
+// event.
 pub(super) const RECORD_CONTEXT: &[u8] = b"nodosum record v1\0";
 pub(super) const STATEMENT_CONTEXT: &[u8] = b"nodosum statement v1\0";
 pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
@@ -195,7 +196,7 @@ impl Identity {
         self.0.leaf.not_after
     }
 
-    /// Returns the time from which the certificate should be renewed. Two thirds of its life are then over.
+    /// Returns the time at which the certificate is due for renewal: after two thirds of its validity period.
     pub fn renewal_due(&self) -> SystemTime {
         renewal_due(self.not_before(), self.not_after())
     }
@@ -308,8 +309,8 @@ impl Identity {
         verify(context, &self.0.authority, now)
     }
 
-    /// Returns a part of the cache key for a result of [`verify_chain`](Self::verify_chain): all inputs of that check
-    /// except the leaf certificate.
+    /// Returns all inputs of [`verify_chain`](Self::verify_chain) except the leaf certificate. They are part of the key
+    /// under which the result of that check is cached.
     ///
     /// The list contains the intermediate certificates, an empty entry as a separator, and the certificates of the
     /// authority. Each certificate is in DER, followed by one byte that says whether it is valid at `now`.
@@ -422,8 +423,8 @@ fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime
     is_valid
 }
 
-/// Checks that every intermediate certificate in `chain` allows both roles in TLS, client and server. TLS
-/// makes the same check. Skips the node's own certificate, because `Leaf::parse` checks it.
+/// Checks that every intermediate certificate in `chain` is valid for both TLS clients and TLS servers. A TLS handshake
+/// makes the same check. Skips the first certificate (the leaf), because `Leaf::parse` checks it.
 fn serve_both_ends(chain: Option<&StackRef<X509>>, authority: &[X509]) -> Result<(), String> {
     for issuer in chain.into_iter().flatten().skip(1) {
         let der = issuer.to_der().map_err(|error| error.to_string())?;

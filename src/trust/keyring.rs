@@ -48,10 +48,11 @@ const MAX_KEYS: usize = 8;
 /// versions can use the other half for new fields.
 const MAX_KEYRING_BYTES: usize = 1_024;
 
-/// The highest generation that an empty keyring accepts. The generation of a key is the number of the
-/// rotation that created it. With one rotation every minute, a cluster reaches this limit after thirty years.
-/// The limit is far below `u32::MAX`. Otherwise, a peer could give a joining node a key after which no
-/// rotation is possible.
+/// The highest generation that an empty keyring accepts. The generation of a key is the number of the rotation that
+/// created it. With one rotation every minute, a cluster reaches this limit after thirty years.
+///
+/// The limit is far below `u32::MAX`. Otherwise, a peer could give a joining node a key with the highest possible
+/// generation, and the node could never rotate its keys.
 const MAX_FIRST_GENERATION: u32 = 1 << 24;
 
 const ID_LABEL: &[u8] = b"nodosum group key id v1\0";
@@ -255,12 +256,12 @@ impl Keyring {
         })
     }
 
-    /// Returns true if merging `self`, the keyring that a peer has offered, into `ring` can change `ring`. A merge can
-    /// change the keys, and it can raise the highest generation that `ring` accepts.
+    /// Returns true if `ring` might change when `self` is merged into it. `self` is the keyring that a peer has
+    /// offered. A merge can change the keys, and it can raise the highest generation that `ring` accepts.
     ///
-    /// The caller must limit how often it merges offers for which the result is true. Otherwise, a member could keep
-    /// all nodes busy with new keyrings. The member could also raise the generation to its maximum, which would prevent
-    /// all later rotations.
+    /// If the result is true, the caller must rate-limit the merge. Otherwise, a member could keep all nodes busy with
+    /// new keyrings. The member could also raise the generation to its maximum, which would prevent all later
+    /// rotations.
     pub fn moves(&self, ring: &Self) -> bool {
         let is_new = |key: &GroupKey| Some(key.rank()) > ring.floor && !ring.keys.contains(key);
         self.highest_generation() > Some(ring.seen_generation)
@@ -286,9 +287,9 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Normally, a refused key raises `seen_generation` to `limit`. But the `limit` of an empty keyring is very
-        // high, and one refused key would raise `seen_generation` too far. So an empty keyring counts only the keys
-        // that it has accepted.
+        // Normally, an offered key above `limit` is refused, and `seen_generation` rises to `limit`. But the `limit` of
+        // an empty keyring is very high, so `seen_generation` would rise too far. So if the keyring was empty,
+        // `seen_generation` rises only to the highest generation that was accepted.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -348,7 +349,7 @@ impl Keyring {
         Some(highest)
     }
 
-    /// Returns whether a member has confirmed this key.
+    /// Returns whether the member `node` has confirmed that it has the key `id`.
     pub fn has_confirmed(&self, node: &NodeId, id: KeyId) -> bool {
         self.confirmed_by(node).contains(&id)
     }

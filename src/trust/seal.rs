@@ -13,9 +13,10 @@
 //!
 //! A *boot id* identifies one process of a node. After a restart, the node has a new boot id.
 //!
-//! **Receiver.** Nobody can compute the authentication tag at the end of a datagram without the group key, which all
-//! members share. The tag also covers associated data: the unencrypted header, and the node id and the boot id of the
-//! receiver. So if an attacker captures a datagram and sends it to another process, that process cannot open it.
+//! **Receiver.** All members share a secret, the *group key*. Without it, nobody can compute the authentication tag at
+//! the end of a datagram. Besides the payload, the tag covers associated data: the unencrypted header, and the node id
+//! and the boot id of the receiver. So if an attacker captures a datagram and sends it to another process, that process
+//! cannot open it.
 //!
 //! **Keys.** No process seals datagrams with the group key itself. Each process derives its own key with
 //! HKDF-SHA256 from the group key, the cluster, the node id and the boot id. AES-GCM needs a number, the
@@ -23,9 +24,9 @@
 //! process has its own key, it can start its counter at zero.
 //!
 //! **Opening.** The caller first parses the header, which needs no cryptography. The header names the sender, and the
-//! caller looks up the sender's current boot id. Then the opener checks the boot id, the group key, the counter and the
-//! tag, in this order. A forged datagram changes no state. So a forger can neither fill the table of senders nor make
-//! real datagrams look like replays.
+//! caller looks up the sender's current boot id. The caller passes the datagram to an `Opener`, which checks the boot
+//! id, the group key, the counter and the tag, in this order. A forged datagram changes no state. So a forger can
+//! neither fill the opener's table of senders nor make real datagrams look like replays.
 //!
 //! **Stolen keys.** An attacker with a stolen group key can seal datagrams in the name of any node. If the
 //! attacker uses a high counter, the sender's real datagrams look too old. So the opener remembers the
@@ -146,8 +147,9 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Creates a sealer for the process `boot` of `node`. There must be only one sealer for each pair of `node` and
-    /// `boot`. Two sealers would use the same nonces with the same key, which breaks the encryption.
+    /// Creates a sealer for `node`, whose current process has the boot id `boot`. There must be only one sealer for
+    /// each pair of `node` and `boot`. Two sealers would use the same nonces with the same key, which breaks the
+    /// encryption.
     pub fn new(cluster: &ClusterName, node: &NodeId, boot: BootId) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -156,7 +158,8 @@ impl Sealer {
         }
     }
 
-    /// Encrypts `payload` with `key`. Only the process `to` accepts the datagram.
+    /// Encrypts `payload` with `key`. `to` contains the node id and the boot id of the receiver. No other process
+    /// accepts the datagram.
     pub fn seal(&mut self, key: &GroupKey, to: (&NodeId, BootId), payload: &[u8]) -> Vec<u8> {
         let counter = self.counter;
         self.counter = counter
@@ -238,8 +241,8 @@ impl Opener {
         Ok(payload)
     }
 
-    /// Forgets which datagrams of a sender this node has already accepted. The sender must never return with
-    /// the same boot id. Otherwise, this node would accept the sender's old datagrams again.
+    /// Forgets which datagrams this node has accepted from `node`. Call this only if `node` will never be a member
+    /// again with the same boot id. Otherwise, this node would accept replays of its old datagrams.
     pub fn forget(&mut self, node: &NodeId) {
         self.senders.remove(node);
     }
@@ -257,8 +260,8 @@ impl Opener {
             window.mark(header.counter);
             return Ok(());
         }
-        // Deletes the replay windows of the sender's earlier processes and of removed keys. This node never accepts
-        // their datagrams again.
+        // Deletes the replay windows that belong to an earlier process of the sender, or to a removed key. This node
+        // never again accepts datagrams from that process or with that key.
         windows.retain(|((boot, key), _)| *boot == header.boot && ring.get(*key).is_some());
         let mut window = ReplayWindow::default();
         window.mark(header.counter);
@@ -309,7 +312,7 @@ fn process(node: &str, boot: BootId) -> Vec<u8> {
     [prefixed(node), boot.0.to_vec()].concat()
 }
 
-/// Returns the length of a name in one byte, followed by the name.
+/// Returns `name` with a one-byte length prefix.
 fn prefixed(name: &str) -> Vec<u8> {
     let length = u8::try_from(name.len()).expect("a label has at most 63 bytes");
     [&[length], name.as_bytes()].concat()

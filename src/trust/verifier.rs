@@ -44,15 +44,15 @@ const MAX_REMEMBERED_PER_NODE: usize = 2;
 /// The maximum size of an ECDSA signature in DER, for a key on the curve P-256.
 const MAX_ECDSA_BYTES: usize = 72;
 
-/// The maximum number of records that wait for a certificate. These records need about 1 MiB. A node that joins a large
-/// cluster may receive more records, and then drops the oldest ones. The node gets the dropped records again in a sync.
+/// The maximum number of records that wait for a certificate. Together, they take about 1 MiB. A node that joins a
+/// large cluster may exceed this limit. It drops the oldest waiting records, and gets them again in a sync.
 const MAX_WAITING: usize = 1_024;
 
 /// The maximum number of records that wait for the same certificate. With a limit of one, a forged record could evict
 /// the real one.
 const MAX_WAITING_PER_CERTIFICATE: usize = 4;
 
-/// The verified records that the nodes of this process share, so that each node need not check the signatures again.
+/// A cache of verified records. All nodes of this process share it, so only one of them has to check a signature.
 static RECORDS: Checked<VerifiedRecord> = Checked::new();
 
 /// The result of verifying a record.
@@ -95,7 +95,7 @@ pub enum Refusal {
     UnknownSigner(NodeId),
 }
 
-/// Verifies the signatures of records, statements and events.
+/// Verifies the signatures of records, of statements about other nodes, and of events from applications.
 #[derive(Debug)]
 pub struct Verifier {
     /// The known certificates and the deny-list. The verifier refuses signatures from denied certificates.
@@ -119,8 +119,8 @@ impl Verifier {
         }
     }
 
-    /// Verifies a record. If this node does not know the record's certificate, the record waits for
-    /// [`Verifier::take_verified`].
+    /// Verifies a record. If this node does not know the record's certificate, the verifier stores the record. When the
+    /// certificate has arrived, [`Verifier::take_verified`] verifies the stored record.
     pub fn verify(&mut self, signed: &SignedRecord) -> Verdict {
         self.try_verify(signed).unwrap_or_else(Verdict::Refused)
     }
@@ -183,7 +183,8 @@ impl Verifier {
             .collect()
     }
 
-    /// Checks that `node` has signed this statement. Tries all known certificates of the node.
+    /// Checks that `node` has signed this statement about another node, for example that the other node must leave the
+    /// cluster. Tries all known certificates of `node`.
     ///
     /// # Errors
     ///

@@ -72,7 +72,7 @@ impl fmt::Display for CloseCode {
     }
 }
 
-/// The QUIC error code for a key that has reached the limit of packets that it may protect (RFC 9000 §20.1).
+/// The QUIC error code which says that a key has been used for too many packets (RFC 9000 §20.1).
 pub(crate) const AEAD_LIMIT_REACHED: u64 = 0x0f;
 
 /// Why a connection or a dial ended.

@@ -5,9 +5,9 @@
 //! accepting node answers with its own HELLO, and the dialling node sends READY. After READY, both nodes can
 //! send all other frames.
 //!
-//! In a *sync*, a node asks another node for the records of members that it does not know. Each sync has its
-//! own stream. One node sends several [`SyncFrame`]s and ends its side of the stream with a FIN. The other
-//! node answers in the same way.
+//! In a *sync*, a node asks a peer for the member records that the asking node lacks. Each sync has its own stream. The
+//! asking node sends several [`SyncFrame`]s and ends its side of the stream with a FIN. The peer answers in the same
+//! way.
 
 use prost::Message as _;
 
@@ -43,8 +43,8 @@ pub struct Hello {
     pub keyring_digest: Vec<u8>,
 }
 
-/// Applications can send events to all members. An `EventClock` tells a peer which events this node created before the
-/// peer joined, so that the peer does not deliver them. Two nodes send each other an `EventClock` at the start of a
+/// Tells a peer which application events this node created before the peer joined. Applications send events to all
+/// members, but the peer must not deliver these older ones. Two nodes send each other an `EventClock` at the start of a
 /// connection, and again in a sync.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventClock {
@@ -129,8 +129,8 @@ pub enum Control {
     /// The signed record in which a member describes itself. Usually, the sender is this member.
     #[prost(message, tag = "8")]
     Record(SignedRecord),
-    /// Tells a leaving peer that the sender has accepted the record in which the peer announces that it is leaving the
-    /// cluster. Contains the incarnation of that record.
+    /// Acknowledges that the peer is leaving the cluster. The peer has announced this in a record, and the sender has
+    /// accepted that record. Contains the incarnation of the record.
     #[prost(uint64, tag = "9")]
     LeaveAck(u64),
     /// Tests whether the peer's reactor answers. The sender has already probed the peer with a gossip datagram, but has
@@ -160,8 +160,8 @@ pub enum Control {
     /// sender sends the frame again.
     #[prost(uint64, tag = "16")]
     Unanswered(u64),
-    /// The applications that are registered on the sender. The sender sends the frame as soon as the connection is
-    /// established, and again after each change.
+    /// Lists the sender's registered applications. The sender sends this frame as soon as the connection is
+    /// established, and again whenever the list changes.
     #[prost(message, tag = "17")]
     Apps(Apps),
     /// The sender has too many connections and wants to end this one. Neither node starts new work on it.
@@ -176,8 +176,8 @@ pub enum Control {
     UserEvent(Signed),
 }
 
-/// The maximum length of [`Known::marks`] in one frame. A mark has 8 bytes, so the frame fits into
-/// [`MAX_CONTROL_BYTES`].
+/// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
+/// fits into [`MAX_CONTROL_BYTES`].
 const MAX_MARKS: usize = 1_000;
 
 /// The request of a sync. It lists the records that the asking node already has. The other node answers with all other
@@ -188,9 +188,9 @@ pub struct Known {
     /// member has in the view of the sender. The module `membership` computes the marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// While a node answers a sync, it may notice that it lacks some of the asking node's records. It then starts a
-    /// sync in the opposite direction. This flag is true if a sync was started only for that reason. The receiver must
-    /// not react with yet another sync. Otherwise, two nodes with different views would ask each other forever.
+    /// True if this sync is only a reaction to a sync in the opposite direction: while the sender answered that sync,
+    /// it noticed that it lacks some of the receiver's records. If the flag is true, the receiver answers, but must not
+    /// react with a sync of its own. Otherwise, two nodes with different views would ask each other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }
@@ -211,7 +211,7 @@ pub struct Entry {
     pub forced: Option<(NodeId, Vec<u8>)>,
 }
 
-/// One frame of a sync, in which a node asks another node for the members that it does not know.
+/// One frame of a sync. In a sync, a node asks a peer for the member records that the asking node lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SyncFrame {
     /// The keys that encrypt gossip. The module `trust` encodes them.

@@ -176,8 +176,8 @@ pub struct Decoder {
     max_unit_bytes: usize,
     preamble: Vec<u8>,
     header: Vec<u8>,
-    /// The frame that the decoder is reading: how many bytes of its body are still missing, and whether more frames of
-    /// the same unit follow. `None` if the next bytes are the header of a frame.
+    /// The state of the frame that the decoder is reading: the number of body bytes that have not arrived yet, and
+    /// whether more frames of the same unit follow. `None` if the next bytes are the header of a frame.
     current: Option<(usize, bool)>,
     unit: Vec<u8>,
 }
@@ -298,8 +298,8 @@ impl Decoder {
         self.unit.len()
     }
 
-    /// Returns true if all messages so far are complete. If the peer ends the stream inside a
-    /// message, the stream is invalid.
+    /// Returns true if the decoder is not in the middle of a unit. A stream that ends in the middle of a unit is
+    /// invalid.
     pub fn is_at_boundary(&self) -> bool {
         self.current.is_none() && self.header.is_empty() && self.unit.is_empty()
     }

@@ -7,7 +7,7 @@ pub mod control;
 pub mod framing;
 pub mod record;
 
-/// The reason why this node cannot decode bytes, in words for people.
+/// A human-readable reason why this node cannot decode some bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DecodeError(pub(crate) String);

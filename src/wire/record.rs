@@ -23,8 +23,8 @@ use crate::names::{BootId, ClusterName, NodeId, canonical};
 /// With this limit, a record always fits in one datagram of 1,200 bytes.
 pub const MAX_TAG_BYTES: usize = 512;
 
-/// The number of bytes that protobuf adds to the key and the value of one of a node's tags. Long keys and values need a
-/// few more bytes, for which [`MAX_RECORD_BYTES`] has room.
+/// The protobuf overhead of one of a node's tags, in bytes. A long key or value has a few more bytes of overhead.
+/// [`MAX_RECORD_BYTES`] leaves room for them.
 const TAG_OVERHEAD_BYTES: usize = 6;
 
 /// The maximum size of an encoded record in bytes. Names, addresses and tags of the maximum length fit into
@@ -47,8 +47,8 @@ pub struct Record {
     pub cluster: ClusterName,
     /// The node's id.
     pub node: NodeId,
-    /// The version number of this record. If a node has signed several records, the one with the highest
-    /// number is valid.
+    /// The version number of this record. If a node has signed several records, the one with the highest number
+    /// supersedes the others.
     pub incarnation: u64,
     /// The boot id, which identifies the process that created the record. A node gets a new boot id each time
     /// it starts.

@@ -51,8 +51,8 @@ pub(crate) const MAX_RAW_STREAMS: usize = 64;
 /// this long, the thread drops its reply. The thread can then handle the requests of other peers.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
-/// A thread that waits because a stream's send queue is full is woken when this many bytes of the queue are free.
-/// Waking the thread for less room would waste time.
+/// If a stream's send queue is full, a sending thread waits. The thread is woken when this many bytes of the queue are
+/// free. Waking it for less room would waste time.
 const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
 
 /// The maximum number of bytes that may wait on the control stream, which carries for example health pings.
@@ -64,23 +64,22 @@ pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
 /// streams: two of these applications use requests and replies, and one uses only messages.
 pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 
-/// The maximum number of *refusals* that this node remembers for a connection. The peer refuses the messages
-/// of an application if the peer does not have this application.
+/// The maximum number of *refusals* that this node remembers for a connection. A refusal means that the peer has
+/// rejected an application's stream of messages, because the peer does not have that application.
 ///
-/// Above the maximum, this node forgets the oldest refusal. A node has at most [`MAX_APPS`] applications at a time, far
-/// fewer than this maximum. So the application whose messages were refused first is probably no longer registered on
-/// this node.
+/// If there are more refusals, this node forgets the oldest one. That refusal probably concerns an application that
+/// this node no longer has, because a node has at most [`MAX_APPS`] applications at a time, far fewer than this limit.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
 /// A request or reply with more bytes than this does not fit into one frame. Such a unit is *large*, and can get its
 /// own stream.
 const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 
-/// The maximum number of large requests (larger than one frame) that have their own streams at the same time. Further
-/// large requests share their application's stream for requests.
+/// The maximum number of large requests (larger than one frame) that have their own streams at the same time. Any
+/// further large request uses the application's ordinary request stream.
 ///
-/// The total size of the requests with their own streams must not exceed the maximum size of one message. Otherwise,
-/// the peer could need too much memory for incomplete requests. Large replies have the same limits on number and size.
+/// Together, the requests on their own streams must not be larger than the size limit for one message. Otherwise, the
+/// peer could need too much memory for incomplete requests. Large replies have the same limits on number and size.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
 /// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. Such a frame tells the
@@ -92,9 +91,11 @@ pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 /// node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
-/// All streams have the same priority in QUIC, so QUIC serves them round robin. Different priorities are unsafe in
-/// quiche 0.30. After a spurious loss (data is declared lost, but then acknowledged), the stream stays in quiche's send
-/// queue with nothing to send. Until that stream has new data, it would block all streams with a lower priority.
+/// All streams have the same priority in QUIC, so QUIC serves them round robin.
+///
+/// With different priorities, quiche 0.30 can stall. Sometimes a stream's data is declared lost, but is acknowledged
+/// later (a spurious loss). That stream stays in quiche's send queue with nothing to send. Until it has new data, it
+/// would block all streams with a lower priority.
 const PRIORITY: u8 = 127;
 
 /// Returns the urgency of a stream. A lower number is more urgent: the outbox gives QUIC that stream's data first.
@@ -130,9 +131,9 @@ pub(crate) struct Outbox {
     datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused because it does not have the application. At first,
-    /// [`SendStream::unacknowledged`] counts a refused message. This field counts it instead once the sending
-    /// application has been told of the refusal, or once the stream has been removed.
+    /// The number of messages that the peer has refused because it does not have the application. A refused message
+    /// first stays in its stream's count, [`SendStream::unacknowledged`]. It moves to this count when the sending
+    /// application is told of the refusal, or when the stream is removed.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -154,16 +155,16 @@ pub(crate) struct Outbox {
     /// The earliest time at which a request in `requests` expires. A request does not count if a thread blocks on its
     /// reply, because that thread handles the time-out itself.
     pub(crate) next_expiry: Option<Instant>,
-    /// The number of the peer's unanswered requests for *inline* handlers. An inline handler runs on the
-    /// thread that has read the request.
+    /// Counts the peer's requests that an *inline* handler has yet to answer. An inline handler runs on the thread that
+    /// has read the request.
     pub(crate) answering: usize,
     /// The ids of the peer's unanswered requests. The requests in `answering` are not included.
     pub(crate) asked: BTreeSet<u64>,
-    /// The number of replies that this node still expects, as last reported to the peer. `Some` only while the peer is
-    /// leaving the cluster. This node sends no more requests to a leaving peer.
+    /// The number that this node last reported to a leaving peer: how many replies this node still expects from it.
+    /// `None` unless the peer is leaving the cluster. This node sends no more requests to a leaving peer.
     pub(crate) told_unanswered: Option<usize>,
-    /// The number of replies that the peer still expects while this node is leaving the cluster. `None` if
-    /// the peer has reported no number.
+    /// The number of replies that the peer still expects from this node. The peer reports this number while this node
+    /// is leaving the cluster. `None` if the peer has not reported it.
     pub(crate) peer_awaits: Option<u64>,
     /// Threads that wait for room to write plain bytes to a stream. Filling a slot wakes its thread.
     pub(crate) writers: Vec<Arc<Slot<()>>>,
@@ -288,8 +289,8 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Notes that `app` has been told about one of its messages that the peer has refused. When `app` has been told
-    /// about all of them, removes the refused stream, so that the next message opens a new one.
+    /// Notes that `app` has been told about one refused message. If that was the last one to report, this function
+    /// removes the refused stream, so that the next message opens a new stream.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
         let Some((_, stream)) = self.refused(app) else {
@@ -364,8 +365,7 @@ impl Outbox {
         }
     }
 
-    /// Forgets the oldest refusal if the peer has refused the messages of more than [`MAX_REFUSALS`]
-    /// applications.
+    /// If the peer has refused more than [`MAX_REFUSALS`] message streams, forgets the oldest of them.
     #[cold]
     fn forget_refused(&mut self) {
         let is_refused =
@@ -425,8 +425,8 @@ impl Outbox {
         })
     }
 
-    /// Returns whether a handler thread may keep waiting for room in the send queue for its reply. The thread must give
-    /// up if the peer has accepted no replies for [`STUCK_AFTER`].
+    /// Returns whether a handler thread may keep waiting to queue its reply. The thread must give up if the peer has
+    /// accepted no replies for [`STUCK_AFTER`].
     #[cold]
     pub(crate) fn may_wait_for_room(&mut self, app: &Arc<str>, now: Instant) -> bool {
         let stream = self.app(StreamKind::Replies, app);
@@ -440,8 +440,8 @@ impl Outbox {
     /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
     /// handler for `app`.
     ///
-    /// If the process has reached its memory limit, such replies can still use up to a sixteenth of the stream's queue.
-    /// This peer should still get its answer, because other peers may be the ones that have used up the memory.
+    /// Even at the memory limit of the process, `NoHandler` replies may fill up to a sixteenth of the stream's queue.
+    /// Other peers may have used up the memory, and this peer should still get its answer.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -558,8 +558,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether this node can still send on a raw stream, or has finished one whose data is still
-    /// unacknowledged.
+    /// Returns true if this node can still send on a raw stream. Also returns true if a finished raw stream still has
+    /// unacknowledged data.
     pub(crate) fn has_raws(&self) -> bool {
         let mut streams = self.streams.values();
         self.is_ending() || streams.any(|stream| stream.kind == StreamKind::Raw)
@@ -606,7 +606,7 @@ impl Outbox {
         Ok(Some(room))
     }
 
-    /// Ends this node's direction of a stream. QUIC first sends the bytes that wait.
+    /// Ends this node's direction of a raw stream. The bytes that are already queued are still sent.
     pub(crate) fn finish_raw(&mut self, id: u64) {
         let is_stopped = |stream: &SendStream| stream.stopped.is_some();
         if self.streams.get(&id).is_some_and(is_stopped) {
@@ -620,9 +620,11 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns whether this node has finished its direction of a raw stream, and the peer has not acknowledged all of
-    /// it yet. To detect the acknowledgement, this node ends the stream with an extra byte. A peer with protocol
-    /// version 1 gets no such byte. The result is then true only until QUIC has taken all data of the stream.
+    /// Returns true if this node has finished its direction of a raw stream, but the peer has not yet acknowledged all
+    /// data. To detect the acknowledgement, this node ends the stream with an extra byte.
+    ///
+    /// A peer with protocol version 1 gets no extra byte. With that peer, the result becomes false as soon as QUIC has
+    /// taken all data of the stream.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -715,8 +717,7 @@ impl Outbox {
         written
     }
 
-    /// Gives QUIC at most one piece of a stream's data. Returns `true` if another call may give QUIC more
-    /// data.
+    /// Gives QUIC at most one piece of a stream's data. Returns `true` if QUIC might take more data in another call.
     fn write_frame(&mut self, quic: &mut Quic, id: u64, written: &mut Written) -> bool {
         let Some(stream) = self.streams.get_mut(&id).filter(|s| s.has_work()) else {
             return false;
@@ -795,8 +796,8 @@ impl Outbox {
             .all(SendStream::is_settled)
     }
 
-    /// Returns true if none of the application's data of this kind waits here. If the data consists of
-    /// messages, the peer must also have acknowledged them.
+    /// Returns true if the outbox holds no data of this `kind` for `app`. For messages, the peer must also have
+    /// acknowledged them all.
     pub(crate) fn has_written_out(&mut self, kind: StreamKind, app: &Arc<str>) -> bool {
         let stream = self.existing(kind, app);
         stream.is_none_or(|(_, stream)| stream.is_settled())

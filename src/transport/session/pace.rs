@@ -31,8 +31,8 @@ pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
-/// Each of QUIC's control frames fits into this many bytes. So if an outgoing packet has more free space than this,
-/// QUIC has not held back such a frame for the next packet.
+/// No QUIC control frame is larger than this. So if an outgoing packet has more than this many bytes free, no control
+/// frame is waiting for the next packet.
 const ROOM_FOR_A_FRAME: usize = 64;
 
 /// An acknowledgement takes fewer bytes of a packet than this, unless many packets were lost.
@@ -67,7 +67,7 @@ pub(crate) struct Pace {
     pub(super) has_received: bool,
     /// When this node began to delay an acknowledgement. `None` if no acknowledgement is delayed.
     ack_owed_at: Option<Instant>,
-    /// When this node last sent an acknowledgement without data.
+    /// When this node last sent an ACK-only packet.
     lone_ack_at: Option<Instant>,
     /// True if the previous acknowledgement could not share a packet with data, because this node had no data to send
     /// within [`ACK_AFTER`]. There will probably be no data for the next acknowledgement either, so a delay is useless.
@@ -86,8 +86,8 @@ pub(crate) struct Pace {
     /// size of the piece. When a packet is large enough to contain the piece, `fill` knows that no packet follows, and
     /// saves a call of quiche's `send`.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. ACK frames can then be long, so `fill` cannot tell from the size
-    /// of a packet whether the packet contains the data of `lone_bytes`.
+    /// True if QUIC has ever declared a packet lost. After a loss, ACK frames can be long. So a large packet no longer
+    /// proves that it contains the piece of data that `lone_bytes` describes.
     has_lost: bool,
 }
 
@@ -218,7 +218,7 @@ impl Session {
         let together = together && size.is_some();
         let quic = &mut self.quic;
         let idle_streams = self.pace.idle_streams;
-        // quiche can have streams with nothing to send in its send queue. Each of them can make one call of `send`
+        // quiche's send queue can contain streams that have nothing to send. For each of them, one call of `send` may
         // return no packet, although other streams have data. So this closure tries up to `idle_streams` more times. It
         // ignores errors: either QUIC has nothing to send, or the connection has failed, and QUIC remembers the reason.
         let make = |room: &mut [u8]| {

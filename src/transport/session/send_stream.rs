@@ -72,8 +72,8 @@ pub(super) struct SendStream {
     pub(super) fin: bool,
     /// True if a thread waits for room on this stream.
     pub(super) is_awaited: bool,
-    /// Since when handler threads have been unable to queue their replies, because the peer does not read the earlier
-    /// ones. Reset to `None` as soon as QUIC takes bytes of this stream.
+    /// The time at which a handler thread first found no room for its reply, because the peer does not read the earlier
+    /// replies. Becomes `None` as soon as QUIC takes bytes of this stream.
     pub(super) stuck_since: Option<Instant>,
     /// The requests that wait on this stream. `None` if the stream is not for the requests of an application.
     pub(super) line: Option<Line>,
@@ -126,7 +126,7 @@ impl SendStream {
         stream
     }
 
-    /// Returns whether the application puts its next data of this kind on this stream.
+    /// Returns true if this stream belongs to `app`, carries data of this `kind`, and is not finished.
     pub(super) fn is_of(&self, kind: StreamKind, app: &Arc<str>) -> bool {
         self.kind == kind && !self.fin && (Arc::ptr_eq(&self.app, app) || self.app == *app)
     }
@@ -185,8 +185,9 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // If at most `little` bytes wait, the stream counts as empty and accepts data of any size. For most streams,
-        // `little` is the maximum size of the preamble, which waits on every new stream.
+        // If at most `little` bytes are queued, the stream counts as empty and accepts data of any size. Every new
+        // stream begins with its preamble in the queue. So for most streams, `little` is the maximum size of a
+        // preamble.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),
@@ -294,7 +295,8 @@ impl<'a> Unit<'a> {
         Self::Frames(frames)
     }
 
-    /// Returns the size of the unit on the stream. For a small unit, the size leaves out the header of the frame.
+    /// Returns the number of bytes that the unit adds to a stream. The frame headers count too, unless the unit is
+    /// `Small`.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Small { head, payload } => head.len() + payload.len(),

@@ -67,7 +67,7 @@ impl Outbox {
 pub(crate) struct Line {
     /// The id and the size of each request. The size is in bytes and includes all headers.
     units: VecDeque<(u64, usize)>,
-    /// The number of bytes that QUIC has already taken from the first request in `units`.
+    /// How many bytes of the first request in `units` have already been given to QUIC.
     begun: usize,
 }
 
