@@ -290,8 +290,8 @@ impl Mesh {
     /// If two nodes dial each other, they have two connections for a moment, but the peer counts
     /// only once. The caller must not end either connection until the nodes agree which one stays.
     /// So `drain` calls this function again after that choice.
-    fn make_room(&mut self) {
-        if self.has_reached_limit(1) {
+    pub(super) fn make_room(&mut self) {
+        if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);
         }
     }

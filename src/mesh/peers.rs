@@ -262,6 +262,8 @@ impl Mesh {
         for node in affected {
             self.schedule(now, &node, Pace::Backoff);
         }
+        // This node may have too many connections, because it needed all of them until now.
+        self.make_room();
     }
 
     /// Returns true if `max_connections` allows a connection to every living member, and one more.

@@ -500,6 +500,11 @@ impl World {
         }
     }
 
+    /// Returns true if the nodes have only two near members each, and so dial the members behind a silent one.
+    pub(super) fn has_one_ring(&self) -> bool {
+        self.options.mesh.max_connections < 6
+    }
+
     /// Checks that a node on a very busy host dials few peers at the same time.
     pub(super) fn check_dials(&mut self, node: usize) {
         let Some(process) = self.process(node) else {
@@ -511,7 +516,9 @@ impl World {
             *end == 0 && is_open && self.dialled_at_its_address(*conn).is_some()
         };
         let dials = process.open.iter().filter(is_dial).count();
-        if self.now < process.observer.busy_until && dials > MAX_DIALS_WHEN_BUSY {
+        // The dials that bridge a silent member have slots of their own.
+        let most = MAX_DIALS_WHEN_BUSY * if self.has_one_ring() { 2 } else { 1 };
+        if self.now < process.observer.busy_until && dials > most {
             let why = format!("dials {dials} peers at the same time although its host is busy");
             self.violate(node, &why);
         }

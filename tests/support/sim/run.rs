@@ -417,7 +417,14 @@ impl World {
         self.expect_linked(&living, "a loss");
         let cluster = self.cluster(caller);
         let peer = cluster.and_then(|cluster| cluster.mesh.peer(&name_of(silent)));
-        if peer.is_some_and(|peer| !peer.is_kept && peer.next_dial.is_some()) {
+        let is_dialling = self.conns.iter().any(|conn| {
+            let [dialler, _] = &conn.ends;
+            let is_open = dialler.node == caller && dialler.phase == Phase::Handshaking;
+            is_open && conn.expected == Some(name_of(silent))
+        });
+        let is_over = peer.is_none_or(|it| it.is_kept || !is_dialling && it.next_dial.is_none());
+        // With one ring, the caller may have asked again, to bridge another member that is lost.
+        if !is_over && !self.has_one_ring() {
             self.violate(caller, "still dials for a demand that has ended");
         }
         for &node in &lost {
