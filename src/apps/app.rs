@@ -274,16 +274,14 @@ impl App {
         let snapshot = &self.0.home.snapshot;
         // One member without a connection must not hold up the others, so no send waits for a connection.
         let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
-        for node in to {
-            snapshot.ask(node, deadline);
-        }
+        let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, deadline)).collect();
         // Tries to send without first checking for a connection, because the connection could close right after the
         // check. At its connection limit, this node may close any connection at any moment to open another one. It may
         // even close a connection that the loop above has just asked for.
         let mut far = Vec::new();
-        for node in to {
+        for (node, is_asked) in to.iter().zip(asked) {
             match send(node) {
-                Err(SendErrorKind::NotConnected(_)) if snapshot.is_on_demand(node) => {
+                Err(SendErrorKind::NotConnected(_)) if is_asked || snapshot.is_on_demand(node) => {
                     far.push((node, now()));
                 }
                 outcome => delivery.add(node, outcome),

@@ -416,10 +416,10 @@ impl Swim {
             }
         }
         self.forget_doubts(node);
-        if before == MemberStatus::Alive && !claim.left && self.is_left_to_syncs(source) {
-            self.news.remove(node, Kind::Record);
-        } else if is_certified_anew {
+        if is_certified_anew {
             self.introduce(now, &record);
+        } else if before == MemberStatus::Alive && !claim.left && self.is_left_to_syncs(source) {
+            self.news.remove(node, Kind::Record);
         } else {
             self.spread_record(now, &record);
         }

@@ -383,7 +383,8 @@ impl Endpoint {
         }
         let is_unproven = |(_, is_proven): &&(IpAddr, bool)| !is_proven;
         let is_crowded = half_open.iter().filter(is_unproven).count() >= MAX_UNPROVEN
-            || from_source.filter(is_unproven).count() >= MAX_UNPROVEN_PER_SOURCE;
+            || from_source.filter(is_unproven).count()
+                >= self.strain.fewer(MAX_UNPROVEN_PER_SOURCE);
         if odcid.is_none() && is_crowded {
             return self.answer_by_retry(now, &datagram, header, age);
         }

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::{Connection, session::outbox::MAX_REFUSALS};
 use crate::observe::rows::ConnectionState;
 
-/// Maps each application to the number of its messages to one peer that were lost. If the map grows beyond
-/// [`MAX_REFUSALS`] entries, the connection removes the applications that are no longer registered on this node.
+/// The lost messages to one peer, counted for each application. The map shares its limit, [`MAX_REFUSALS`], with the
+/// outbox. Above the limit, the connection removes the applications that this node no longer has.
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a
