@@ -126,8 +126,8 @@ const RECENT_OVERHEAD_BYTES: usize = 100;
 const SHARE: usize = 4;
 
 /// The maximum step by which one received Lamport time can advance this node's clock. No real cluster sends so many
-/// events that a clock needs a larger step. A malicious member must send a billion false times to move the clock to
-/// [`MAX_LAMPORT`].
+/// events that a clock needs a larger step. A malicious member would have to send a billion forged timestamps to
+/// move the clock to [`MAX_LAMPORT`].
 const MAX_LAMPORT_STEP: u64 = 1 << 32;
 
 /// The maximum value of the Lamport clock. The value is so low that additions to the clock never overflow.

@@ -524,7 +524,7 @@ impl Connection {
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
-            // After a panic or the command `Abandon`, the connection has not ended yet.
+            // `None` can also mean a panic or the command `Abandon`. The connection is then still open, so it ends here.
             self.end(CloseReason::Local(CloseCode::Internal));
         }
         is_asked

@@ -10,7 +10,7 @@
 //! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
 //!    host, both limits are lower.
 //! 3. A sender can prove its source address with a token. The listener accepts at most 32
-//!    handshakes without a token at the same time, and 16 from one source address. Above these
+//!    handshakes without a token at the same time, and 16 from one source address (fewer on a busy host). Above these
 //!    limits, the listener answers with a Retry packet, which contains a token. The listener does
 //!    not need to store anything for a Retry.
 //!

@@ -400,8 +400,8 @@ pub(crate) fn verify_chain(
 /// chain names it as the issuer, but was not signed with its key.
 fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
-    // Only these two errors lead to a second try. When BoringSSL returns one of them, the certificates have already
-    // passed its checks of names and purposes (TLS client or server).
+    // Only a bad signature or an expired certificate leads to a second try. BoringSSL checks names and purposes (TLS
+    // client or server) before it reports either error, so the second try need not check them again.
     use X509VerifyError as Error;
     let Err(Error::CERT_SIGNATURE_FAILURE | Error::CERT_HAS_EXPIRED) = context.verify_result()
     else {

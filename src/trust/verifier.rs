@@ -213,8 +213,8 @@ impl Verifier {
         Err(refusal)
     }
 
-    /// Forgets the certificates and records of each node for which `keep` returns false. Keeps the waiting
-    /// records, because their nodes may become members later.
+    /// Forgets the certificates and records of each node for which `keep` returns false. Keeps the records
+    /// that still wait for their certificate, because their nodes may become members later.
     pub fn retain(&mut self, mut keep: impl FnMut(&NodeId) -> bool) {
         self.certificates.retain(&mut keep);
         self.remembered.retain(|node, _| keep(node));
