@@ -270,8 +270,8 @@ impl Cluster {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
             self.queue_event_clock(connection);
-            // Only the node that dialled starts a sync, to get the records that it lacks. If its
-            // request shows that the peer lacks records too, the peer starts a sync of its own.
+            // On a new connection, the node that dialled asks first for the records that it lacks.
+            // The other node asks back if the question shows that it lacks records too.
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.want_sync(now, connection, false);
             }
@@ -424,8 +424,8 @@ impl Cluster {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
         };
-        // Queues the events about the received members now, so that they come before
-        // `Event::Started`.
+        // The records of this sync may have caused events about members. This call queues those
+        // events now, so that they come before `Event::Started`.
         self.pass_on(now);
         self.note_who_left(now);
         let mut has_learnt = true;
@@ -575,9 +575,9 @@ impl Cluster {
         self.swim.leave(now);
     }
 
-    /// Removes members whose certificate is on the deny-list, but at most `most` in one call.
-    /// Returns the removed members that this node had reported as up. Members that had already left
-    /// are not returned.
+    /// Removes members whose certificate is on the deny-list. One call removes up to `most` members.
+    /// Returns the removed members that were alive or suspect, or that this node had seen die. The
+    /// result omits members that had left, or were already dead when this node first heard of them.
     ///
     /// The caller must close the connections to the returned members. From now on, the caller must
     /// refuse all records with a denied certificate.
@@ -609,10 +609,9 @@ impl Cluster {
         self.mesh.give_way(now, connection, reason);
     }
 
-    /// Plans a sync with the member `node`. If `node` is not connected, this node asks the
-    /// connected peer whose name comes next. This is usual in a large cluster, where few members
-    /// are connected. Any connected peer will do, because it also has the records that this node
-    /// lacks.
+    /// Plans a sync with the member `node`. If `node` is not connected, as is usual in a large
+    /// cluster, this node asks another peer: the connected one that follows `node` in the order of
+    /// names. Any connected peer will do, because it also has the records that this node lacks.
     pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
         let next = self.mesh.connected().find(|(other, _)| *other >= node);
         if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
@@ -818,8 +817,8 @@ impl Cluster {
             return;
         }
         // If another node may still send the member list, `Event::Started` waits for the first
-        // sync. The list can come from a seed that has answered, or from a dead member in the
-        // roster that may be alive again.
+        // sync. The list can come from a seed that has answered. It can also come from a member
+        // that the roster lists as dead, because that member may be running again.
         let is_awaited = reached > 0 || self.roster.missed().next().is_some();
         if is_awaited && !self.has_synced {
             let until = now + JOIN_SYNC_PATIENCE;
@@ -863,7 +862,7 @@ impl Cluster {
         }
     }
 
-    /// Sends the recent events, which the peer may have missed.
+    /// Sends the recent application events to the peer, because it may have missed them.
     fn queue_events(&mut self, now: Instant, connection: ConnectionId) {
         self.queue_event_clock(connection);
         let recent = self.swim.recent_events(now);

@@ -17,7 +17,7 @@ pub enum StartError {
     /// does not belong to this host.
     #[error("cannot bind {purpose} socket to {addr}: {source}")]
     Bind {
-        /// `QUIC`, `gossip` or `HTTP`.
+        /// What the socket is for: `QUIC`, `gossip` or `HTTP`.
         purpose: &'static str,
         /// The address from the configuration.
         addr: SocketAddr,
@@ -81,7 +81,7 @@ pub enum IdentityError {
     Validity {
         /// The name in the certificate.
         name: String,
-        /// `expired on …` or `is not valid before …`.
+        /// What is wrong with the certificate: `expired on …` or `is not valid before …`.
         problem: String,
     },
     /// The key and the certificate do not belong together.
@@ -182,9 +182,9 @@ pub enum SendErrorKind {
         /// The reason why the connection ended.
         reason: String,
     },
-    /// The peer has no application with this name. Earlier messages to this name are lost too,
-    /// unless the peer had acknowledged them. Send the lost messages again after the peer has
-    /// registered the application.
+    /// The peer has no application with this name, so the message was not delivered. Earlier
+    /// messages to this application are lost too, unless the peer had acknowledged them. Send the
+    /// lost messages again after the peer has registered the application.
     #[error("{peer} has no application {app:?}")]
     NoApplication {
         /// The peer.
@@ -267,8 +267,9 @@ pub enum RequestError {
         /// The text of the error.
         message: String,
     },
-    /// The peer has no application with this name, or the application does not handle requests. An
-    /// application ends when its last [`App`](crate::App) is dropped.
+    /// The peer has no application with this name, or the application does not handle requests. The
+    /// application may have existed earlier: it ends when the peer drops its last
+    /// [`App`](crate::App) handle.
     #[error("{peer} has no application {app:?} that takes requests")]
     NoHandler {
         /// The peer.
@@ -295,9 +296,9 @@ pub enum RequestError {
     /// has possibly carried out the request.
     #[error("waiting for {0} here would wait for ever: this thread reads what peers send")]
     WouldDeadlock(NodeId),
-    /// Too many requests to the peer are already waiting for a reply. An inline handler cannot
-    /// wait, so it also gets this error if the send queue has no room now. The node did not send
-    /// the request.
+    /// Too many requests to the peer are already waiting for a reply. Or the send queue is full,
+    /// and the caller is an inline handler, which cannot wait for room. The node did not send the
+    /// request.
     #[error("too many requests to {0} are waiting")]
     Busy(NodeId),
     /// [`App::request_any`](crate::App::request_any) got an empty list of candidates.
@@ -405,8 +406,7 @@ pub enum CommandError {
     /// the address of another node.
     #[error("more than {0} seeds")]
     TooManySeeds(usize),
-    /// No seed answered. A seed is the address of another node. The list contains the reason for
-    /// each seed.
+    /// No seed answered. A seed is the address of another node. The list says why each seed failed.
     #[error("no seed answered: {}", .0.join("; "))]
     JoinFailed(Vec<String>),
     /// This node did not complete the call before the time-out. It may still carry out the
@@ -419,10 +419,9 @@ pub enum CommandError {
     /// This node has no key with this id. The keys encrypt the gossip between nodes.
     #[error("no gossip key {0}")]
     UnknownKey(KeyId),
-    /// The node has removed no key, because the call would have removed the key with which the node
-    /// encrypts gossip. The error contains the id of that key.
-    /// [`Node::remove_key`](crate::Node::remove_key) removes not only the given key, but also all
-    /// older keys.
+    /// [`Node::remove_key`](crate::Node::remove_key) removes the given key and all older keys. But
+    /// the node still encrypts gossip with one of these keys, so it has removed none. The error
+    /// contains the id of the key in use.
     ///
     /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
     /// the new key. Then remove the old keys.
@@ -481,8 +480,8 @@ pub enum EventError {
     /// `None` to refuse to answer.
     #[error("the filter takes {bytes} bytes, more than {max}")]
     FilterTooLarge {
-        /// The encoded size of the filter. A node name takes two bytes more than its text. A tag
-        /// takes six bytes more than its key and its value together.
+        /// The encoded size of the filter. Each node name counts as its length plus two bytes. Each
+        /// tag counts as the length of its key and its value, plus six bytes.
         bytes: usize,
         /// The maximum size in bytes.
         max: usize,

@@ -22,8 +22,8 @@ pub(crate) fn full_name(node: &NodeId, cluster: &ClusterName) -> String {
     format!("{node}.{cluster}.{NAME_SUFFIX}")
 }
 
-/// Converts an IPv4-mapped IPv6 address, such as `::ffff:192.0.2.1`, to the IPv4 address. Otherwise, the same
-/// address could have two different forms.
+/// Converts an IPv4-mapped IPv6 address, such as `::ffff:192.0.2.1`, to the IPv4 address. Without this conversion, the
+/// same address could have two different forms.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::from((ip, addr.port())),

@@ -80,8 +80,8 @@ pub(crate) enum Stage {
     Stopped,
 }
 
-/// The published state of one node in the table. `member` is set if the list of members contains that node. `peer` is
-/// set if the mesh knows that node, whether it is connected or not.
+/// What this node publishes about one known node. `member` is set if that node is a member. `peer` is set if the mesh
+/// knows that node, whether it is connected or not.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) member: Option<MemberInfo>,
@@ -406,8 +406,8 @@ impl Snapshot {
         })
     }
 
-    /// Does the same as [`connection`](Self::connection). But if the peer is not connected and may be alive, waits for
-    /// a connection until `deadline`.
+    /// Does the same as [`connection`](Self::connection). But if `to` has no connection and its status is alive or
+    /// suspect, this function waits for a connection until `deadline`.
     pub(crate) fn await_connection(
         &self,
         to: &NodeId,
@@ -439,7 +439,7 @@ impl Snapshot {
         now < deadline && self.may_connect(to)
     }
 
-    /// Returns true if this node is running and `to` may be alive.
+    /// Returns true if this node is running, and `to` is a member with the status alive or suspect.
     pub(crate) fn may_connect(&self, to: &NodeId) -> bool {
         let is_here = |row: Arc<Row>| row.is_member(|it| it.status.is_here());
         matches!(self.stage(), Stage::Joining | Stage::Started) && self.row(to).is_some_and(is_here)
@@ -532,8 +532,8 @@ impl Snapshot {
         counts
     }
 
-    /// Returns one row for each connection, and one for each member without a connection. The second group leaves out
-    /// this node, members that left, and on-demand members. `info` reads the statistics of a connection.
+    /// Returns one row for each connection. Adds one row for each member without a connection, unless that member is
+    /// this node, has left, or is dialled only on demand. `info` reads the statistics of a connection.
     pub(crate) fn connections(&self, info: ReadInfo) -> Vec<ConnectionInfo> {
         let known = self.rows();
         let links = self.links();

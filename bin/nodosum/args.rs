@@ -154,7 +154,7 @@ pub(crate) enum Command {
     Tags(Tags),
     /// Show which members are responsible for a key
     Owners(Owners),
-    /// Run a command on one node of the cluster at a time
+    /// Run a command while holding a cluster-wide lease
     Lock(Lock),
     /// Show who holds which lease, and which voters answer
     Leases(Read),
@@ -229,7 +229,7 @@ pub(crate) struct Run {
     /// Address to which other nodes send gossip
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) gossip_advertise: Option<SocketAddr>,
-    /// Member to join through, or SRV name; may be repeated
+    /// Member or SRV name to join through; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_parser = seed, value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,
     /// File with more seeds, one per line; reread every second
@@ -241,10 +241,10 @@ pub(crate) struct Run {
     /// File with fingerprints of certificates to refuse
     #[arg(long, value_name = "FILE")]
     pub(crate) denied_file: Option<PathBuf>,
-    /// Plain HTTP for a page, metrics and health checks [default: off]
+    /// Status page, metrics, health checks (plain HTTP) [default: off]
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) http: Option<SocketAddr>,
-    /// Host name that clients may use for the HTTP server, besides its IP address; may be repeated
+    /// Host name that HTTP clients may use instead of the server's IP address; may be repeated
     #[arg(long = "http-name", value_name = "NAME", value_delimiter = ',')]
     pub(crate) http_names: Vec<String>,
     #[command(flatten)]
@@ -270,7 +270,7 @@ pub(crate) struct Run {
     /// How long to keep dialling a vanished member [default: 7d]
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
-    /// Threads shared by all connections [default: one per connection]
+    /// Threads for connections to share [default: each has its own]
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
@@ -292,7 +292,7 @@ pub(crate) struct Run {
 /// Where the node's admin socket is.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Admin {
-    /// The node's admin socket; needed if a command finds none or several
+    /// The node's admin socket; needed if no node is found, or several
     #[arg(
         long = "admin",
         id = "admin",
@@ -377,7 +377,7 @@ pub(crate) struct CertCreate {
     /// Name of the node
     #[arg(long, value_name = "NAME")]
     pub(crate) node: NodeId,
-    /// Name of the cluster; must agree with the authority's
+    /// Name of the cluster; must be the authority's cluster
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<ClusterName>,
     /// Directory to write ca.pem, node.pem and node.key to
@@ -482,7 +482,7 @@ pub(crate) struct Conditions {
     /// At least this many members are alive, the node itself included
     #[arg(long, value_name = "N")]
     pub(crate) members: Option<u32>,
-    /// At least this many peers are connected; a hung peer counts until its idle time-out
+    /// At least N peers are connected, including hung ones until their idle time-out
     #[arg(long, value_name = "N")]
     pub(crate) connected: Option<u32>,
     /// The node has finished its first attempt to join; this is the default condition
@@ -607,10 +607,10 @@ pub(crate) struct Lock {
     /// Give up if another node has the lease
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// Give up after this time
+    /// Max. wait for the lease
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = timeout)]
     pub(crate) timeout: Duration,
-    /// Run as the guard for the parent with this process id
+    /// Kill the command if this parent PID dies or pauses
     #[arg(long, hide = true)]
     pub(crate) guard: Option<i32>,
     #[command(flatten)]
@@ -721,7 +721,7 @@ pub(crate) enum Debug {
 pub(crate) struct Bundle {
     #[command(flatten)]
     pub(crate) admin: Admin,
-    /// Time between two samples, from which rates can be calculated
+    /// Time between two readings of the counters, for finding rates
     #[arg(long = "for", value_name = "DURATION", default_value = "5s", value_parser = timeout)]
     pub(crate) duration: Duration,
     /// The file to write [default: nodosum-NODE-TIME.tar]

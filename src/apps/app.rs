@@ -202,8 +202,8 @@ impl App {
         Ok(())
     }
 
-    /// Sends a message, and waits until it is in the inbox of the receiving application. [`flush`](Self::flush) does
-    /// the same for all messages together, which is faster for many messages.
+    /// Sends a message, and waits until it is in the inbox of the receiving application. For many messages, it is
+    /// faster to call `send` for each, and then to wait for all of them with one [`flush`](Self::flush).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -277,7 +277,7 @@ impl App {
         let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, deadline)).collect();
         // Tries to send without first checking for a connection, because the connection could close right after the
         // check. At its connection limit, this node may close any connection at any moment to open another one. It may
-        // even close a connection that the loop above has just asked for.
+        // even close a connection that `snapshot.ask` has just requested.
         let mut far = Vec::new();
         for (node, is_asked) in to.iter().zip(asked) {
             match send(node) {
@@ -522,9 +522,9 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Sends a request like [`request_then`](Self::request_then), but never hands it to the background thread that
-    /// waits for on-demand connections. If the request cannot be sent to a peer, `then` remains `Some`, so the caller
-    /// can try again with the same callback.
+    /// Sends a request like [`request_then`](Self::request_then), but always from the calling thread. (`request_then`
+    /// may hand a request to a background thread, which waits for an on-demand connection.) If the request cannot be
+    /// sent to a peer, `then` remains `Some`, so the caller can try again with the same callback.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,

@@ -112,8 +112,8 @@ pub enum EventKind {
         name: String,
         /// The payload of the event.
         payload: Vec<u8>,
-        /// The Lamport time of the event: a number that shows the order of events. Usually, it is higher than the
-        /// Lamport times of all events that the sender knew before.
+        /// The Lamport time of the event: a number that shows the order of events. It is higher than the Lamport times
+        /// of all events that the sender knew before, unless one of those times was implausibly high.
         lamport: u64,
     },
     /// This node is leaving the cluster.

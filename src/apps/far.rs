@@ -25,8 +25,8 @@ const MAX_BYTES: usize = 64 << 20;
 /// The memory that a waiting request needs beside its payload, rounded up.
 const OVERHEAD_BYTES: usize = 1_024;
 
-/// If a connection exists but does not accept a request yet, the sending thread tries again after this time. The thread
-/// cannot block on one connection, because it also sends the requests to all other members.
+/// If a connection exists but does not accept a request yet, the thread in `serve` tries again after this time. That
+/// thread cannot block on one connection, because it also sends the requests to all other members.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// The requests that wait for a connection.
@@ -54,8 +54,9 @@ struct Waiting {
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
-    /// Returns true if a request to `to` should go into the list of waiting requests: `to` is a far member without a
-    /// connection, the caller is no inline handler, and the list has room. Also asks the reactor for the connection.
+    /// If `to` is a far member without a connection, asks the reactor for one. In that case, returns true if the
+    /// request should go into the list of waiting requests. It should, unless the caller is an inline handler or the
+    /// list is full.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let deadline = deadline_after(now(), timeout);
         let home = &self.0.home;

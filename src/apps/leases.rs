@@ -21,8 +21,8 @@ use crate::{
 /// The name of the internal application that carries questions to the voters, and their answers.
 pub(crate) const APP: &str = "nodosum.lease";
 
-/// A call that asks for a lease needs time to learn from the voters who holds the lease. The call waits up to this long
-/// for that answer, even if the caller's time-out (`patience`) is shorter.
+/// A call that asks for a lease needs time to learn which node holds it. The call waits up to this long for the voters
+/// to answer, even if the caller's time-out (`patience`) is shorter.
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// Reads the clocks of this host.
@@ -55,8 +55,8 @@ impl Leases {
             core: Mutex::new(core),
             changed: Condvar::new(),
         });
-        // The handler below keeps `leases` alive through this `Arc`. The cycle does not leak, because the node drops
-        // the handler when it stops.
+        // The handler below holds this `Arc` to `leases`, and the application in `leases` holds the handler. This
+        // reference cycle does not leak, because the node drops the handler when it stops.
         let reader = Arc::clone(&leases);
         leases.app.on_message_inline(move |message| {
             let (from, bytes) = (&message.from, &message.payload);
@@ -142,7 +142,8 @@ impl Leases {
         Err(LeaseError::Stopped)
     }
 
-    /// Asks all voters for the leases that they know, and waits for the answers until `timeout`.
+    /// Asks all voters which leases are held, and waits at most `timeout` for their answers. Returns the locked state
+    /// machine, which contains the answers.
     #[cfg(feature = "http")]
     pub(crate) fn look(&self, timeout: Duration) -> MutexGuard<'_, Core> {
         let deadline = deadline_after(now(), timeout);

@@ -60,7 +60,7 @@ impl Workers {
         threads.filter(|thread| !thread.is_finished()).count()
     }
 
-    /// Returns true if the calling thread is one of these threads.
+    /// Returns true if the calling thread is one of this node's `nd-work-N` threads.
     pub(crate) fn is_here(&self) -> bool {
         OWNER.get() == self.address()
     }

@@ -59,7 +59,7 @@ const MAX_TURNS: u32 = 8;
 /// The error code with which this node resets a stream that no application accepts.
 pub(crate) const NOBODY_TAKES_IT: u64 = 1;
 
-/// The maximum number of streams from peers that wait for one application.
+/// The maximum number of incoming streams that wait for one application to accept them.
 const MAX_WAITING_STREAMS: usize = 64;
 
 /// The maximum number of datagrams that wait for one application. At the limit, the node drops and
@@ -347,14 +347,13 @@ impl Inbox {
         self.takes_requests.store(false, Relaxed);
         let senders = self.senders.write().take();
         drop(senders);
-        // Each waiting stream and request refers to its connection, and the connection refers to
-        // this inbox. Removing the streams and requests breaks this reference cycle, which would
-        // leak memory.
+        // Each waiting stream and request refers to its connection, and the connection refers to this inbox. This
+        // reference cycle would leak memory. Removing the streams and requests breaks the cycle.
         let streams = self.streams.try_iter();
         streams.for_each(|stream| stream.reset(NOBODY_TAKES_IT));
         self.requests.try_iter().for_each(PendingRequest::refuse);
-        // An inline handler is a closure of the application, and can hold a reference to this
-        // inbox. Removing the handlers breaks this reference cycle, which would leak memory.
+        // An inline handler is a closure of the application, and can hold a reference to this inbox. This reference
+        // cycle would leak memory. Removing the handlers breaks the cycle.
         let messages = self.inline_messages.write().take();
         let requests = self.inline_requests.write().take();
         drop((messages, requests));

@@ -103,7 +103,7 @@ pub(crate) struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// `replier` sends the reply to the request with this `id`.
+    /// Prepares `request` to wait for a handler. The reply will go through `replier`, which knows the request by `id`.
     pub(crate) fn new(
         mut request: Request,
         app: &Arc<str>,

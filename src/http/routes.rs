@@ -54,8 +54,8 @@ impl Watch {
             let closed = shared.snapshot.closed().into_iter().rev();
             return object(&connections.with_all("closed", closed.map(|it| json::ended(&it))));
         }
-        // Redirects to the path without the trailing slash, because the page's relative links would resolve wrongly
-        // with it. The links are relative so that a reverse proxy can put a prefix before all paths.
+        // A trailing slash would break the page's relative links, so the server redirects to the path without the
+        // slash. The links are relative so that a reverse proxy can put a prefix before all paths.
         if head.path.ends_with('/') {
             return elsewhere("../quic");
         }

@@ -258,8 +258,8 @@ impl Page<'_> {
         let mut threads: Vec<_> = self.memory.threads.values().collect();
         threads.sort_by_key(|busy| Reverse((busy.load, busy.thread.cpu)));
         let mut told = format!("{} of nodosum in this process", threads.len());
-        // The load of a thread comes from two measurements of its CPU time. After only one, no thread has a load, and
-        // the page shows no total.
+        // It takes two measurements of a thread's CPU time to compute its load. Until the second measurement, all loads
+        // are unknown, so the page shows no total.
         if threads.iter().any(|busy| busy.load.is_some()) {
             let load: Duration = threads.iter().filter_map(|busy| busy.load).sum();
             let load = percent(Some(load.as_secs_f64()));
@@ -343,9 +343,10 @@ impl Page<'_> {
         section("closed", "Closed connections", told, &table)
     }
 
-    /// Returns a table. If there are no rows, returns the text that the caller passes in `none`. In `columns`,
-    /// `|` separates the titles. A `#` before a title marks a column with numbers. On narrow screens, the table
-    /// looks like a list.
+    /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows, returns the text in
+    /// `none` instead.
+    ///
+    /// `columns` contains the titles of the columns, separated by `|`. A `#` before a title marks a column of numbers.
     fn table(
         &self,
         columns: &str,

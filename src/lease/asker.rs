@@ -5,8 +5,8 @@ use std::{any::Any, collections::BTreeMap};
 use super::{Claim, Core, Message, Now, voter::MAX_AHEAD};
 use crate::names::NodeId;
 
-/// How many times this node asks the voters to renew their votes in one lease time, which is the duration of a vote.
-/// With five, the node keeps its lease even if three requests in a row get lost.
+/// A vote lasts for one *lease time*. Within that time, this node asks the voters this often to renew their votes. With
+/// five requests, the node keeps its lease even if three in a row get lost.
 const QUESTIONS: u64 = 5;
 
 /// How many times per lease time a node checks whether leases or votes have expired. When its lease ends, the node
@@ -35,8 +35,8 @@ impl Core {
     /// Creates a claim to the lease `name`, and asks the voters to vote for it. Returns the claim's fence, which also
     /// identifies the claim.
     pub fn claim(&mut self, now: Now, name: &str) -> u64 {
-        // Two nodes can choose the same fence. Adding the last digit of the uptime makes it likely that
-        // their next fences differ.
+        // If two nodes choose the same fence and split the votes, both give up their claims and make new ones. Adding
+        // the last digit of the uptime makes it unlikely that the new fences are equal again.
         self.fence = self.fence.max(now.wall) + 1 + now.uptime % 10;
         let mut claimed = Claimed::default();
         claimed.claim.name = name.to_owned();
@@ -107,9 +107,9 @@ impl Core {
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // If the voter demands a higher fence, the claim cannot win, so this node ends it. Fences are derived
-                // from the wall clock. So this node ignores a demanded fence that is far ahead of its own clock,
-                // because it comes from a wrong clock.
+                // If the voter demands a higher fence, the claim cannot win, so this node ends the claim. The exception
+                // is a demand that is far ahead of this node's wall clock. Fences are derived from wall clocks, so such
+                // a demand comes from a wrong clock, and this node ignores it.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);

@@ -26,9 +26,10 @@
 //! - A voter refuses a question with a longer lease time than its own. After a restart, the voter waits only for its
 //!   own lease time, and a longer vote could still be valid then.
 //! - Each question contains the asker's list of voters. A voter refuses the question if its own list differs by more
-//!   than one added or removed name. Majorities of two such lists might have no voter in common. With a difference of
-//!   one name, the majorities always overlap. But two askers can still differ from each other by two names. So
-//!   operators must finish one change of the list on all nodes before they begin the next.
+//!   than one added or removed name. If two lists differ by one name, their majorities always overlap. If they differ
+//!   by more, their majorities might have no voter in common. The lists of two askers can each pass the voter's check
+//!   and still differ from each other by two names. So operators must finish one change of the list on all nodes before
+//!   they begin the next.
 //! - An asker that releases its votes early also deletes the claim. So a late or repeated answer cannot make it rely on
 //!   such a vote again.
 //!
@@ -103,8 +104,8 @@ pub struct Claim {
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     pub node: String,
-    /// Only used in an answer. Zero if the voter votes for this claim. Otherwise, the voter accepts only new claims
-    /// with a fence above this value.
+    /// Only used in an answer. If the voter votes for this claim, the value is zero. If it does not, a new claim needs
+    /// a fence above this value, or the voter will not accept it.
     #[prost(uint64, tag = "5")]
     least: u64,
 }

@@ -6,8 +6,8 @@ use super::{Claim, Core, Message, Now};
 use crate::names::NodeId;
 
 /// The maximum number of claims per node. A voter that already stores this many claims of a node accepts no new ones
-/// from that node. So the claims of one node need about 1 MiB. The voter also reads at most this many claims from one
-/// message.
+/// from that node. This limits the memory for one node's claims to about 1 MiB. The voter also reads at most this many
+/// claims from one message.
 const MAX_CLAIMS: usize = 4_096;
 
 /// The maximum length of the name of a lease in bytes.
@@ -155,8 +155,8 @@ impl Core {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
         // If the question asks for votes, the asker's list of voters may differ from this node's list by one name. A
-        // question without claims only asks which leases are held. For such a question, the two lists must be equal, so
-        // that the answer reports even a difference of one name.
+        // question without claims only asks which leases are held. The voter refuses such a question unless the two
+        // lists are equal. So the asker learns of even a difference of one name.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

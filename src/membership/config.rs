@@ -23,8 +23,8 @@ pub struct Config {
     /// must prove within the suspicion time that it is alive. Otherwise this node declares the suspect dead. With `n`
     /// members, the minimum is `suspicion_mult · max(1, log₁₀ n)` probe intervals.
     pub suspicion_mult: u32,
-    /// The maximum suspicion time, divided by the minimum suspicion time. A suspicion lasts for the maximum time if no
-    /// other member also accuses the suspect.
+    /// The maximum suspicion time is this many times as long as the minimum. A suspicion lasts for the maximum time if
+    /// no other member also accuses the suspect.
     pub suspicion_max_mult: u32,
     /// The time between two rounds of gossip. Rounds take place only while this node has news to send.
     pub gossip_interval: Duration,
@@ -105,9 +105,9 @@ pub struct Rules {
     ///   choose the same member again.
     /// - When this node leaves the cluster, it immediately tells many members directly. Off: only gossip tells them.
     /// - If a member has recently refuted a suspicion, this node accuses the member again only after several failed
-    ///   probes in a row. Accusations by other members still count. A refuted suspicion is a *false alarm*. If a member
-    ///   has recently raised two false alarms, this node does not believe that member's accusations in gossip. Instead,
-    ///   this node probes the accused members itself.
+    ///   probes in a row. Accusations by other members still count.
+    /// - A refuted suspicion is a *false alarm* of its accuser. If an accuser has recently raised two false alarms,
+    ///   this node does not believe its accusations in gossip. Instead, this node probes the accused members itself.
     pub own: bool,
 }
 
@@ -218,8 +218,8 @@ impl Config {
         if n < wanted + 2 { 0 } else { wanted }
     }
 
-    /// Returns the shortest possible suspicion time. A suspicion ends after this short time if all these conditions are
-    /// true:
+    /// Returns the suspicion time for a suspect that is almost certainly dead. This time can be even shorter than the
+    /// usual minimum, `suspicion_min`. It applies if all these conditions are true:
     ///
     /// - The suspect's host has reported that the suspect's port is closed.
     /// - This node's probe of the suspect has failed.
@@ -251,9 +251,9 @@ impl Config {
         self.probe_timeout.min(left) * 4 / 5
     }
 
-    /// Returns the decay period of two counts that this node keeps for each member: the suspicions that the member has
-    /// refuted, and its false alarms (its accusations that others have refuted). A count falls by one after each period
-    /// in which it did not rise. With the `lan` profile, the time is one minute.
+    /// For each member, this node counts how many suspicions the member has refuted. It also counts the member's false
+    /// alarms (its accusations that others have refuted). Returns how long such a count must stay unchanged before it
+    /// falls by one. With the `lan` profile, this is one minute.
     pub fn refutation_memory(&self) -> Duration {
         self.probe_interval * 60
     }

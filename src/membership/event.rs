@@ -37,8 +37,8 @@ pub const MAX_FILTER_BYTES: usize = 192;
 /// event as its question, and receive normal events as answers.
 pub const MAX_QUERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The maximum size of an encoded event without the signature, in bytes. The limit leaves some room for new fields in
-/// future versions.
+/// The maximum size of an encoded event, in bytes. The limit applies to the bytes that are signed, so the signature
+/// itself does not count. The limit leaves some room for new fields in future versions.
 pub const MAX_SIGNED_EVENT_BYTES: usize = 900;
 
 /// A small message from an application on one node to the applications on all nodes.
@@ -57,16 +57,16 @@ pub struct UserEvent {
     pub name: String,
     /// The content of the event. Only the applications interpret these bytes.
     pub payload: Vec<u8>,
-    /// The additional data of a query. The value is `None` if the event is not a query.
+    /// The filter and the time-out, if the event is a query (an event that requests answers). `None` for other events.
     pub query: Option<Query>,
 }
 
-/// The additional data of a query.
+/// The fields that a query has in addition to those of a normal event. A query is an event that requests answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     /// Selects the nodes that answer the query.
     pub filter: QueryFilter,
-    /// The time for which the origin waits for answers.
+    /// How long the node that created the query waits for answers.
     pub timeout: Duration,
 }
 

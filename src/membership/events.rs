@@ -308,8 +308,8 @@ impl EventQueue {
         for (rank, piece) in &self.pieces {
             let bytes = piece.encoded.len();
             let is_full = sent.len() + taken.len() == MAX_EVENTS || passed_over == MAX_PASSED_OVER;
-            // Stops at the first event that exceeds the budget. If smaller events could overtake it, they would use up
-            // the credit, and the large event might wait forever.
+            // Stops at the first event that exceeds `budget`. If smaller events could overtake it, they would use up
+            // the budget in each datagram, and the large event might wait forever.
             if is_full || out.len() - before + bytes > budget {
                 break;
             }
@@ -484,9 +484,9 @@ impl Swim {
         let new = Window::new(event.boot, 0, events.forgotten);
         let window = events.window_or(&event.origin, new);
         window.mark(event.number);
-        // Does not store a Lamport time that is too far ahead of this node's clock. When this node removes the window,
-        // it raises `forgotten` to the window's `delivered` time. Processes without a window must then send events with
-        // a time above `forgotten`. So a false high time would make this node refuse all their events.
+        // Does not store a Lamport time that is too far ahead of this node's clock. Such a false time could later make
+        // this node refuse all events of processes that have no window. The reason: removing this window raises
+        // `forgotten` to `delivered`, and those processes must send times above `forgotten`.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }
@@ -537,9 +537,9 @@ impl Swim {
         let Some(member) = self.members.get(from).filter(|_| *from != self.id) else {
             return;
         };
-        // Adds an anti-replay window only for the member's current process, which signed the stored record. This node
-        // needs the window of that process to recognize old events. A window for any other process could displace it,
-        // because an origin has at most `MAX_PROCESSES` windows.
+        // Adds an anti-replay window only for the member's current process, which signed the stored record. An origin
+        // has at most `MAX_PROCESSES` windows. So a window for another process could displace the window of the current
+        // one, and this node would no longer recognize old events.
         let boot = member.record.record.boot;
         let events = &mut self.user_events;
         if boot.0[..] == clock.boot {

@@ -136,8 +136,8 @@ pub struct ProbeReport {
     pub helpers: usize,
     /// The number of helpers that sent a negative answer (a nack), because the suspect did not answer them.
     pub nacks: usize,
-    /// True if this node also tried to ping the suspect over their connection. The value is true even if there was no
-    /// connection.
+    /// True if this node also tried to ping the suspect over a connection. The attempt counts even if this node had no
+    /// connection to the suspect.
     pub over_connection: bool,
     /// True if the suspect answered in any way: by datagram, through a helper or over the connection.
     pub answered: bool,

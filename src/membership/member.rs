@@ -48,8 +48,8 @@ pub(super) struct Rare {
     pub(super) forced: Option<Box<ForcedLeave>>,
     /// The time of the last doubt of each kind. A doubt is a sign on a connection that the member may be dead.
     doubts: Option<Box<Doubts>>,
-    /// The time of the last *hasty* probe, which pings the member directly, through other members and over the
-    /// connection, all at once.
+    /// The time of the last *hasty* probe. Such a probe pings the member in three ways at once: directly, through other
+    /// members, and over the connection.
     pub(super) hurried_at: Option<Instant>,
     /// The time when this node last warned the member that another node accuses it. The member can then prove that it
     /// is alive. This node sends a warning if it does not believe the accusation, or if the cluster is large.
@@ -86,8 +86,8 @@ pub(super) struct Past {
     proven_before: Option<BootId>,
 }
 
-/// Counts recent occurrences of something, for example refutations. After each period `memory` without a new
-/// occurrence, the count falls by one.
+/// Counts recent occurrences of something, for example refutations. The methods take a duration, `memory`. Each time
+/// this duration passes without a new occurrence, the count falls by one.
 #[derive(Debug, Default)]
 struct DecayingCount {
     count: u32,
@@ -355,8 +355,8 @@ impl Member {
         self.doubts().into_iter().max()?
     }
 
-    /// Returns whether the member has answered recently and has caused no doubt since then. The answer counts as recent
-    /// if its age is less than `within`.
+    /// Returns whether the member has answered recently, and no sign of its death (a `Doubt`) has come since then. The
+    /// answer counts as recent if its age is less than `within`.
     pub(super) fn is_fresh(&self, now: Instant, within: Duration) -> bool {
         self.answered_at.is_some_and(|at| {
             now.saturating_duration_since(at) < within

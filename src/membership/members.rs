@@ -31,8 +31,8 @@ use super::{
 /// tries random sampling.
 const MAX_SMALL_TABLE: usize = 64;
 
-/// The maximum number of members that `next_to_probe` or `choose` scans for one that passes the caller's filter. If
-/// none of them passes, this node tries again later. That is rare, even if only a few percent of all members pass.
+/// `next_to_probe` and `choose` test at most this many members against the caller's filter. If none of them passes,
+/// this node tries again later. That is rare, even if only a few percent of all members pass.
 const MAX_LOOKS: usize = 1_024;
 
 /// All members, including this node.
@@ -62,8 +62,8 @@ impl Members {
         self.at(self.slot_of(node)?)
     }
 
-    /// Returns a member that the caller can change. To change the member's belief, call
-    /// [`set_belief`](Self::set_belief) instead, because that function also updates `live` and `alive`.
+    /// Returns a member that the caller can change. To mark the member as alive, suspect, dead or left, call
+    /// [`set_belief`](Self::set_belief) instead, because that function also updates the counts `live` and `alive`.
     pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Member> {
         let slot = self.slot_of(node)?;
         self.slots.get_mut(slot as usize)?.as_mut()

@@ -1,7 +1,8 @@
 //! Messages: the content of one gossip datagram, and its protobuf encoding.
 //!
-//! A message can have a body and news. The body is one step of the failure detector, such as a ping. A message that
-//! contains only news has no body. This node fills the rest of the datagram with news. There are three kinds of news:
+//! A message can have a body and news. The body is one step of the failure detector, such as a ping. This node fills
+//! the rest of the datagram with news. A message can also contain only news, and no body. There are three kinds of
+//! news:
 //!
 //! - statements of members about other members,
 //! - signed records of members about themselves,
@@ -138,9 +139,9 @@ impl Body {
 /// A claim of one member about another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Statement {
-    /// The member does not answer the accuser.
+    /// The accused member does not answer the accuser.
     Suspect(Accusation),
-    /// The member did not refute the suspicion in time.
+    /// The accused member did not refute the suspicion in time.
     Dead(Accusation),
     /// The member is dead, and an operator has forced it out of the cluster.
     ForcedLeave(ForcedLeave),

@@ -133,9 +133,10 @@ const DOUBT_ASKERS: usize = 3;
 const WATCHERS: usize = 8;
 
 /// If this many consecutive probes get an answer only over QUIC, and none by gossip datagram,
-/// [`Swim::is_gossip_blocked`] returns `true`. A lower number would cause false reports for two reasons. Datagrams can
-/// get lost by chance. And in a small cluster, several consecutive probes can go to the same member. Then perhaps only
-/// the host of this member blocks gossip.
+/// [`Swim::is_gossip_blocked`] returns `true`. A lower number would cause false reports for two reasons:
+///
+/// - Datagrams can get lost by chance.
+/// - Perhaps only one member's host blocks gossip. In a small cluster, several probes in a row can go to that member.
 const MIN_UNHEARD: u32 = 5;
 
 /// The maximum number of timers that fire in one `handle_timeout` call. The other due timers fire in the next call.
@@ -169,17 +170,19 @@ pub struct Swim {
     sync_after_signing: Option<NodeId>,
     /// The time when this node last sent news to random members.
     gossiped_at: Option<Instant>,
-    /// The time when this node last learnt of a record with a new certificate, such as that of a new member. Only large
-    /// clusters use this field. Gossip has little room for certificates. So if the next such record arrives soon after
-    /// this time, `introduce` does not gossip it. The other members then get it in a sync.
+    /// The time when this node last learnt of a record with a new certificate, such as that of a new member.
+    ///
+    /// Only large clusters use this field. It limits how many certificates go into gossip, which has little room for
+    /// them. If two such records arrive close together, `introduce` does not gossip the second. The other members then
+    /// get that record in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
     /// node has also lost its connection to that member.
     pub is_joining: bool,
-    /// The pause after the next sync. In a sync, this node asks a member for the records that this node lacks. Each
-    /// sync doubles the pause, up to the normal interval. A new node starts with a short pause, because it may not know
-    /// all members yet.
+    /// How long this node will wait between the next sync and the one after it. In a sync, this node asks a member for
+    /// the records that this node lacks. Each sync doubles the wait, up to the normal interval. A new node starts with
+    /// a short wait, because it may not know all members yet.
     sync_pause: Duration,
     /// The member that this node chose for its last regular sync. Next time, this node prefers another member, which
     /// may have other news.
@@ -351,8 +354,8 @@ impl Swim {
     /// - Alive: this node drops the statement. Otherwise the statement could take effect much later, when the member
     ///   dies. If the member is really gone, a later sync delivers the statement again.
     ///
-    /// Sometimes this node knows only from another member that a member is dead. In that case, this node first probes
-    /// the member, and forces it out only if the probe fails. Otherwise one lying member could force out a live member.
+    /// There is an exception for a dead member whose death this node knows only by hearsay. This node first probes the
+    /// member, and forces it out only if the probe fails. Otherwise one lying node could force out a live member.
     pub fn handle_forced_leave(&mut self, now: Instant, forced: ForcedLeave) {
         if !self.wants_forced_leave(&forced) {
             return;
@@ -542,10 +545,10 @@ impl Swim {
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // If a member is slow, all other members notice this at the same time. If all of them probed the slow member, a
-        // lost answer to any one of these many probes would begin a suspicion. So only a few random members start a
-        // probe. This also limits the number of probes. In a large cluster, only the few members that have a connection
-        // notice anything.
+        // If a member is slow, all its peers notice this at the same time. If all of them probed the slow member, a
+        // lost answer to any one of these many probes would begin a suspicion. So only a few random peers start a
+        // probe. This also limits the number of probes. `others` estimates how many peers the slow member has. In a
+        // large cluster, only a few members are connected to it.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {
@@ -815,8 +818,8 @@ impl Swim {
         self.worsen_health(1);
         log::debug!(target: "swim", late:? = late; "this process stood still");
         for target in self.abandon_probes() {
-            // Plans a replacement for the abandoned probe. When the timer fires, `on_check` probes the target only if
-            // there is a special reason, such as a suspicion. Otherwise the target waits for its next regular probe.
+            // A timer lets `on_check` decide soon whether to repeat the abandoned probe. It does so only if there is a
+            // special reason, such as a suspicion. Otherwise the target waits for its next regular probe.
             let soon = self.rng.between(Duration::ZERO, self.config.probe_interval);
             self.timers.set(Timer::Check(target), now + soon);
         }
@@ -837,7 +840,7 @@ impl Swim {
         }
     }
 
-    /// Removes a member from the table. For a while, `retired` keeps the last version number of the member's record.
+    /// Removes a member from the table. For a while, `retired` remembers the member's last incarnation and boot id.
     fn on_reap(&mut self, now: Instant, node: NodeId) {
         let Some(member) = self.members.get(&node) else {
             return;

@@ -10,7 +10,7 @@
 //!
 //! **Checks.** A *check* is a probe outside the probe order. For example, this node checks a member in these cases:
 //!
-//! - Another member says that the member is suspect or dead.
+//! - Another member *accuses* the member: it says that the member is suspect or dead.
 //! - Two other members disagree: one says that the member is dead, and the other one says that it is alive.
 //! - The records of the member and of another member contain the same gossip address.
 //! - The connection to the member shows that the member may be dead. For example, the member's port is closed.
@@ -73,7 +73,7 @@ pub(super) enum Purpose {
     Check,
 }
 
-/// A probe that this node makes for itself.
+/// A probe that this node has started itself, and not at the request of another member.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) target: NodeId,
@@ -261,8 +261,8 @@ impl Swim {
         if let Some(target) = target {
             self.start_probe(now, target, Purpose::Turn);
         } else if self.members.live() <= 1 {
-            // If this node is alone, no member can answer a probe. So the health score must improve without an
-            // answer.
+            // Normally, only an answered probe improves the health score. A node that is alone gets no answers, so its
+            // score improves here instead.
             self.improve_health();
         }
     }
@@ -378,8 +378,8 @@ impl Swim {
         time * (score + 1) + self.slack() * 2
     }
 
-    /// Returns how much later than usual an answer to a ping can arrive, because this node and the answering node are
-    /// short of processor time.
+    /// Returns the extra time that an answer to a ping can take if both nodes are short of processor time. This node
+    /// assumes that the answering node is as late as itself.
     pub(super) fn slack(&self) -> Duration {
         self.strain.delay() * 2
     }
@@ -476,8 +476,8 @@ impl Swim {
         Some(probe)
     }
 
-    /// Stops all probes that this node makes for itself. These probes neither succeed nor fail. Returns the targets
-    /// of these probes.
+    /// Stops all probes of this node, except those that other members have requested. The stopped probes neither
+    /// succeed nor fail. Returns their targets.
     pub(super) fn abandon_probes(&mut self) -> Vec<NodeId> {
         let seqs: Vec<u32> = self.probes.own.keys().copied().collect();
         let probes = seqs.into_iter().filter_map(|seq| self.end_probe(seq));
@@ -537,11 +537,11 @@ impl Swim {
         };
         // Ignores the failed probe of an alive member in two cases:
         //
-        // - The cluster is large, and this node has never had a connection to the member. A new member may not know
-        //   this node yet, and then does not answer. So only the new member's peers begin a suspicion. This exception
-        //   ends when this node's table has listed the member as alive for `config.tombstone`. By that time, the member
-        //   may have died, and its peers may have forgotten it. If the exception did not end, nobody would accuse that
-        //   member.
+        // - The cluster is large, the member is new, and this node has never had a connection to it. Such a member may
+        //   not know this node yet, and then does not answer. So this node leaves it to the member's peers to begin a
+        //   suspicion. A member counts as new until this node has listed it as alive for `config.tombstone`. This limit
+        //   is needed because the member may have died by then, and its peers may have forgotten it. Nobody else would
+        //   then accuse it.
         // - This node is still joining and has not lost its connection to the member. The member may just be busy with
         //   other new nodes.
         let is_new = now < member.since + self.config.tombstone;
@@ -549,8 +549,9 @@ impl Swim {
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {
             return;
         }
-        // If the member's record has changed since the start of the probe, the failure does not count. But the member
-        // may still be dead: other members may already have accused it again. So this node plans another probe.
+        // If the member has published a newer record since the start of the probe, the failure does not count. But the
+        // member may have died after that, and other members may already have accused it. So this node plans another
+        // probe.
         let is_outdated = member.incarnation() != probe.incarnation;
         let status = member.status();
         let may_be_tried_again = rules.own && !is_outdated && member.is_alive();
@@ -589,7 +590,7 @@ impl Swim {
 
     /// Increases the health score after a failed probe, because this node itself may have caused the failure. Each
     /// helper that did not answer this node's request increases the score by one. If this node asked no helpers, the
-    /// failed probe usually increases the score by one.
+    /// score increases by one. The comment in the body lists the exceptions.
     fn doubt_own_health(&mut self, probe: &Probe, is_tried_again: bool) {
         let asked = probe.helpers.len();
         let silent = if asked == 0 || !self.config.rules.lha_probe {

@@ -57,9 +57,9 @@ use super::{
 /// add 1 to an incarnation without an overflow.
 pub(super) const MAX_INCARNATION: u64 = 1 << 62;
 
-/// The maximum amount by which one record can increase a member's incarnation (version number). Some members may use
-/// the time in milliseconds as their incarnation, so the limit must be high. Even so, a lying member needs thousands of
-/// records to reach [`MAX_INCARNATION`].
+/// The maximum amount by which one record can increase a member's incarnation (version number). The limit must be high,
+/// because a member might use the time in milliseconds as its incarnation, which then rises in large steps. Even so, a
+/// lying member needs thousands of records to reach [`MAX_INCARNATION`].
 pub(super) const MAX_RECORD_STEP: u64 = 1 << 48;
 
 /// Each accusation against this node names an incarnation (version number) of this node's record. If that incarnation
@@ -118,8 +118,8 @@ impl Swim {
         }
     }
 
-    /// Requests a new record of this node with a version number above `incarnation`. Does nothing if this node has
-    /// already requested such a record.
+    /// Asks the reactor to sign a new record of this node, with a version number above `incarnation`. Does nothing if
+    /// this node has already asked for such a record.
     fn refute(&mut self, incarnation: u64) {
         if self.desired.incarnation > incarnation {
             return;
@@ -130,14 +130,14 @@ impl Swim {
         self.want_above(incarnation);
     }
 
-    /// Asks the caller to sign `desired`, the next record of this node. That record gets a higher incarnation than the
+    /// Asks the reactor to sign `desired`, the next record of this node. That record gets a higher incarnation than the
     /// argument `incarnation`. The argument must not be lower than the incarnation of this node's current record.
     pub(super) fn want_above(&mut self, incarnation: u64) {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
         } else if self.signing {
-            // The caller may still be signing older content with this incarnation. Two different records must not share
-            // an incarnation, so the new content gets the next one.
+            // The reactor may still be signing older content with the incarnation of `desired`. Two different records
+            // must not share an incarnation, so the new content gets the next one.
             self.desired.incarnation = self.desired.incarnation.saturating_add(1);
         }
         if !self.signing {
@@ -152,9 +152,9 @@ impl Swim {
             self.spread_own_again(now);
             return;
         }
-        // `claim` has a valid signature of this node, so it probably comes from an earlier process of this node. The
-        // current process may have started again at incarnation 1, and must sign a record that is newer than `claim`.
-        // So, unlike in `on_accused`, there is no limit on how much higher the incarnation of `claim` may be.
+        // Unlike `on_accused`, this function accepts an incarnation however far it is above the current one. `claim`
+        // has a valid signature of this node, so it probably comes from an earlier process of this node. The current
+        // process may have started again at incarnation 1, and must still sign a record that is newer than `claim`.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -162,8 +162,9 @@ impl Swim {
             if !self.may_answer_rival(now, claim) {
                 return;
             }
-            // Plans a sync, which brings this node's new record to the sender. Gossip would not reach the sender: it
-            // still has the record `claim`, so it accepts a datagram from this node only with the boot id in `claim`.
+            // Plans a sync, which brings this node's new record to the member that sent `claim`. Gossip cannot do that.
+            // The member still knows this node by the boot id in `claim`, and refuses this node's datagrams with any
+            // other boot id.
             if let Source::Member(from) | Source::Sync(from) = source {
                 self.sync_after_signing = Some(from.clone());
             }
@@ -487,8 +488,8 @@ impl Swim {
         // can outlive the newer one, so this node still accepts the record in two cases:
         //
         // - The old process itself sent the record. It can connect only while the newer process is not connected.
-        // - The newer process is dead or has left. The old process must have seen the last record of the newer process,
-        //   because it has signed a record with a higher incarnation.
+        // - The newer process is dead or has left. The old process has signed a higher incarnation, which shows that it
+        //   has seen the last record of the newer process.
         if source == Source::Connection || !is_live {
             return true;
         }
@@ -499,8 +500,8 @@ impl Swim {
         false
     }
 
-    /// Changes a dead member to alive after the member has answered. This node knew of the death only from other
-    /// members.
+    /// Changes a dead member to alive after the member has answered. Call this function only if the death was hearsay,
+    /// that is, if this node knew of it only from other members.
     pub(super) fn on_back(&mut self, now: Instant, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -570,9 +571,9 @@ impl Swim {
                 suspicion.is_hearsay = true;
             }
         }
-        // If the sender reports the member as dead or left, `condemn` shortens the suspicion. The call is skipped if
-        // the setting `rules.own` is off. `condemn` would then declare the member dead at once, and a report in a sync
-        // is not enough for that.
+        // If the sender reports the member as dead or left, `condemn` shortens the suspicion. But experiments can
+        // switch `rules.own` off, and then `condemn` declares the member dead at once. A report in a sync is not enough
+        // for that, so the call is skipped in such experiments.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -39,9 +39,9 @@ use super::{
 /// datagram counts as full. Without this limit, this node could look at thousands of pieces for each datagram.
 pub(super) const MAX_PASSED_OVER: usize = 32;
 
-/// The maximum number of pieces of news in the queue. A node sends at most about 250 new records per second. So a node
-/// needs 16 seconds to send each piece of a full queue one time. If the queue is full, this node drops a piece. Other
-/// members get dropped records later, in a sync.
+/// The maximum number of pieces of news in the queue. A full queue is already a backlog of at least 16 seconds, because
+/// a node sends at most about 250 new records per second. If the queue is full, this node drops a piece. Other members
+/// get dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
 /// If other members send the same news as this node, this node sends it fewer times. But it still sends the news at
@@ -256,8 +256,8 @@ impl Swim {
         }
     }
 
-    /// Returns true if the cluster is *large*: `max_connections` is too low for this node to be connected to all other
-    /// live members and to one more that joins.
+    /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node.
+    /// This node then cannot connect to all the others and still have a connection free for a node that joins.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }
@@ -345,10 +345,10 @@ impl Swim {
         }
     }
 
-    /// Returns `pause`, made longer if the cluster is large and this host is short of CPU time. `pause` is the time
-    /// between two rounds of gossip or two syncs. If hundreds of nodes join on one host, their datagrams and syncs take
-    /// CPU time away from the seed node that they all need. With longer pauses, fewer datagrams and syncs carry the
-    /// same news.
+    /// Lengthens `pause`, the time between two rounds of gossip or two syncs, if the cluster is large and this host is
+    /// short of CPU time. For example, hundreds of nodes on one host may join together. Their datagrams and syncs then
+    /// take CPU time away from the seed node that they all need. With longer pauses, fewer datagrams and syncs carry
+    /// the same news.
     fn stretched(&self, pause: Duration) -> Duration {
         match self.is_large() {
             true => self.strain.longer(pause),
@@ -381,9 +381,9 @@ impl Swim {
         if let Some(statement) = statement.filter(|_| self.config.rules.buddy) {
             let statement = message::encode_statement(Some(&self.id), &statement);
             let room = self.config.max_payload_bytes.saturating_sub(payload.len());
-            // Sometimes, the statement and this node's own record do not fit into one datagram together. The record
-            // then goes first, because it can be a refutation that the member must receive. Later datagrams contain
-            // the statement.
+            // Sometimes, the statement and this node's own record do not fit into one datagram together. This datagram
+            // then leaves out the statement, because the record can be a refutation that the member must receive. Later
+            // datagrams contain the statement.
             let own = self.news.size_of(&self.id, Kind::Record);
             let crowds_out = |own| own <= room && own + statement.len() > room;
             if !own.is_some_and(crowds_out) {
@@ -471,9 +471,10 @@ impl Swim {
     }
 
     /// Returns one *mark* for each member: a short fingerprint of the member's record and status. This node sends the
-    /// marks in a sync, and the peer answers only with the entries whose marks are not in this list. There are also
-    /// marks for members that were already dead or had left when this node first heard of them. Without these marks,
-    /// peers would send the entries of those members again.
+    /// marks in a sync, and the peer answers only with the entries whose marks are not in this list.
+    ///
+    /// Some members were already dead or had left when this node first heard of them. This node does not pass their
+    /// entries on, but it does list their marks. Otherwise peers would send those entries again.
     pub fn marks(&self) -> Vec<u64> {
         self.members.iter().map(Member::mark).collect()
     }

@@ -30,8 +30,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// A cluster can be too small for confirmations by other members. If the suspect's port is closed, this node then
-/// shortens the suspicion when this many of its own probes have failed.
+/// In a cluster that is too small for confirmations by other members, this node relies on its own probes. After this
+/// many have failed, it shortens the suspicion, but only if the suspect's port is closed.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.

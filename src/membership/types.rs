@@ -80,8 +80,8 @@ pub enum Event {
         /// The QUIC address in the record of that process.
         addr: SocketAddr,
     },
-    /// The records of two live members contain the same gossip address. One of these records is wrong, so one member
-    /// receives the datagrams for both.
+    /// The records of two live members contain the same gossip address. So one member receives the datagrams for both.
+    /// One of the two records is wrong.
     AddressConflict {
         /// The member that had the address first. This member still answers.
         node: NodeId,
@@ -127,8 +127,9 @@ pub struct SyncEntry {
     pub record: Arc<VerifiedRecord>,
     /// The member's status in the sender's table.
     pub status: MemberStatus,
-    /// The signed statement that forced the member out. `None` if nobody forced the member out. [`Swim::handle_sync`]
-    /// ignores this field. So the receiver must verify the signature, and then pass the statement to
+    /// The signed statement that forced the member out. `None` if nobody forced the member out.
+    ///
+    /// [`Swim::handle_sync`] ignores this field. Its caller must verify the signature, and then pass the statement to
     /// [`Swim::handle_forced_leave`].
     ///
     /// [`Swim::handle_sync`]: super::Swim::handle_sync
@@ -162,7 +163,8 @@ pub struct Counters {
     pub probe_times: Durations,
     /// Probes that this node ended without a result, for example because the target left or this process was paused.
     pub probes_abandoned: u64,
-    /// Signs that a live member may be dead, for example a lost connection; see [`Doubt`](super::Doubt).
+    /// Signs that a member may have died while this node still counts it as live. An example is a lost connection; see
+    /// [`Doubt`](super::Doubt).
     pub doubts: u64,
     /// Accusations that this node rejected, because the accused member had answered over the connection within the last
     /// probe interval.
@@ -174,8 +176,8 @@ pub struct Counters {
     pub suspicions: u64,
     /// Deaths that this node declared.
     pub deaths: u64,
-    /// Deaths that this node declared after the shortest possible suspicion. Either the member's host reported a closed
-    /// port, or the cluster is large and another member had already declared the member dead.
+    /// Deaths that this node declared after the shortest possible time of suspicion. This happens if the suspect's host
+    /// reported a closed port. In a large cluster, it also happens if another member had declared the suspect dead.
     pub fast_deaths: u64,
     /// How many times this node made a newer record about itself to refute another node. The other node had accused
     /// this node, or had sent a different record with this node's name.
@@ -191,13 +193,14 @@ pub struct Counters {
     /// Statements that a node is suspect, dead or forced out, if that node is not in the member table. Also counts
     /// forwarded accusations whose original accuser is dead, has left or is unknown.
     pub unknown_members: u64,
-    /// Outdated records. Also statements about a record version that is not the version in the member table.
+    /// Outdated records. Also counts statements about a member that name a different incarnation than the member table
+    /// has.
     pub stale: u64,
-    /// Incarnations of records and Lamport times of events that are implausibly high. Also counts statements that try
+    /// Implausibly high numbers: incarnations of records, and Lamport times of events. Also counts statements that try
     /// to force a member out of the cluster while the member is alive.
     pub implausible: u64,
-    /// Records with the same version number as the stored record, but with different content. Also records of a process
-    /// that a newer process has replaced.
+    /// Records with the same incarnation as the stored record, but with different content. Also counts records from an
+    /// old process of a member, after a newer process has replaced it.
     pub conflicting_records: u64,
     /// New members that this node refused, because its member table was full.
     pub table_full: u64,
@@ -212,7 +215,7 @@ pub struct Counters {
     pub events_emitted: u64,
     /// Events that other nodes sent and that this node received for the first time.
     pub events_received: u64,
-    /// Events that this node had already received.
+    /// Further copies of events that this node had already received.
     pub events_copies: u64,
     /// Events that are too old. There are three possible reasons: the sender's process has ended, this node joined
     /// after the event, or this node already has much newer events.

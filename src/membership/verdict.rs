@@ -13,8 +13,8 @@
 //! **Accusations.** Accusations by further members *confirm* a suspicion, and each confirmation shortens it. If
 //! another member declares the suspect dead, the suspicion also becomes shorter. Some accusations do not count:
 //!
-//! - An accusation can confirm a suspicion only if it comes directly from the accuser. If another member passes the
-//!   accusation on, it can only begin a suspicion. Otherwise one member could invent many accusers.
+//! - An accusation can confirm a suspicion only if it comes directly from the accuser. Otherwise one member could
+//!   invent many accusers. An accusation that another member passes on can only begin a suspicion.
 //! - Each accusation names the incarnation (version number) of the accused member's record. The accusation counts
 //!   only if this node has stored the same incarnation. Nobody signs accusations, so a liar could otherwise invent an
 //!   incarnation that is too high to refute.
@@ -207,9 +207,9 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a statement that the suspect is dead if it has shortened the suspicion. Forwards a mere
-                // confirmation only if the setting `rules.own` is off, because members otherwise do not count forwarded
-                // confirmations.
+                // Forwards a statement that the suspect is dead if it has shortened the suspicion. A mere confirmation
+                // is normally not forwarded, because members count it only if it comes directly from the accuser. With
+                // the setting `rules.own` off, forwarded confirmations count too, so this node forwards them.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -460,8 +460,8 @@ impl Swim {
     /// deadline.
     pub(super) fn plan_verdict(&mut self, now: Instant, node: &NodeId) {
         if let Some(suspicion) = self.members.suspicion_mut(node) {
-            // The timer is never earlier than `now`. A timer in the past would fire late, and this node would conclude
-            // that its process had been paused.
+            // The timer is never set before `now`. A timer in the past would look as if it had fired late, and this
+            // node would conclude that its process had been paused.
             let deadline = suspicion.deadline().max(now);
             self.timers.set(Timer::Suspicion(node.clone()), deadline);
         }
@@ -476,9 +476,9 @@ impl Swim {
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
-        // The answer shows that the suspect's port is open, so a suspicion that a closed port had shortened now lasts
-        // longer. If even the new deadline has passed, the timer is set to `again` instead. Otherwise, the timer would
-        // fire immediately after each answer, and this node would probe the suspect without a pause.
+        // A closed port shortens a suspicion. The answer shows that the port is open, so the deadline may now be later.
+        // If even this deadline has passed, the timer is set to `again`. A timer for a past deadline would fire
+        // immediately after each answer, and this node would probe the suspect without a pause.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
         if deadline.is_none() && self.config.rules.own {
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
@@ -536,8 +536,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node may already have passed on another member's statement that `node` is dead.
-        // Those transmissions count towards the limit for this node's own statement.
+        // Gossip sends each statement a limited number of times. In a large cluster, this node may already have passed
+        // on another member's statement that `node` is dead. It then sends its own statement fewer times.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

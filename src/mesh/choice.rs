@@ -19,9 +19,9 @@
 //! chooses a connection that A dialled. The second USE arrives before the first USE. B must then
 //! ignore the first USE, because it is out of date.
 //!
-//! B recognises an outdated USE by the last rule above. Once A has chosen a connection that A
-//! dialled, A does not switch to an older connection that B dialled until [`DIAL_GRACE`] has
-//! passed. So if a USE for such an older connection arrives in this time, it is out of date.
+//! B recognises an outdated USE by the third rule in the list above. Once A has chosen a connection that A dialled, A
+//! does not switch to an older connection that B dialled until [`DIAL_GRACE`] has passed. So if a USE for such an older
+//! connection arrives in this time, it is out of date.
 
 use std::time::Instant;
 
@@ -44,8 +44,8 @@ pub(super) const MAX_LINKS: usize = 4;
 
 /// The maximum number of drained connections to one peer: connections that have been replaced, but
 /// still finish their work. Above the limit, this node closes the oldest one, with any streams on
-/// it. That does not happen in practice, because a healthy connection with open streams is replaced
-/// only after about 275 GB.
+/// it. In practice, a node does not reach this limit. It replaces a healthy connection with open streams only when the
+/// connection's key is half used up, after about 275 GB.
 pub(super) const MAX_DRAINING: usize = 16;
 
 impl Mesh {
@@ -289,7 +289,7 @@ impl Mesh {
     ///
     /// If two nodes dial each other, they have two connections for a moment, but the peer counts
     /// only once. The caller must not end either connection until the nodes agree which one stays.
-    /// So `drain` calls this function again after that choice.
+    /// Then `drain` takes the other connection out of use, and calls this function again.
     pub(super) fn make_room(&mut self) {
         if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);

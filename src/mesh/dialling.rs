@@ -192,10 +192,10 @@ impl Mesh {
         }
     }
 
-    /// Dials the ring neighbours of `node`, because `node` no longer answers on its connection.
-    /// Does nothing unless the cluster is large and `max_connections` allows only one ring (see the
-    /// module `near`). Without these dials, two silent members would split the ring into two parts
-    /// until they are declared dead. That can take a minute.
+    /// Dials the ring neighbours of `node`, because `node` no longer answers on its connection. Does nothing unless the
+    /// cluster is large and `max_connections` allows only one ring (see the module `near`). Each silent member leaves a
+    /// gap in that ring, and these dials bridge the gap. Otherwise, two gaps would split the ring into two parts until
+    /// the silent members are declared dead. That can take a minute.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {
@@ -254,8 +254,8 @@ impl Mesh {
         self.changed.insert(node.clone());
         if let Some(at) = peer.due.take() {
             let key = (at, node.clone());
-            // Searches all sets of planned dials, because the peer can have another class now than
-            // when the dial was planned.
+            // There is one set of planned dials for each `DialClass`. Searches all of them, because the peer's class
+            // can have changed since the dial was planned.
             self.due.iter_mut().any(|index| index.remove(&key));
         }
         if let Some(at) = due {
@@ -288,9 +288,9 @@ impl Mesh {
         open.filter_map(|(index, _)| index.first())
     }
 
-    /// Returns true if this node has reached `max_connections`, and may end none of its connections
-    /// to make room. Dials in progress do not count. Otherwise, a hopeless dial to a crashed node
-    /// could block a connection that an application is waiting for.
+    /// Returns true if this node has reached `max_connections` and has no spare connection that it could end to make
+    /// room. Dials in progress do not count towards the limit. Otherwise, a hopeless dial to a crashed node could block
+    /// a connection that an application is waiting for.
     pub(super) fn is_full(&self) -> bool {
         self.is_too_many(self.up) && self.spare().next().is_none()
     }

@@ -59,9 +59,9 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The time between two health pings on one connection is this value, multiplied by the number of
-/// living members. For example, a node that is connected to all of 30 members pings each one every
-/// 3 s. That is ten pings per second in total. In a large cluster, a node sends fewer, because it
-/// has few connections.
+/// living members. For example, with 30 other members, a node pings each connection every 3 s. If
+/// it is connected to all 30, it sends ten pings per second in total. In a large cluster, the total
+/// is lower, because a node is connected to only a few of the members.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -73,15 +73,16 @@ pub struct Config {
     /// How long this node continues to dial a dead member. The default is a week, which is longer
     /// than most outages. The time counts only while this node runs.
     pub remember_for: Duration,
-    /// The maximum number of open connections. If the cluster has more members, this node keeps
-    /// connections only to its near members, and opens others when applications need them. At the
-    /// limit, this node ends the on-demand connection that has been unused for the longest time. If
-    /// there is no such connection, this node refuses new peers with `CloseCode::Overloaded`.
+    /// The maximum number of open connections. If the cluster has more members than this number,
+    /// this node stays connected only to its near members. It connects to other members on demand,
+    /// when applications need them. At the limit, this node ends the on-demand connection that has
+    /// been unused for the longest time. If there is no such connection, this node refuses new
+    /// peers with `CloseCode::Overloaded`.
     pub max_connections: usize,
-    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node neither stores
-    /// nor dials further former members and hints (unverified addresses). It always stores living
-    /// members. The default has room for a full member table, and for as many former members as a
-    /// node remembers.
+    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node stores no
+    /// additional former members or hints (unverified addresses), and so does not dial them. It
+    /// always stores living members. The default has room for a full member table, and for as many
+    /// former members as a node remembers.
     pub max_peers: usize,
     /// The maximum number of hints. A hint is the address of a node that this node has heard about,
     /// but cannot verify yet. At this limit, this node ignores new hints. That does no harm,
@@ -181,9 +182,11 @@ pub enum Event {
         /// The node at the address of the seed.
         node: NodeId,
     },
-    /// This node could not reach a seed, and tries again later. The event also reports a seed that
-    /// this node did not add, because it already has [`Config::max_seeds`] seeds. This node does
-    /// not try such a seed again.
+    /// A seed has failed in one of two ways:
+    ///
+    /// - This node could not reach the seed. It tries again later.
+    /// - This node already has [`Config::max_seeds`] seeds, so it did not add this one. It does not
+    ///   try again.
     SeedFailed {
         /// The seed, as the caller of [`Mesh::join`] wrote it.
         seed: String,
@@ -242,7 +245,7 @@ pub struct PeerView {
     pub is_kept: bool,
     /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`]. When a stable connection ends,
-    /// this node soon dials the peer again.
+    /// this count returns to 0, and this node soon dials the peer again.
     pub dials: u64,
     /// Why the last connection or dial to the peer ended.
     pub last_error: Option<String>,
@@ -267,7 +270,7 @@ pub struct Mesh {
     /// The peers are boxed to save memory: about half of the slots in a `BTreeMap` are empty, and
     /// each slot is as large as a value.
     peers: BTreeMap<NodeId, Box<Peer>>,
-    /// The number of members that are alive, without this node.
+    /// The number of members that are alive. This node is not counted.
     living: usize,
     near: Near,
     /// The peers that run an old version of nodosum. That version wants a connection to every
@@ -375,8 +378,8 @@ impl Mesh {
             && is_connected
         {
             // The seed leads to a peer that is already connected, so the new connection is not
-            // needed. Closing it loses no data: this node has dialled, and the peer uses such a
-            // connection only after this node has agreed to it.
+            // needed. Closing it loses no data: the peer does not use a connection that this node
+            // dialled until this node sends READY, and this node has not sent READY yet.
             self.close(connection, CloseCode::Duplicate);
             self.seed_answered(now, seed, node, false);
         } else if let Err((code, reason)) = self.check(node, connection, boot) {
@@ -479,8 +482,8 @@ impl Mesh {
             .map_or(&[], |peer| peer.links.as_slice())
     }
 
-    /// Returns the connection to a peer that both nodes have agreed to use. Returns `None` if there
-    /// is no agreement yet.
+    /// Returns the connection that this node and the peer `node` have agreed to use. Returns `None`
+    /// if there is no agreement yet.
     pub fn current(&self, node: &NodeId) -> Option<ConnectionId> {
         self.peers.get(node)?.current
     }

@@ -54,7 +54,8 @@ impl Near {
         next.map(|(_, node)| node)
     }
 
-    /// Adds a living member. Returns the members that it displaces as the nearest on a ring.
+    /// Adds a living member. On a ring, it can take the place of a neighbour of this node. Returns the replaced
+    /// neighbours.
     pub(super) fn add(&mut self, node: &NodeId) -> Vec<NodeId> {
         let distances = self.distances(node);
         let mut displaced = Vec::new();

@@ -70,8 +70,8 @@ pub(super) struct Peer {
     pub(super) gone_at: Option<Instant>,
     /// True if the peer left. False if it died.
     pub(super) has_left: bool,
-    /// When this node will dial the peer. Only `Mesh::set_due` changes this field, because
-    /// `Mesh::due` contains the same time.
+    /// When this node will dial the peer. `Mesh::due` holds a copy of this time. Only `Mesh::set_due` changes the
+    /// field, so that the two always agree.
     pub(super) due: Option<Instant>,
     /// Until this time, this node does not dial the peer, because the peer has the lower id and
     /// dials first.
@@ -90,9 +90,9 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// The id of the newest connection that may have begun before the peer's process `boot`
-    /// started. Ids rise with time. If a connection with this id or a lower one has a boot id other
-    /// than `boot`, it may lead to an earlier process. So this node refuses it.
+    /// The id of the newest connection that may have begun before the peer's present process started. That process has
+    /// the boot id `boot`. Connection ids rise with time, so any connection up to this id may lead to an earlier
+    /// process. This node refuses such a connection if its handshake shows a boot id other than `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -108,8 +108,8 @@ pub(super) struct Contact {
     /// both to recognise an outdated USE that arrives out of order on another connection.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
-    /// If the peer is considered dead but answers pings, this node syncs with it. This is the
-    /// earliest time for the next such sync.
+    /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
+    /// the next such sync.
     pub(super) ask_at: Option<Instant>,
     /// The connected node that now uses this peer's address. This node sets the field when it dials
     /// the peer and another node answers.
@@ -262,7 +262,8 @@ impl Mesh {
         for node in affected {
             self.schedule(now, &node, Pace::Backoff);
         }
-        // This node may have too many connections, because it needed all of them until now.
+        // This node may be above its limit of connections, because it keeps those that it needs. After this change of
+        // members, it may no longer need some of them.
         self.make_room();
     }
 

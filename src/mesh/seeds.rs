@@ -263,8 +263,8 @@ impl Mesh {
         self.try_next_address(now, name);
     }
 
-    /// Returns all seeds, ordered by name, except those that lead to this node itself. If every seed
-    /// leads to this node itself, returns all of them, because this node can then find no other node.
+    /// Returns all seeds, ordered by name, except those that lead to this node itself. But if every seed leads to this
+    /// node itself, returns all of them. They then explain why this node finds no other node.
     pub fn others(&self) -> impl Iterator<Item = SeedInfo> {
         let has_other = self.seeds().any(|seed| !seed.is_this_node());
         self.seeds()
@@ -389,9 +389,9 @@ impl Mesh {
         self.end_rounds(0, |_| true);
     }
 
-    /// Handles the answer of `node` at an address of a seed. `is_new` is true if this node was not
-    /// connected to `node` before. In that case, this node skips the seed's remaining addresses,
-    /// because gossip will soon tell it about the other nodes.
+    /// Handles a dial of a seed that has reached `node`. `is_new` is true if this node was not connected to `node`
+    /// before. In that case, this node skips the seed's remaining addresses, because gossip will soon tell it about the
+    /// other nodes.
     pub(super) fn seed_answered(&mut self, now: Instant, name: &str, node: &NodeId, is_new: bool) {
         let seed = self.seeds.seed_mut(name);
         if is_new {
@@ -464,7 +464,8 @@ impl Mesh {
         (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
-            // Ends the calls of `join` that began during this attempt.
+            // Ends the calls of `join` that began after this attempt had reached the seed. `seed_reached` has already
+            // ended the earlier calls.
             return self.end_rounds(1, |round| round.waiting.contains(name));
         }
         seed.failures = seed.failures.saturating_add(1);

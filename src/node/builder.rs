@@ -61,7 +61,7 @@ const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 
 /// The longest lease time. If the holder of a lease crashes, the other nodes must wait for the lease time before they
-/// can take over. A longer wait would be of no use.
+/// can take over. A lease that makes them wait longer than this limit would be of no use.
 const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
@@ -101,7 +101,7 @@ pub struct Builder {
     transport: transport::Config,
     subscribers: Arc<Subscribers>,
     apps: Unstarted,
-    /// Always `None` without the feature `http`.
+    /// The address of the HTTP server. Always `None` without the feature `http`.
     http: Option<SocketAddr>,
     #[cfg(feature = "http")]
     http_names: Vec<String>,
@@ -309,7 +309,7 @@ impl Builder {
     }
 
     /// Registers an application before the node starts; see [`Node::register`]. Set its handlers before you call
-    /// [`start`](Self::start). Then no message or request can arrive too early.
+    /// [`start`](Self::start). Then no message or request can arrive before its handler is set.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -89,9 +89,9 @@ impl Node {
     }
 
     /// Returns true if more than half of all members are alive in the view of this node. A dead member still counts
-    /// towards the total, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). If
-    /// the member will not come back, call [`force_leave`](Self::force_leave) within a day of its death. A member that
-    /// has left the cluster does not count.
+    /// towards the total, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). A
+    /// member that has left the cluster does not count. So if a dead member will not come back, call
+    /// [`force_leave`](Self::force_leave). Do so within a day of its death, because the call fails after that.
     ///
     /// After a network partition, at most one side has a majority, unless new members join meanwhile. So a program can
     /// stop its work on the other sides. But this function is not a consensus protocol:

@@ -175,8 +175,8 @@ impl Node {
         peers.collect()
     }
 
-    /// Returns all connections. The list also has an entry for each member without a connection, unless the member has
-    /// left the cluster or this node connects to it only on demand.
+    /// Returns all connections. Members without a connection also get an entry, with two exceptions: members that have
+    /// left the cluster, and members to which this node connects only on demand.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
         self.handle.shared.connections()
     }
@@ -195,8 +195,9 @@ impl Node {
     /// Returns the counters of this node, which never decrease. The result also contains some current values, such as
     /// the number of bytes that are waiting to be sent.
     ///
-    /// Only a node with an HTTP server measures the requests of its applications, because each measurement takes a
-    /// little time. On other nodes, the result contains no durations of requests, and the number of open requests is 0.
+    /// Only a node with an HTTP server measures how long requests of its applications take, and how many are open. The
+    /// reason is that each measurement takes a little time. On other nodes, the result contains no durations of
+    /// requests, and the number of open requests is 0.
     pub fn figures(&self) -> Figures {
         self.handle.shared.figures()
     }

@@ -122,8 +122,8 @@ impl Handle {
         let now = Instant::now();
         let spare = DROP_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
         let soon = now + spare;
-        // If a handler shuts down its own node, its request cannot finish before this function returns. So this
-        // function waits only a short time.
+        // If a handler shuts down its own node, the request that it is handling cannot finish before this function
+        // returns. So this function waits only a short time.
         let is_handler = self.shared.home.workers.is_here();
         let late = soon.max(deadline - spare);
         let last = if is_handler { soon } else { late };

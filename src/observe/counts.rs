@@ -2,7 +2,7 @@
 //!
 //! Only the first [`MAX_APPS_COUNTED`] application names have their own counters. All other names share the counters of
 //! the name [`OTHERS`]. If a peer sends data to an application that is not registered here, that data also counts under
-//! `OTHERS`. Otherwise, a peer could fill the memory with invented names.
+//! `OTHERS`. So a peer cannot fill the memory with counters for invented names.
 //!
 //! If an application is closed and registered again, its counters continue. So no counter ever decreases.
 
@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 
 use crate::{names::NodeId, observe::rows::ConnectionInfo};
 
-/// The maximum number of application names that have their own counters. This number is twice
-/// [`MAX_APPS`](crate::delivery::inbox::MAX_APPS), because closed applications keep their counters.
+/// The maximum number of application names that have their own counters. A node can have
+/// [`MAX_APPS`](crate::delivery::inbox::MAX_APPS) applications at a time. The limit here is twice as high, because
+/// closed applications keep their counters.
 pub(crate) const MAX_APPS_COUNTED: usize = 64;
 
 /// This name stands for all applications or peers that have no counters of their own. No real application or peer can
@@ -166,7 +167,7 @@ pub struct AppFigures {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InboxFigures {
-    /// The number of messages that wait for the application.
+    /// The number of received messages that the application has not taken yet.
     pub messages: usize,
     /// The size in bytes of all messages that wait in the inbox or that the application is using. A message counts
     /// until the application drops it. A single message can exceed [`capacity_bytes`](Self::capacity_bytes), because an
@@ -176,9 +177,9 @@ pub struct InboxFigures {
     pub requests: usize,
     /// The size in bytes of all requests that wait for a handler or that a handler is answering.
     pub request_bytes: usize,
-    /// The number of streams that wait for the application.
+    /// The number of incoming streams that the application has not accepted yet.
     pub streams: usize,
-    /// The number of datagrams that wait for the application.
+    /// The number of received datagrams that the application has not taken yet.
     pub datagrams: usize,
     /// The limit for `message_bytes`. A separate limit of the same size applies to `request_bytes`.
     pub capacity_bytes: usize,
@@ -321,7 +322,7 @@ pub struct Figures {
     pub threads: BTreeMap<&'static str, usize>,
 }
 
-/// The counters of one application, which many threads update.
+/// The counters of one application. Many threads update these counters.
 #[derive(Debug, Default)]
 pub(crate) struct SharedAppFigures {
     pub(crate) sent: AtomicU64,
@@ -348,7 +349,8 @@ impl SharedAppFigures {
     }
 }
 
-/// Measures a request of this node. `Drop` adds the request to the counters, so each request is counted exactly once.
+/// Measures one request that this node sends. When the `Flight` is dropped, it records the result and the duration of
+/// the request. So each request is counted exactly once.
 #[derive(Debug)]
 pub(crate) struct Flight {
     figures: Arc<SharedAppFigures>,
@@ -388,8 +390,8 @@ impl Drop for Flight {
 pub(crate) struct AppTable(Mutex<BTreeMap<String, Arc<SharedAppFigures>>>);
 
 impl AppTable {
-    /// Returns the counters for an application that this node registers. If too many names already have counters, this
-    /// application gets the shared counters, which have the name [`OTHERS`].
+    /// Returns the counters for an application that this node registers. If `name` is new and the table already has
+    /// `MAX_APPS_COUNTED` application names, returns the counters of [`OTHERS`] instead.
     pub(crate) fn of(&self, name: &str) -> Arc<SharedAppFigures> {
         let mut all = self.0.lock();
         let named = all.keys().filter(|name| *name != OTHERS).count();

@@ -29,8 +29,8 @@ named! {
     /// Evidence from a connection that the peer may be dead.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Doubt {
-        /// The peer's host sent an ICMP "port unreachable" or a QUIC stateless reset. Normally, the peer's process has
-        /// then ended. But anybody can forge the ICMP message.
+        /// The peer's host sent an ICMP "port unreachable" or a QUIC stateless reset. This normally means that the
+        /// peer's process has ended. But anybody can forge the ICMP message.
         Refused = "refused",
         /// The connection, or an attempt to connect, ended because of a time-out or a fatal error.
         Lost = "lost",
@@ -124,8 +124,8 @@ impl MemberInfo {
     }
 }
 
-/// A connection of this node, or a member without a connection to this node. In the second case, the state is
-/// [`Down`](ConnectionState::Down).
+/// Describes a connection of this node, or a member to which this node has no connection. For such a member, the state
+/// is [`Down`](ConnectionState::Down).
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ConnectionInfo {
@@ -170,8 +170,8 @@ pub struct ConnectionInfo {
     pub ping_failures: u64,
     /// The number of all health pings on this connection that the peer has not answered.
     pub ping_failures_total: u64,
-    /// How often this node has tried to connect to the member. A connection that stays open for 30 s sets this number
-    /// back to 0.
+    /// The number of times that this node has tried to connect to the member. A connection that stays open for 30 s
+    /// sets this number back to 0.
     pub dials: u64,
     /// The reason why the previous connection ended, or why the previous attempt to connect failed.
     pub last_error: Option<String>,
@@ -196,7 +196,7 @@ impl ConnectionInfo {
         self.state == ConnectionState::Established
     }
 
-    /// Returns a value for `addr` in which all counters are 0.
+    /// Returns a row with the given address and state, in which all counters are 0.
     pub(crate) fn empty(addr: SocketAddr, state: ConnectionState) -> Self {
         Self {
             peer: None,
@@ -315,8 +315,8 @@ pub struct RefusedCounts {
     /// cluster. It also counts records with a denied certificate or an invalid signature.
     pub records: u64,
     /// Each member describes itself in a signed record. This number counts records that this node could not verify,
-    /// because it did not know the certificate. The node used only the addresses in these records, to connect to the
-    /// members.
+    /// because it did not know the certificate. While a record is unverified, the node takes only the address from it,
+    /// and connects to the member there.
     pub unproven_records: u64,
     /// Forced leaves that this node refused, because the signature was invalid or too many of them arrived. A forced
     /// leave is a signed statement that removes a dead member from the cluster.
@@ -332,7 +332,7 @@ pub struct RefusedCounts {
     /// - Too many lists with new keys arrived at once, so this node ignored the list.
     /// - The [`generation`](KeyInfo::generation) of a key in the list was too high.
     pub keyrings: u64,
-    /// In a sync, a node fetches its missing member records from a peer. This number counts syncs that this node
+    /// A node that lacks member records asks a peer for them. This is a sync. This number counts syncs that this node
     /// refused, because too many were in progress. It also counts connections that this node closed, because the peer
     /// started too many syncs.
     pub syncs: u64,
@@ -380,8 +380,8 @@ pub struct EventCounts {
 
 /// Counts the data that a node has dropped since its start, usually because the node had reached a limit.
 ///
-/// A single loss does no harm, because other members send the same data again. If a number grows all the time, a limit
-/// is too small for the cluster. Or somebody sends too much on purpose.
+/// A single loss does no harm, because other members send the same data again. If a number grows all the time, either a
+/// limit is too small for the cluster, or somebody sends too much on purpose.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "http", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "http", serde(default))]
@@ -406,7 +406,8 @@ pub struct LostCounts {
     pub remembered: u64,
 }
 
-/// Counts the data that is waiting on a node's connections, and the data that was not delivered since the node's start.
+/// Counts the data that is waiting to be sent on connections. Also counts the data that was not delivered since the
+/// node's start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransportCounts {
@@ -430,9 +431,9 @@ pub struct TransportCounts {
     pub messages_unacknowledged: u64,
     /// Messages, datagrams and streams from peers for applications that this node does not have.
     pub messages_for_nobody: u64,
-    /// Application datagrams that were lost inside a connection of this node. Either the queue of the connection was
-    /// full, or the datagram had become too large for the network path. This number does not include datagrams that an
-    /// application did not read in time; see [`App::dropped_datagrams`](crate::App::dropped_datagrams).
+    /// Application datagrams that this node dropped. Either a datagram queue of the connection was full, or the
+    /// datagram had become too large for the network path. This number does not include datagrams that an application
+    /// did not read in time; see [`App::dropped_datagrams`](crate::App::dropped_datagrams).
     pub datagrams_dropped: u64,
     /// Incoming UDP datagrams that this node could not hand to their connection, because the connection's queue was
     /// full.
@@ -462,8 +463,8 @@ pub struct SeedInfo {
     pub node: Option<NodeId>,
     /// True if this node is now connected to `node`.
     pub connected: bool,
-    /// The number of failed attempts since the last success. A connection that ended soon after its start also counts
-    /// as a failed attempt.
+    /// The number of failed attempts to connect to the seed since the last success. A connection that ended soon after
+    /// its start also counts as a failed attempt.
     pub failures: u32,
     /// The reason why the latest attempt failed.
     pub last_error: Option<String>,
@@ -515,8 +516,8 @@ pub struct Status {
     pub members: MemberCounts,
     /// The number of connections in each state.
     pub connections: ConnectionCounts,
-    /// The addresses through which this node joins its cluster, in alphabetical order. The node's own address is left
-    /// out, unless there is no other.
+    /// The addresses through which this node joins its cluster, in alphabetical order. A seed can lead to this node
+    /// itself. The list omits such seeds, unless there are no others.
     pub seeds: Vec<SeedInfo>,
     /// The events and queries of applications.
     pub events: EventCounts,
@@ -537,7 +538,7 @@ pub struct Status {
     pub refused: RefusedCounts,
     /// The data that this node has dropped.
     pub lost: LostCounts,
-    /// The data that is waiting on connections or was not delivered.
+    /// The data that is waiting to be sent, and the data that was not delivered.
     pub transport: TransportCounts,
     /// The number of times that this node has saved the list of known members in the state directory.
     pub roster_saves: u64,
@@ -566,7 +567,8 @@ impl Status {
         renewal_due(self.certificate_begins, self.certificate_ends)
     }
 
-    /// Returns true if this node has seeds, but is connected to no peer. [`seeds`](Self::seeds) contains the reasons.
+    /// Returns true if this node has seeds and is not leaving, but is connected to no peer. [`seeds`](Self::seeds)
+    /// tells why each seed is not connected.
     pub fn is_alone(&self) -> bool {
         !self.leaving && !self.seeds.is_empty() && self.connections.established == 0
     }
@@ -580,7 +582,7 @@ pub struct Keys {
     /// setting creates such a key.
     pub fixed: bool,
     /// The number of alive and suspected members, including this node. Each of these members should have every key. In
-    /// a large cluster, other members count only if they are connected.
+    /// a large cluster, the number includes only this node and the members that are connected to it.
     pub members: usize,
     /// All keys, the newest first.
     pub keys: Vec<KeyInfo>,

@@ -23,9 +23,9 @@ pub(crate) enum Source {
     /// The settings contain the address.
     #[default]
     Settings,
+    /// The address comes from the host's routing table.
     Routes {
-        /// The address comes from the host's routing table. This field is true if this node has reached a peer from
-        /// that address. It is false while the address is only a guess.
+        /// True if this node has reached a peer from that address. False while the address is only a guess.
         is_settled: bool,
     },
     Name {

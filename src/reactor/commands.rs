@@ -30,7 +30,7 @@ pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 /// certificate. The number is limited, because each sync costs time. The other peers get the certificate later.
 const MAX_RENEWAL_SYNCS: usize = 16;
 
-/// How long a shutdown waits at most until all connections have ended.
+/// The maximum time that a shutdown waits for all connections to end.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A call from another thread. The reactor runs all calls in the order in which they arrive.

@@ -91,8 +91,8 @@ impl Reactor {
                 self.on_down(now, connection, &reason);
                 self.cluster.handle_down(now, connection, &reason);
                 self.carry_out_all(now);
-                // The number of messages that the peer has not acknowledged on this connection. If this was the last
-                // connection to the peer, the event `Disconnected` has already reported them. The number is then 0.
+                // Reports how many messages the peer has not acknowledged on this connection. If this was the last
+                // connection to the peer, the event `Disconnected` has already taken this count and left 0 behind.
                 let messages = std::mem::take(&mut self.unacknowledged);
                 if let Some(node) = peer.filter(|_| messages > 0) {
                     self.emit(EventKind::Unacknowledged { node, messages });
@@ -121,9 +121,9 @@ impl Reactor {
         self.tell(connection, vec![self.keys_held()]);
     }
 
-    /// Tells each of a member's connections whether this node considers the member dead. If it does, the connection
-    /// ends as soon as the member stops answering on it. Without this rule, applications would wait for replies until
-    /// the idle time-out.
+    /// Tells each connection to a member whether this node considers the member dead. If `is_dead` is true, the
+    /// connection ends as soon as the member stops answering on it. Without this rule, applications would wait for
+    /// replies until the idle time-out.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);

@@ -34,8 +34,8 @@ const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// In one second, peers can change this node's set of gossip keys at most eight times.
 ///
-/// Each key has a generation number, which each rotation raises by one. With one change after another, a malicious
-/// member could raise the generation to its maximum. No further rotation would then be possible. With this rate limit,
+/// Each key has a generation number, which each rotation raises by one. A malicious member could send one new key after
+/// another, until the generation reaches its maximum. No further rotation would then be possible. With this rate limit,
 /// the attack takes seventeen years. Honest members stay far below the limit.
 const RING_CHANGES: Limit = ("ring change", Duration::from_secs(1), 8);
 
@@ -203,7 +203,7 @@ impl Reactor {
         }
     }
 
-    /// Removes members with denied certificates. Returns `true` if there are more such members.
+    /// Removes at most `MAX_EXPELLED` members with denied certificates. Returns `true` if such members still remain.
     pub(super) fn expel(&mut self, now: Instant) -> bool {
         if !self.is_expelling {
             return false;

@@ -115,9 +115,9 @@ pub(crate) struct Reactor {
     /// In a large cluster, this node's record lists the names of its applications. This field is the version of the
     /// application registry from which the names were last copied. 0 forces a new copy.
     told_apps: u64,
-    /// Counts the keyrings that peers have sent. The count serves as the rate-limit key for `is_rare`, which limits the
-    /// number of different rate-limit keys. Each keyring increments the count. So `is_rare` limits the number of
-    /// keyrings from all peers together, and not from each peer.
+    /// Counts the keyrings that peers have sent, for a rate limit on the keyrings of all peers together. `is_rare`
+    /// allows an action for only so many different values of `key`. This count is passed as `key`, so each keyring uses
+    /// up one of these values, whichever peer has sent it.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
@@ -152,8 +152,8 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
     let shared = Arc::clone(&reactor.shared);
     let snapshot = &shared.snapshot;
     let commands = reactor.commands.clone();
-    // The application's logger runs on this thread too, and may call the node. `run_inline` keeps such a call from
-    // waiting for a connection, which only this thread could open.
+    // The application's logger runs on this thread too, and may call methods of the node. Such a method must not wait
+    // for a connection, because only this thread could open it. `run_inline` prevents the wait.
     let drive = move || run_inline(|| reactor.drive(seeds, image));
     match catch(drive) {
         Ok(()) => snapshot.set_stage(Stage::Stopped),

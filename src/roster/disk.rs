@@ -202,7 +202,7 @@ fn refuse(path: &Path, why: impl Into<String>) -> StartError {
 
 /// Writes copies of the roster to the disk on a separate thread.
 pub(crate) struct Writer {
-    /// Passes the newest copy of the roster to the thread. `None` if there is nothing more to save.
+    /// Passes the newest copy of the roster to the thread. `None` after `close`, which tells the thread to end.
     images: Mutex<Option<Sender<Image>>>,
     /// The receiving end of `images`. `save` uses it to remove a copy that the thread has not taken yet, so that a
     /// newer copy can replace it.

@@ -127,7 +127,7 @@ impl Image {
 
     /// Decodes the bytes that [`encode`](Self::encode) returned. Does not verify signatures. If one
     /// part is invalid, the whole file is invalid. This function allocates memory only for data
-    /// that the file really contains, even if the file claims a greater length.
+    /// that the file really contains, even if a length field in the file claims more data.
     ///
     /// # Errors
     ///

@@ -110,7 +110,7 @@ pub struct Roster {
     changed: bool,
     /// The earliest time for the next save.
     save_after: Instant,
-    /// When the roster next looks for members that have been gone longer than `retention`.
+    /// The time of the next search for members that have been gone longer than `retention`.
     expire_at: Option<Instant>,
     dropped: u64,
 }
@@ -278,8 +278,8 @@ impl Roster {
         self.save_after = now + SAVE_INTERVAL;
     }
 
-    /// Adds a member that is dead or has left. If the roster is full, drops the member that has
-    /// been gone for the longest time. Returns `false` if the dropped member is the new member.
+    /// Adds a member that is dead or has left. If the roster is full, drops the member that has been gone for the
+    /// longest time. That can be the new member itself. In that case, returns `false`.
     fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) -> bool {
         let node = last.forms().0.node.clone();
         if !self.gone.contains_key(&node) && self.gone.len() >= MAX_ENTRIES {

@@ -56,8 +56,8 @@ pub(crate) const RECEIVE_PATIENCE: Duration = Duration::from_millis(20);
 /// The maximum number of datagrams in one send. Kernels before 6.10 do not accept more.
 pub(crate) const MAX_SEGMENTS: usize = 64;
 
-/// Turns off IP fragmentation for this socket (Don't Fragment). If a datagram exceeds the path MTU, the kernel refuses
-/// it or the network drops it.
+/// Turns off IP fragmentation for this socket (Don't Fragment). The kernel refuses a datagram that exceeds the MTU of
+/// the local interface. The network drops a datagram that exceeds the MTU of a later hop.
 ///
 /// In the mode `PMTUDISC_PROBE`, the kernel ignores the path MTU that ICMP messages report, and still sends larger
 /// datagrams. It only reports each such ICMP message once, as an error of the socket. Each connection does its own path
@@ -257,10 +257,10 @@ pub(crate) fn accept(
     };
     let socket = at(listener)?;
     // `connect` has chosen the source address from the routing table. The peer accepts answers only from `asked`, so if
-    // the two differ, this code opens a socket bound to `asked` instead. The new socket is outside the listener's
-    // reuseport group, so the group's BPF program cannot steer unknown senders away from it. Between `bind` and
-    // `connect`, the new socket can therefore get datagrams of other senders. The connection passes them to the
-    // reactor.
+    // the chosen address is another one, this code opens a socket bound to `asked` instead. The new socket is outside
+    // the listener's reuseport group, so the group's BPF program cannot steer unknown senders away from it. Between
+    // `bind` and `connect`, the new socket can therefore get datagrams of other senders. The connection passes them to
+    // the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),

@@ -57,8 +57,8 @@ pub(super) fn lent(bytes: Bytes) -> Bytes {
 }
 
 /// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
-/// result holds a clone of `under_way`, and quiche drops the result when the peer has acknowledged all bytes of the
-/// stream. At that moment, the reference count of `under_way` falls.
+/// wrapper holds a clone of `under_way`. When the peer has acknowledged all bytes of the stream, quiche drops the
+/// wrapper. The caller then sees the reference count of `under_way` fall.
 pub(super) fn end(bytes: &'static [u8], under_way: &Arc<()>) -> Bytes {
     Bytes::from_owner(End {
         bytes,

@@ -1,7 +1,7 @@
 //! What applications do with a connection: they send messages, requests, replies and datagrams, and open
 //! streams.
 //!
-//! Each of these calls puts its data into the outbox, and waits there if there is no room. Then the calling
+//! Each of these calls puts its data into the outbox. If the outbox is full, most calls wait for room. Then the calling
 //! thread sends the data itself, unless another thread is sending ([`drive`](super::drive)).
 
 use std::{
@@ -274,10 +274,11 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages because it did not have the application. But it may have the
-                // application by now, and this caller would learn of a new refusal through `slot`. So this message is
-                // sent anyway. `untold` is the number of refused messages that no sender has been told about. They are
-                // counted as lost, so that `flush` reports them.
+                // The peer has refused earlier messages because it did not have the application. This message is sent
+                // anyway: the peer may have the application by now, and otherwise `slot` tells the caller.
+                //
+                // `untold` is the number of earlier messages whose refusal has not been reported yet. Counting them as
+                // lost makes `flush` report them.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -362,8 +363,8 @@ impl Connection {
                 return Some(Ok(()));
             }
             // The peer refuses messages if it does not have the application. Normally, every `flush` reports the
-            // refusal until the application sends its next message. On a draining connection, no next message ever
-            // comes, and the reports would never stop. So there, only the first `flush` reports the refusal.
+            // refusal, until this node sends the next message of `app`. But a draining connection gets no new messages,
+            // so the reports would never stop. On such a connection, only the first `flush` reports the refusal.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));

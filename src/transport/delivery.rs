@@ -67,8 +67,8 @@ pub(super) enum Effect {
     Stream { inbox: Arc<Inbox>, stream: Stream },
 }
 
-/// The state that one connection needs to deliver received data to applications. `effects` is the
-/// queue of waiting work.
+/// The state that one connection needs to deliver received data to applications. `effects` is the queue of work that
+/// must run without the connection's lock.
 #[derive(Default)]
 pub(super) struct Delivery {
     pub(super) effects: VecDeque<Effect>,
@@ -115,9 +115,9 @@ impl Connection {
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
-            // Sends before the next effect in two cases. First, if other threads have left data in the outbox, because
-            // that data must not wait for a handler. Second, after every `EFFECTS_AT_ONCE` effects, so that the peer
-            // gets the first replies before a long queue is finished.
+            // Sends the data in the outbox before the next effect runs, in two cases. First, if other threads have left
+            // data there, because that data must not wait for a handler. Second, after every `EFFECTS_AT_ONCE` effects,
+            // so that the peer gets the first replies before a long queue is finished.
             if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
                 self.finish_turn(&mut state, buffer, now);
             }
@@ -292,8 +292,8 @@ impl Host for Here<'_> {
             let (id, ..) = framing::split_request(unit).map_err(protocol)?;
             let (head, app) = (framing::reply_head(id, ReplyStatus::NoHandler), app.into());
             if !outbox.has_room_for_stranger(&app, head.len()) {
-                // The peer sends requests for which this node has no handler, and does not read the
-                // error replies. So this node closes the connection.
+                // The peer does not read the error replies, but keeps sending requests for which this node has no
+                // handler. So this node closes the connection.
                 return Err(refusal(CloseCode::Overloaded));
             }
             outbox.push_reply(&app, &Unit::new(&head, &[]));

@@ -56,8 +56,8 @@ const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 /// threads, and one connection could occupy the timer.
 const MAX_SENDS: usize = 64;
 
-/// After a receive of only a few bytes, the socket is probably empty, so a turn normally skips a second receive. After
-/// this many turns, one turn does receive again, to test that assumption.
+/// If a receive returns only a few bytes, the socket is probably empty, so the turn skips the second receive. After
+/// this many turns, one turn makes the second receive anyway, to test that assumption.
 const LOOK_FOR_MORE: u32 = 16;
 
 /// A peer counts as quiet if it has sent no message, request or datagram for this time. A caller that sends requests in
@@ -341,8 +341,9 @@ impl Connection {
     /// socket has data or a command arrives, and then receives. Here it blocks in the receive call instead, which saves
     /// a system call for each request.
     ///
-    /// Meanwhile, nothing can wake the worker. So a command waits until data arrives, or for at most
-    /// [`udp::RECEIVE_PATIENCE`]. Any other wake-up waits until this function returns, which takes up to twice as long.
+    /// Other threads cannot wake the worker from that call. The worker checks for commands after each receive, so a
+    /// command waits until data arrives, or for at most [`udp::RECEIVE_PATIENCE`]. Other work for the worker waits
+    /// until this function returns, which takes up to twice as long.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let deadline = clock() + 2 * udp::RECEIVE_PATIENCE;
@@ -383,9 +384,9 @@ impl Connection {
         });
     }
 
-    /// Moves data from the outbox to QUIC before the end of the turn, if a thread waits for room in the outbox to write
-    /// on a stream. That thread may be the current one. Without this early move, it would block in a receive although
-    /// it could write.
+    /// Makes room in the outbox if a writer of a stream waits for it. To do so, moves data to QUIC now instead of at
+    /// the end of the turn. The waiting writer may be this thread, which would otherwise block in a receive although it
+    /// could write.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -467,7 +468,7 @@ impl Connection {
                     state
                         .session
                         .receive(datagrams, it.segment, it.from, &mut host, now);
-                    // After a few bytes, the socket is probably empty. Checking this with another
+                    // If only a few bytes have arrived, the socket is probably empty now. Checking this with another
                     // system call would take as much time as handling the data.
                     if bytes >= MAX_RECEIVED_BYTES || (bytes <= LITTLE_BYTES && !is_curious) {
                         break;
@@ -487,9 +488,9 @@ impl Connection {
             }
             received = udp::receive(socket, buffer, false);
         }
-        // A turn normally stops reading after a receive of only a few bytes. A turn with `is_curious` reads once more.
-        // If it has found more data (`count > 1`), the next turn does the same. If not, the next `LOOK_FOR_MORE` turns
-        // skip the extra read.
+        // A turn normally stops reading if it has received only a few bytes. If `is_curious` is true, the turn has read
+        // on anyway. If that has found more data (`count > 1`), the next turn also reads on. Otherwise, the next
+        // `LOOK_FOR_MORE` turns skip the extra read.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -515,16 +516,18 @@ impl Connection {
 
     // ---- the worker
 
-    /// Takes a turn for the worker, which has woken up for the reason `woken`. Returns `None` if the connection has
-    /// ended. The meaning of `Some(true)` depends on `is_guest`:
+    /// Takes a turn for the worker, which has woken up for the reason `woken`. `is_guest` is true if the worker is an
+    /// `nd-idle` thread, which must not run application code.
     ///
-    /// - If `is_guest` is false, it means that the peer seems to send requests in a loop.
-    /// - `is_guest` is true on an `nd-idle` thread, which must not run application code. There, `Some(true)` means that
-    ///   applications use the connection, so the connection must move to a thread of its own.
+    /// Returns `None` if the connection has ended. The meaning of `Some(true)` depends on the thread:
+    ///
+    /// - On an `nd-idle` thread: applications use the connection, so it must move to a thread of its own.
+    /// - On any other thread: the peer seems to send requests in a loop.
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
-            // `None` can also mean a panic or the command `Abandon`. The connection is then still open, so it ends here.
+            // After a panic or the command `Abandon`, the result is `None` although the connection is still open. This
+            // call ends it.
             self.end(CloseReason::Local(CloseCode::Internal));
         }
         is_asked

@@ -58,14 +58,15 @@ impl Due {
         self.look_at.store(LOOKING, SeqCst);
     }
 
-    /// Sets the time of the timer's next check to the time at which the connection needs work. Returns this time. The
-    /// caller must hold the timer's lock.
+    /// Plans the timer's next check for the moment when the connection needs work, and returns that moment. The caller
+    /// must hold the timer's lock.
     pub(super) fn plan(&self) -> Time {
         loop {
             let at = self.at.load(SeqCst);
             self.look_at.store(at, SeqCst);
             // Another thread may have stored an earlier time in `self.at` just before the store above. That thread has
-            // seen the old `look_at`, and has not woken the timer. In that case, the loop runs again.
+            // compared its time with the old `look_at`, so it may not wake the timer. Therefore the loop runs again if
+            // `self.at` is now earlier.
             if self.at.load(SeqCst) >= at {
                 return at;
             }

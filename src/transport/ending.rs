@@ -1,8 +1,8 @@
 //! The end of a connection, in three steps:
 //!
 //! 1. The worker reports the end to the waiting callers, and then to the reactor ([`Notice::Down`]).
-//! 2. The timer repeats the closing datagram.
-//! 3. The timer drops its reference, and the reactor forgets the connection ([`Notice::Gone`]).
+//! 2. The timer thread repeats the closing datagram.
+//! 3. That thread drops its reference to the connection, and the reactor forgets the connection ([`Notice::Gone`]).
 
 use std::{
     os::fd::AsFd,
@@ -26,7 +26,7 @@ const GONE_PATIENCE: Duration = Duration::from_secs(1);
 const CLOSE_REPEATS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(60)];
 
 impl Connection {
-    /// Ends the connection, and tells the callers and the reactor. Later calls do nothing.
+    /// Ends the connection, and tells the waiting callers and the reactor. Does nothing if it has already ended.
     #[cold]
     pub(super) fn end(&self, reason: CloseReason) {
         self.contain(|| {

@@ -53,7 +53,7 @@ use crate::{
 /// The maximum number of handshakes in progress with unvalidated source addresses. Above this limit, a sender must
 /// first validate its address with a Retry token (RFC 9000 §8.1).
 const MAX_UNPROVEN: usize = 32;
-/// The maximum number of handshakes in progress from one IP address that no Retry token has validated.
+/// The maximum number of handshakes in progress without a Retry token, for each source IP address.
 const MAX_UNPROVEN_PER_SOURCE: usize = 16;
 
 /// The maximum number of incoming handshakes in progress, with or without a validated source address.
@@ -281,7 +281,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Handles a datagram that arrived at the listener, or at the socket of the wrong connection.
+    /// Handles a datagram that arrived at the listener, or at the socket of a connection to which it does not belong.
     /// `allocate` returns the id for a new connection.
     pub(crate) fn handle_datagram(
         &mut self,
@@ -313,9 +313,10 @@ impl Endpoint {
                 // rebinding), while this connection still sends to the old one. A stateless reset makes the peer open a
                 // new connection.
                 //
-                // But the datagram could also be an attacker's replay, and the real reset token would let the attacker
-                // end the connection. So this reset deliberately has a wrong token. A real peer still takes it as a
-                // warning, and closes the connection if nothing else arrives (`Session::note_refused`).
+                // But the datagram could also be an attacker's replay. The reset then goes to the attacker, who could
+                // end the connection with the real reset token. So this reset deliberately has a wrong token. A real
+                // peer still takes it as a warning, and closes the connection if nothing else arrives
+                // (`Session::note_refused`).
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);
@@ -535,8 +536,8 @@ impl Endpoint {
 
     fn answer_by_reset(&mut self, now: Instant, datagram: &Datagram, dcid: &[u8]) -> Option<()> {
         let length = RESET_BYTES.min(datagram.bytes.len().saturating_sub(1));
-        // A node that is shutting down sends no resets. It either closes each connection explicitly, or must stay
-        // silent like a killed process.
+        // A node that is shutting down sends no resets. In a normal shutdown, it closes each connection explicitly. In
+        // a silent shutdown, it imitates a killed process and tells its peers nothing.
         if datagram.bytes.len() < MIN_RESET_TRIGGER_BYTES || !self.is_accepting {
             return None;
         }
@@ -565,7 +566,8 @@ impl Endpoint {
     }
 
     /// Closes all connections to `nodes`, which must be sorted. Also closes all connections whose peer uses a
-    /// certificate in `denied`. A peer can connect again with a certificate that is not denied.
+    /// certificate in `denied`. This does not ban the peer itself: it can connect again with a certificate that is not
+    /// denied.
     pub(crate) fn close_denied(&self, denied: &DenyList, nodes: &[NodeId]) {
         for link in self.links.values() {
             let is_denied = link.certificate.is_some_and(|own| denied.contains(&own));

@@ -105,10 +105,10 @@ pub struct Config {
     /// The time between two health pings on a connection. With a health ping, a node tests whether
     /// its peer still answers. Default: 1 s.
     ///
-    /// With more than ten other members, the node uses a longer interval: 100 ms for each of them, for
-    /// example 3 s for 30. So the node sends at most about ten pings per second, however large the
-    /// cluster is. Even so, the cluster detects a crash early, because many peers ping the crashed
-    /// node. The interval also grows while the host is short of processor time.
+    /// With more than ten other members, the node uses a longer interval: 100 ms times the number of those members.
+    /// With 30 members, for example, the interval is 3 s. So the node sends at most about ten pings per second, however
+    /// large the cluster is. Even so, the cluster detects a crash early, because many peers ping the crashed node. The
+    /// interval also grows while the host is short of processor time.
     ///
     /// The interval is never longer than a third of [`idle_timeout`](Self::idle_timeout).
     /// Otherwise, idle connections would time out between two pings.
@@ -125,9 +125,9 @@ pub struct Config {
     /// peer has received the earlier messages on the older connection. A new request waits until
     /// the earlier requests have been sent on the older connection.
     pub drain_timeout: Duration,
-    /// The maximum size of a UDP payload that this node sends, from 1,200 to 65,507 bytes. The QUIC
-    /// library quiche never makes a datagram larger than 16,383 bytes. Default: 1,452, the largest
-    /// size that Ethernet carries over IPv6.
+    /// The maximum size of a UDP payload that this node sends. Default: 1,452 bytes, the largest size that Ethernet
+    /// carries over IPv6. Values from 1,200 to 65,507 are allowed. But whatever the value, the QUIC library quiche
+    /// never makes a datagram larger than 16,383 bytes.
     ///
     /// A connection begins with 1,200 bytes, because every network path carries this size (RFC 9000 §14). Then path MTU
     /// discovery finds the largest size that the path carries. If the path MTU later shrinks, the connection switches
@@ -169,9 +169,9 @@ pub struct Config {
     /// Open streams stay on the old connection. When the old connection reaches the limit, these streams end with an
     /// error.
     ///
-    /// The default is 2^28, the limit of RFC 9001 appendix B.1.1, minus a reserve of 2^16. So a connection can
-    /// carry 549 GB in each direction. The reserve is necessary because the node does not check the limit before
-    /// each packet.
+    /// The default is 2^28, the limit of RFC 9001 appendix B.1.1, minus a reserve of 2^16. The reserve is necessary
+    /// because the node does not check the limit before each packet. With the default, a connection can carry 549 GB in
+    /// each direction.
     pub max_packets: u64,
     /// The number of threads that all connections share. With 0, each connection that applications
     /// use has its own thread. See [`Builder::workers`](crate::Builder::workers). Default: 0, or 1 if the

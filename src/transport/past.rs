@@ -11,8 +11,9 @@ use parking_lot::Mutex;
 use super::{Connection, session::outbox::MAX_REFUSALS};
 use crate::observe::rows::ConnectionState;
 
-/// The lost messages to one peer, counted for each application. The map shares its limit, [`MAX_REFUSALS`], with the
-/// outbox. Above the limit, the connection removes the applications that this node no longer has.
+/// The lost messages to one peer, counted for each application. If the map has more than [`MAX_REFUSALS`] entries, the
+/// connection removes the applications that this node no longer has. The outbox uses the same constant to limit its
+/// refusals.
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a

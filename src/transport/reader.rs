@@ -43,8 +43,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// For this many more turns, the reader assumes that the socket is empty after a receive of only a few bytes. This
-    /// saves a system call in each of these turns.
+    /// The number of further turns in which the reader stops after it has received only a few bytes. It assumes that
+    /// the socket is then empty, and saves the system call that would confirm this.
     pub(super) trusted_turns: u32,
 }
 

@@ -51,7 +51,8 @@ pub(crate) fn holds_lock() -> bool {
     Role::current() == Role::Locked
 }
 
-/// Runs `act`, and makes `must_not_wait` return true meanwhile. So no call inside `act` waits for a peer.
+/// Runs `act` like an inline handler: `must_not_wait` returns true while `act` runs. So no call inside `act` waits for
+/// a peer.
 pub(crate) fn run_inline(act: impl FnOnce()) {
     match Role::current() {
         Role::Free => Role::Inline(None).play(act),

@@ -141,8 +141,8 @@ impl Sender {
     /// `is_single` is true if the refused send had only one datagram. Some systems refuse even such a send while GSO is
     /// on. GSO then stays off only until the next batch of several datagrams.
     ///
-    /// If the refused send had several datagrams, GSO stays off for good. Either the network device has no checksum
-    /// offload, or the datagrams exceed the path MTU.
+    /// If the refused send had several datagrams, GSO stays off for good. The kernel refuses such a send if the network
+    /// device has no checksum offload, or if the datagrams exceed the path MTU.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

@@ -40,7 +40,7 @@ impl RetryTokens {
 
     /// Returns a token for `addr`. `scid` is the source connection id of this node's Retry packet. `odcid` is the
     /// original destination connection id, from the client's first Initial packet. `age` is the time since the start of
-    /// the node.
+    /// the node. The token's expiry time is `age` plus `RETRY_LIFETIME`.
     pub(crate) fn seal(
         &self,
         addr: SocketAddr,

@@ -59,8 +59,8 @@ struct Shared {
 }
 
 impl Workers {
-    /// Prepares worker threads, but does not start them. If `threads` is 0, each connection that applications use
-    /// gets a thread of its own.
+    /// Prepares `threads` shared worker threads, but does not start them. If `threads` is 0, prepares `IDLE_THREADS`
+    /// threads instead. A connection then moves to a thread of its own when an application uses it.
     pub(super) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
         let member = |_| {
@@ -77,20 +77,18 @@ impl Workers {
         Ok(Self { members })
     }
 
-    /// Returns the number of the worker thread that has the fewest connections.
+    /// Returns the index of the worker thread that has the fewest connections.
     pub(super) fn place(&self) -> usize {
         let load = |place: &usize| self.members[*place].shared.connections.lock().len();
         (0..self.members.len()).min_by_key(load).unwrap_or_default()
     }
 
-    /// Returns the poll set on which the worker thread with the number `place` waits. The keys in the set are the ids
-    /// of connections.
+    /// Returns the poll set of the worker thread at index `place`. The keys in the set are the ids of connections.
     pub(super) fn set(&self, place: usize) -> PollSet {
         self.members[place].shared.set.clone()
     }
 
-    /// Gives a connection to the worker thread with the number `place`. Starts the thread if it has no
-    /// other connection.
+    /// Gives a connection to the worker thread at index `place`. Starts the thread if it has no other connection.
     pub(super) fn give(&mut self, place: usize, connection: Arc<Connection>) -> io::Result<()> {
         let member = &mut self.members[place];
         let mut connections = member.shared.connections.lock();

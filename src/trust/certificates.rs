@@ -35,8 +35,8 @@ use crate::names::{Fingerprint, NodeId};
 /// the previous or the next certificate.
 const MAX_PER_NODE: usize = 2;
 
-/// The maximum number of certificates in the table. This limit protects the memory. A full table typically
-/// contains 16 MiB of certificates, and never more than 64 MiB.
+/// The maximum number of certificates in the table, which limits its use of memory. The certificates in a full table
+/// add up to 16 MiB if they have a typical size, and to 64 MiB if they have the largest allowed size.
 const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 
 /// A cache of parsed certificates. All nodes of this process share it, so only one of them has to check a certificate.

@@ -16,9 +16,9 @@ const MIN_CHECKED: usize = 1_024;
 
 /// The results of earlier checks. A result stays available as long as a node still uses it.
 ///
-/// All nodes of the process share the lock, so it is the unfair `Mutex` of `std`. The fair `Mutex` of `parking_lot`
-/// sometimes passes the lock directly to a sleeping thread. On a busy host, that thread would block all others while it
-/// waits for a CPU.
+/// The lock is the unfair `Mutex` of `std`, not the fair one of `parking_lot`. The fair one sometimes passes the lock
+/// directly to a sleeping thread. On a busy host, that thread would hold the lock while it waits for a CPU. It would
+/// then block all other nodes of the process, because they share the lock.
 pub(super) struct Checked<T>(Mutex<Results<T>>);
 
 struct Results<T> {

@@ -309,8 +309,8 @@ impl Identity {
         verify(context, &self.0.authority, now)
     }
 
-    /// Returns all inputs of [`verify_chain`](Self::verify_chain) except the leaf certificate. They are part of the key
-    /// under which the result of that check is cached.
+    /// Returns all inputs of [`verify_chain`](Self::verify_chain) except the leaf certificate. The caller caches the
+    /// result of that check, and uses these inputs as part of the cache key.
     ///
     /// The list contains the intermediate certificates, an empty entry as a separator, and the certificates of the
     /// authority. Each certificate is in DER, followed by one byte that says whether it is valid at `now`.
@@ -514,7 +514,7 @@ pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
         source,
     };
     let file = File::open(path).map_err(failed)?;
-    // Reads the permissions from the open file, because the path may now lead to another file.
+    // Reads the permissions from the open file, not by its path. Someone may have replaced the file since `open`.
     let found = file.metadata().map_err(failed)?;
     if is_key && !text_file::is_secret(&found) {
         return Err(IdentityError::KeyReadable {

@@ -160,9 +160,10 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// A merge accepts only keys whose generation is at most `seen_generation + 1`. If the peer offers any generation
-    /// above `seen_generation`, the merge raises `seen_generation` by one. An empty keyring is an exception: it accepts
-    /// generations up to [`MAX_FIRST_GENERATION`].
+    /// Limits how fast a peer can raise the generation: a merge accepts only keys whose generation is at most
+    /// `seen_generation + 1`. If the peer offers any generation above `seen_generation`, the merge raises
+    /// `seen_generation` by one. An empty keyring is an exception: it accepts generations up to
+    /// [`MAX_FIRST_GENERATION`].
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }

@@ -106,8 +106,7 @@ fn twin(der: &[u8]) -> Option<[u8; 32]> {
     with_other_signature(der).map(|other| fingerprint(&other))
 }
 
-/// An ECDSA signature has two valid forms; see [`is_denied`]. On these curves, this module can compute one form from
-/// the other.
+/// The curves on which this module can convert an ECDSA signature to its second valid form; see [`is_denied`].
 const CURVES: [Nid; 3] = [Nid::X9_62_PRIME256V1, Nid::SECP384R1, Nid::SECP521R1];
 
 /// Returns the same certificate with its ECDSA signature (r, s) replaced by the equally valid (r, n − s); see

@@ -324,8 +324,8 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Derives the key with which one process encrypts its datagrams. Does not store the key, because the
-/// derivation takes only a few microseconds. Sending a datagram takes longer.
+/// Derives the key with which one process encrypts its datagrams. The key is not cached, because deriving it takes only
+/// a few microseconds, which is less than it takes to send a datagram.
 fn sub_key(key: &GroupKey, cluster: &ClusterName, sender: &[u8]) -> LessSafeKey {
     let sub_key = hkdf::Salt::new(hkdf::HKDF_SHA256, SALT)
         .extract(key.secret())

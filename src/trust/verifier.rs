@@ -52,7 +52,8 @@ const MAX_WAITING: usize = 1_024;
 /// the real one.
 const MAX_WAITING_PER_CERTIFICATE: usize = 4;
 
-/// A cache of verified records. All nodes of this process share it, so only one of them has to check a signature.
+/// A cache of verified records. If several nodes run in one process, they share this cache. So only one of them has to
+/// check a signature.
 static RECORDS: Checked<VerifiedRecord> = Checked::new();
 
 /// The result of verifying a record.
@@ -220,7 +221,7 @@ impl Verifier {
         self.remembered.retain(|node, _| keep(node));
     }
 
-    /// Returns how many waiting records the verifier has dropped because there was no room.
+    /// Returns how many records the verifier has dropped because too many records were waiting for a certificate.
     pub fn waiting_dropped(&self) -> u64 {
         self.waiting_dropped
     }

@@ -43,9 +43,9 @@ pub struct Hello {
     pub keyring_digest: Vec<u8>,
 }
 
-/// Tells a peer which application events this node created before the peer joined. Applications send events to all
-/// members, but the peer must not deliver these older ones. Two nodes send each other an `EventClock` at the start of a
-/// connection, and again in a sync.
+/// Tells a peer which application events this node created before the peer joined. The peer must not deliver these
+/// events to its applications, although events normally go to all members. Two nodes send each other an `EventClock` at
+/// the start of a connection, and again in a sync.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventClock {
     /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
@@ -188,9 +188,9 @@ pub struct Known {
     /// member has in the view of the sender. The module `membership` computes the marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// True if this sync is only a reaction to a sync in the opposite direction: while the sender answered that sync,
-    /// it noticed that it lacks some of the receiver's records. If the flag is true, the receiver answers, but must not
-    /// react with a sync of its own. Otherwise, two nodes with different views would ask each other forever.
+    /// True if the sender only asks back. That is, the receiver asked for a sync first, and its request showed that the
+    /// sender lacks some records. The receiver answers this sync, but must not ask back in turn. Otherwise, two nodes
+    /// with different views would ask each other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }

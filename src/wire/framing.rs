@@ -122,8 +122,8 @@ pub enum FramingError {
     /// An empty frame announces that more frames follow. A peer could send such frames forever
     /// without completing the message.
     Empty,
-    /// A request or a reply is shorter than its header ([`REQUEST_HEAD_BYTES`],
-    /// [`REPLY_HEAD_BYTES`]).
+    /// A request is shorter than its header of [`REQUEST_HEAD_BYTES`], or a reply is shorter than its header of
+    /// [`REPLY_HEAD_BYTES`].
     Short,
 }
 

@@ -17,8 +17,8 @@ use prost::Message as _;
 use super::{DecodeError, control::Apps, decode};
 use crate::names::{BootId, ClusterName, NodeId, canonical};
 
-/// The maximum size of a node's tags in bytes. The size is the length of all keys and values, plus six bytes
-/// for each tag.
+/// The maximum total size of a node's tags in bytes. Each tag counts as the length of its key and its value, plus six
+/// bytes.
 ///
 /// With this limit, a record always fits in one datagram of 1,200 bytes.
 pub const MAX_TAG_BYTES: usize = 512;
@@ -36,8 +36,8 @@ pub const MAX_RECORD_BYTES: usize = 900;
 pub const MAX_SIGNATURE_BYTES: usize = 128;
 
 /// The lowest and the highest protocol version that this build supports. In version 2, each direction of a raw stream
-/// (a stream of plain application bytes) ends with an extra byte; see
-/// [`Hello::marks_ends`](super::control::Hello::marks_ends).
+/// (a stream of plain application bytes) ends with an extra byte. This byte keeps the stream's FIN from getting lost;
+/// see [`Hello::marks_ends`](super::control::Hello::marks_ends).
 pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 2);
 
 /// The content of a record. With a record, a node describes itself.

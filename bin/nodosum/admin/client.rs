@@ -22,8 +22,9 @@ use crate::{
     print::{Failure, cannot, clean},
 };
 
-/// How much longer than the command's time-out the client waits for a reply. When the time-out expires, the node sends
-/// an error, and this margin gives the error time to arrive. The same duration is the time limit for sending a request.
+/// The margin that the client adds to the command's time-out when it waits for a reply. When the time-out expires, the
+/// node sends an error, and the margin gives that error time to arrive. The same duration is the time limit for sending
+/// a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.
@@ -34,8 +35,8 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the node and sends `command` with `payload`.
     ///
-    /// `timeout` limits how long the node waits for other nodes. For `nodosum events --follow`, the client waits for
-    /// replies without a time limit, because the next event can arrive days later.
+    /// `timeout` limits how long the node waits for other nodes. The client waits `PATIENCE` longer for each reply.
+    /// Only for `nodosum events --follow` does it wait without a limit, because the next event can arrive days later.
     pub(crate) fn ask(
         admin: &Admin,
         command: Command,

@@ -62,7 +62,7 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// the client has disconnected.
 const LOOK_AROUND: Duration = Duration::from_secs(1);
 
-/// The interval at which the node tells `nodosum lock` when its lease expires.
+/// The interval at which the node sends `nodosum lock` the expiry time of its lease.
 const LEASE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// When the server stops, it waits at most `GRACE` for all clients to get their answers. During that time, it checks
@@ -242,8 +242,8 @@ pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) 
     write_reply(stream, "end", Json::object())
 }
 
-/// Tells the client regularly when the lease expires. Returns when the node has lost the lease or the client has closed
-/// the connection. The caller then releases the lease.
+/// Regularly sends the client the expiry time of the lease. Returns when the node has lost the lease or the client has
+/// closed the connection. The caller then releases the lease.
 ///
 /// The client is `nodosum lock`, and all processes that it starts inherit its socket. So the connection closes only
 /// when all of them have ended.

@@ -193,8 +193,8 @@ fn proc(name: &str) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Requests a page from the HTTP server of the node and returns the text of the page. The server closes the connection
-/// after the page.
+/// Requests a page from the HTTP server of the node and returns the text of the page. Reads until the server closes the
+/// connection, which marks the end of the page.
 fn fetch(addr: SocketAddr, page: &str) -> Result<String, Failure> {
     let failed = |why: &dyn Display| Failure::failed(format!("http://{addr}{page}: {why}"));
     let ask = || {

@@ -663,8 +663,8 @@ fn clocks(admin: &Admin, here: &str) -> Result<Finding, Failure> {
         worst = worst.max(Some((least, off, unsure, node.to_owned())));
     }
     let Some((least, off, unsure, name)) = worst else {
-        // Nodes send queries in gossip datagrams. If no node answers, something probably blocks the gossip port. All
-        // connections can still work, because they use a different port.
+        // No other node has answered the query for its time. Queries travel in gossip datagrams, so something probably
+        // blocks the gossip port. All connections can still work, because they use a different port.
         let mend = format!("{GOSSIP_PORT}; only nodes of 'nodosum run' answer");
         return Ok(warn("clocks", "no other node tells its time", mend));
     };

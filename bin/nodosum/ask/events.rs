@@ -10,9 +10,9 @@ use crate::{
     print::{Column, Exit, Failure, Format, plain_cell, plural, print, render},
 };
 
-/// The command prints each event as it arrives, so it cannot fit the column widths to later events. The titles are
-/// padded with spaces to reserve the width. The table format omits the columns after `REASON`, because the text in
-/// `REASON` includes their values.
+/// The columns of `nodosum events`. The command prints each event as it arrives, so it cannot fit the column widths to
+/// later events. The titles are padded with spaces to reserve the width. The table format omits the columns after
+/// `REASON`, because the text in `REASON` includes their values.
 pub(super) const COLUMNS: [Column; 9] = [
     Column::text("SEQ ", "seq"),
     Column::text("AT                         ", "at"),

@@ -49,7 +49,8 @@ pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
         let mut view = call(&read.admin, Command::Members)?;
         let members = view.list_mut("members").ok_or_else(unexpected)?;
         select(args, members);
-        // The node itself is a member. So without a filter, the list is never empty.
+        // An empty list gives the exit code `Unmet`. Only a filter can empty the list, because the node itself
+        // is a member.
         let exit = Exit::found(members);
         let text = render(read.layout, &COLUMNS, view.list("members"), &view);
         Ok((text, exit))

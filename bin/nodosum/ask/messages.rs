@@ -80,7 +80,8 @@ pub(super) fn exit_of(view: &Json, answered: &str, failed: &str) -> Exit {
     }
 }
 
-/// Returns the table row of one node. The column `OUTCOME` shows `error`, or `ok` if there is no error.
+/// Returns the table row of one node. The column `OUTCOME` shows the text of `error`, or the word `ok` if there is no
+/// error.
 pub(super) fn outcome(node: &Json, error: Option<&str>) -> Json {
     let row = Json::object().with("node", node.clone());
     row.with("error", error)

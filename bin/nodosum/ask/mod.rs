@@ -28,7 +28,7 @@ pub(crate) fn names<const N: usize>(orders: &[Order; N]) -> [&'static str; N] {
     orders.map(|(name, _)| name)
 }
 
-/// Returns the JSON key to sort by when the user passes `--sort name`.
+/// Returns the JSON key to sort by. `name` is the value that the user has given to `--sort`.
 fn key_of(orders: &[Order], name: &str) -> &'static str {
     let order = orders.iter().find(|order| order.0 == name);
     order.map_or("", |(_, key)| key)

@@ -26,7 +26,7 @@ pub(crate) enum Exit {
     /// `nodosum lock` passes on the exit code of the command that it has run. It also has three codes of its own:
     ///
     /// - 75: another node holds the lease.
-    /// - 69: too few voters vote to form a majority, or the lease is lost.
+    /// - 69: there are too few votes for a majority, or the lease is lost.
     /// - 127: the command cannot be run.
     Command(u8),
 }

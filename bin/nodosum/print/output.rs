@@ -46,7 +46,7 @@ pub(crate) enum Format {
 /// One column of a table. Each cell shows one value from the JSON object of the row.
 pub(crate) struct Column {
     /// Spaces at the start or the end of the title make the column wider. A command that prints its rows one at a time
-    /// uses them to keep the rows aligned.
+    /// adds such spaces to keep the rows aligned.
     title: &'static str,
     /// The key of this column's value in the JSON object of a row. TSV also uses the key as the title of the column. A
     /// key such as `members_alive` can mean the value of `alive` in the nested object `members`.
@@ -286,8 +286,8 @@ pub(crate) fn watch(
     }
 }
 
-/// Writes text or bytes to standard output and flushes the output. Returns [`Exit::Done`] on success, because this call
-/// is the last step of most commands.
+/// Writes text or bytes to standard output and flushes the output. Returns [`Exit::Done`] on success. Most commands end
+/// with this call, and can return its result as their own.
 pub(crate) fn print(output: &(impl AsRef<[u8]> + ?Sized)) -> Result<Exit, Failure> {
     write(output).map(|()| Exit::Done).map_err(Failure::output)
 }

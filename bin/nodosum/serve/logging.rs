@@ -209,9 +209,9 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.in_force = parse(self.text());
-        // The `log` crate drops records above the maximum level before this logger sees them. But the override `other`
-        // expires only when a record reaches this logger after the time limit. So the maximum level must also let
-        // through the records that the configured filter `base` accepts.
+        // The maximum level must let through what the configured filter `base` accepts, even during an override. The
+        // `log` crate drops records above that level before this logger sees them. If it dropped all records, the
+        // override would not expire, because this logger checks the time limit when a record arrives.
         let base = parse(&self.base).filter();
         log::set_max_level(base.max(self.in_force.filter()));
     }

@@ -9,8 +9,8 @@
 //! - Accept commands on the admin socket.
 //! - Write the addresses of the node to the file that `--ports-file` names.
 //!
-//! The first two steps come before the node starts, so that their failure does not affect other nodes. The addresses
-//! are written last, so that everything is running when their file appears.
+//! The node starts after the settings, the certificate and the socket are ready, so that a problem with them does not
+//! affect other nodes. The addresses are written last, so that everything is running when their file appears.
 //!
 //! After these steps, the main thread does regular work, such as a check of the certificate; see
 //! [`upkeep`](crate::serve::upkeep). When the user stops the command, the node leaves the cluster and shuts down. If

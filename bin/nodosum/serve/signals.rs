@@ -81,7 +81,8 @@ impl Signals {
     }
 }
 
-/// Returns true if this process was started with `nohup`. The first bit of `SigIgn` stands for HUP; see `proc(5)`.
+/// Returns true if this process ignores HUP, as it does under `nohup`. The line `SigIgn` of `/proc/self/status` is the
+/// mask of ignored signals, and its lowest bit stands for HUP; see `proc(5)`.
 fn is_hangup_ignored() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

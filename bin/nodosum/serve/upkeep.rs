@@ -83,7 +83,7 @@ pub(crate) struct Upkeep {
     pub(crate) notify: Notify,
     /// The last status text that this process has sent to systemd.
     status: String,
-    /// The time of the next check whether the certificate expires soon.
+    /// When the upkeep next checks the expiry date of the certificate.
     expiry_at: Instant,
 }
 
@@ -157,7 +157,7 @@ impl Upkeep {
     }
 
     /// Loads the certificate again if its files have changed. People and tools write the files one after the other. So
-    /// this function waits until two calls in a row find the files in the same state.
+    /// this function loads them only if they have not changed again since its previous call.
     fn take_certificate(&mut self, node: &Node) {
         let now = stamps(&self.settings.run);
         let before = mem::replace(&mut self.certificate_seen, now);

@@ -67,9 +67,9 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// A copy of two of quiche's counters: received packets and probe timeouts. `note_silence` updates the copy when it
-    /// sees that a new packet has arrived. So all later probe timeouts happened while the peer was silent. Once the
-    /// reactor has been told of the silence, the second value is `usize::MAX`, which prevents a second report.
+    /// The values of two of quiche's counters, received packets and probe timeouts, from when `note_silence` last saw a
+    /// new packet. Each probe timeout since then has happened while the peer was silent. Once the reactor has been told
+    /// of the silence, the second value is `usize::MAX`, which prevents a second report.
     silence: (usize, usize),
 }
 
@@ -248,8 +248,8 @@ impl Session {
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);
         self.health.missed = 0;
-        // Forgets older unanswered pings, unless a caller waits for them. A busy peer may never answer such a ping, and
-        // it would then count as a miss at every later ping.
+        // A busy peer may never answer the older pings, and they would then count as a miss at every later ping. So
+        // this node forgets them, unless a caller waits for the answer.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
         // The peer's reactor last ran `reactor_age_ms` before the peer answered. The peer answered after `sent_at`. So

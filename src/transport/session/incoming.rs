@@ -213,8 +213,9 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Applications do not use the connection yet. So this node reads only the control stream and syncs, which
-            // are bidirectional. Applications' raw streams are bidirectional too, but `open` makes them wait.
+            // Applications do not use the connection yet. So this node reads only bidirectional streams: the control
+            // stream and the streams of syncs. The raw streams of applications are bidirectional too, but `open` makes
+            // them wait.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -465,9 +466,9 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // This stream carries one large request or reply. The peer opens no more such streams than `may_open`
-            // allows. But a new stream may arrive before the end of an earlier one. So a stream above the limit waits,
-            // and is not an error.
+            // This stream carries one large request or reply. Even a peer that obeys the limit of `may_open` can seem
+            // to exceed it, because a new stream may arrive before the end of an earlier one. So a stream above the
+            // limit waits, and is not an error.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -480,8 +481,8 @@ impl Session {
     /// Returns true if the peer may open another stream of this kind. Refused streams do not count, because
     /// they need no memory.
     ///
-    /// For messages, requests and replies, the limit is twice the number of streams that applications need.
-    /// The reason is that a new stream may arrive before the end of an old one.
+    /// For messages, requests and replies, the limit is twice `MAX_APP_STREAMS`, the number that the peer may use at a
+    /// time. The margin is needed because a new stream may arrive before the end of an old one.
     fn may_open(&self, kind: StreamKind) -> bool {
         use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
         let (same, max): (&[StreamKind], _) = match kind {
@@ -632,8 +633,9 @@ impl Session {
             (_, Some(Control::Pong(pong))) => self.on_pong(turn.now, &pong),
             (_, Some(Control::MessageAck(ack))) => self.outbox.acknowledge(ack.stream, ack.count),
             (_, Some(Control::Refused(stream))) => {
-                // The peer wants no data on this stream. If the peer has opened the stream itself, the first
-                // bytes of the stream may arrive after this frame. So this node remembers the refusal.
+                // The peer wants no data on this stream. If the peer has opened the stream itself, this frame may
+                // overtake the stream's first bytes. This node then remembers the refusal, and applies it when the
+                // stream arrives.
                 let is_to_come = !self.outbox.knows(stream) && self.is_theirs(stream);
                 self.outbox.refuse(stream, &mut self.quic, NOBODY_TAKES_IT);
                 if is_to_come && self.early_refusals.len() < outbox::MAX_RAW_STREAMS {
@@ -698,8 +700,8 @@ impl Session {
         self.outbox.reset_raw(id, NOBODY_TAKES_IT);
     }
 
-    /// Offers an application a stream on which the peer sends plain bytes. Returns `false` if this node has
-    /// no such application.
+    /// Offers the raw stream `id` to the application `app`. Returns `false` if this node has no application with that
+    /// name.
     #[cold]
     fn offer_raw(&mut self, turn: &mut Turn<'_>, id: u64, app: &str) -> bool {
         if !turn.host.take_stream(app, id) {
@@ -712,7 +714,7 @@ impl Session {
         true
     }
 
-    /// Reads plain bytes that the peer has sent to an application.
+    /// Reads bytes from the raw stream `id` into `buffer`, for an application.
     pub(crate) fn read_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
         let Some(Some(incoming)) = self.streams.get_mut(&id) else {
             return RawRead::Done(Ok(0));

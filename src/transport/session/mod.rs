@@ -60,7 +60,7 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 /// at this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
-/// If the peer does not answer the handshake in time, QUIC retransmits at most this many datagrams.
+/// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered handshake.
 const HANDSHAKE_PROBES: usize = 2;
 
 /// [`Config::max_packets`] is measured in packets of this size. A smaller packet counts as a fraction of one.
@@ -76,8 +76,8 @@ pub(super) enum Phase {
     /// Both nodes have sent their names. The frame READY follows when the node that opened the connection
     /// accepts the other node.
     Ready,
-    /// The handshake is complete. Applications must wait for the frame USE, with which the node with the lower id
-    /// chooses this connection.
+    /// The whole handshake (TLS, HELLO and READY) is complete. Applications must still wait until the node with the
+    /// lower id chooses this connection and sends the frame USE.
     Up,
     /// Applications use the connection.
     InUse,
@@ -199,7 +199,8 @@ pub(super) struct Session {
     closing: Option<Refusal>,
     /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
     drained: bool,
-    /// True if the peer's frame `Drained` has arrived while `drained` was already true.
+    /// True if the peer has said with the frame `Drained` that its work is finished too. The frame counts only if
+    /// `drained` was already true. Otherwise, the peer may have sent it before it knew of this node's last streams.
     peer_drained: bool,
     /// A key may encrypt only a limited number of packets (the AEAD confidentiality limit). When [`wear_of`] reaches
     /// this number of packets, this node checks whether it needs a new connection with new keys.
@@ -298,14 +299,15 @@ impl Session {
         let is_short = datagram.first().is_some_and(|first| first & 0x80 == 0);
         let is_reset = is_short && self.quic.is_established() && !self.is_ours(datagram);
         let (from, to) = (self.addr, self.local);
-        // The QUIC library remembers each error that ends the connection. All other errors do not matter.
+        // The result can be ignored. If an error ends the connection, the QUIC library stores that error itself. All
+        // other errors do not matter.
         let _ = self.quic.recv(datagram, quiche::RecvInfo { from, to });
         if !is_reset {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
             // The datagram looks like a stateless reset, but QUIC has not accepted its token. It may be forged. But a
             // real peer also sends a wrong token if it has restarted with a new private key, or if this node's address
-            // has changed (NAT rebinding).
+            // has changed (NAT rebinding). So `note_refused` treats the datagram as a hint that the connection is gone.
             self.note_refused(now, CloseReason::Reset);
         }
     }
@@ -472,7 +474,8 @@ impl Session {
         }
     }
 
-    /// Does the work of QUIC's timer if it has expired. QUIC reads the clock itself.
+    /// Does the work of QUIC's timer if it has expired at `now`. QUIC does not get `now`, because it reads the clock
+    /// itself.
     pub(super) fn on_quic_time(&mut self, now: Instant) {
         if self.quic.timeout_instant().is_none_or(|at| now < at) {
             return;
@@ -543,12 +546,13 @@ impl Session {
         streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
     }
 
-    /// Enforces the limit `max_packets` for a key that has encrypted `wear` packets so far. Below the limit, asks the
-    /// reactor for a new connection, which has new keys. At the limit, closes this connection.
+    /// Enforces the limit `max_packets` for a key that has encrypted `wear` packets so far. At the limit, closes this
+    /// connection. Long before that, asks the reactor for a new connection, which has new keys.
     ///
-    /// A connection without raw streams (applications' streams of plain bytes) is replaced early, so that the next such
-    /// stream starts with fresh keys. A connection with raw streams is replaced only at half of the limit. Those
-    /// streams keep the replaced connection open, so early replacements would leave many old connections to one peer.
+    /// When it asks depends on raw streams (applications' streams of plain bytes). If there are none, it asks as soon
+    /// as `wear` reaches `worn_at`, so that the next raw stream starts with fresh keys. Otherwise, it waits until half
+    /// of the limit. Raw streams keep a replaced connection open, so asking sooner would leave many old connections to
+    /// one peer.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -710,7 +714,8 @@ impl Session {
 /// may be unable to dial a new connection itself. Forged packets do not count, because quiche's statistics leave them
 /// out.
 fn wear_of(stats: &quiche::Stats) -> u64 {
-    // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so each packet counts 16 bytes more.
+    // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
+    // each packet.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;
     sealed(stats.sent, stats.sent_bytes).max(sealed(stats.recv, stats.recv_bytes))
 }

@@ -178,8 +178,9 @@ impl Outbox {
     pub(crate) fn new(is_dialer: bool, max_message_bytes: usize) -> Self {
         Self {
             is_dialer,
-            // Bit 0 of a stream id is 0 if the dialling node (the QUIC client) has opened the stream. Bit 1 is 1 if the
-            // stream is unidirectional (RFC 9000 §2.1).
+            // The dialling node (the QUIC client) opens streams with even ids, and the other node with odd ids.
+            // Unidirectional ids have bit 1 set (RFC 9000 §2.1). The dialling node's bidirectional ids start at 4 here,
+            // because the control stream has the id 0.
             next_uni: if is_dialer { 2 } else { 3 },
             next_bidi: if is_dialer { 4 } else { 1 },
             max_message_bytes,
@@ -269,8 +270,8 @@ impl Outbox {
         stream.filter(|(_, stream)| stream.stopped.is_some())
     }
 
-    /// Forgets that the peer has refused the application's messages. The next message then opens a new stream. Returns
-    /// the number of refused messages that the application has not been told about, or `None` if there was no refusal.
+    /// Forgets that the peer has refused the messages of `app`. The next message then opens a new stream. Returns how
+    /// many refused messages this node has not yet reported to their sender, or `None` if there was no refusal.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let (id, _) = self.refused(app)?;
         let untold = self.streams.remove(&id)?.unacknowledged();
@@ -430,9 +431,9 @@ impl Outbox {
     #[cold]
     pub(crate) fn may_wait_for_room(&mut self, app: &Arc<str>, now: Instant) -> bool {
         let stream = self.app(StreamKind::Replies, app);
-        // If few bytes wait on this stream, the peer still accepts replies. The reply has no room only because
-        // other streams have used up the memory limit of the process. In this case, the thread may always
-        // wait.
+        // If this stream's queue is within its limit, the peer still accepts replies. The reply then has no room only
+        // because other streams have used up the memory limit of the process. In this case, `STUCK_AFTER` does not
+        // apply.
         stream.queued_bytes <= MAX_QUEUED_BYTES
             || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
     }
@@ -576,8 +577,8 @@ impl Outbox {
         self.had_raws = true;
     }
 
-    /// Queues the first part of `bytes`: as many bytes as there is room for, but at most 64 KiB. Returns the
-    /// number of queued bytes, or `None` if there is no room now.
+    /// Queues the first part of `bytes`: as many bytes as there is room for, but at most 64 KiB. Returns the length of
+    /// that part, or `None` if there is no room now.
     pub(crate) fn write_raw(&mut self, id: u64, bytes: Given<'_>) -> io::Result<Option<usize>> {
         let broken = |why: String| io::Error::new(io::ErrorKind::BrokenPipe, why);
         let Some(stream) = self.streams.get_mut(&id).filter(|it| !it.fin) else {
@@ -621,7 +622,8 @@ impl Outbox {
     }
 
     /// Returns true if this node has finished its direction of a raw stream, but the peer has not yet acknowledged all
-    /// data. To detect the acknowledgement, this node ends the stream with an extra byte.
+    /// data. This node ends the stream with an extra byte. QUIC holds that byte until the peer has acknowledged all
+    /// data, and `ending` shows whether QUIC still holds it.
     ///
     /// A peer with protocol version 1 gets no extra byte. With that peer, the result becomes false as soon as QUIC has
     /// taken all data of the stream.
@@ -828,7 +830,7 @@ impl Outbox {
     /// such messages.
     #[cold]
     pub(crate) fn unacknowledged_by_app(&self) -> Vec<(Arc<str>, u64)> {
-        // The number of unacknowledged messages is 0 for requests and replies.
+        // The filter need not check the kind of stream, because only streams of messages have a count above 0.
         let streams = self.streams.values().filter(|it| it.unacknowledged() > 0);
         streams
             .map(|it| (Arc::clone(&it.app), it.unacknowledged()))

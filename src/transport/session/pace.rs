@@ -86,8 +86,9 @@ pub(crate) struct Pace {
     /// size of the piece. When a packet is large enough to contain the piece, `fill` knows that no packet follows, and
     /// saves a call of quiche's `send`.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. After a loss, ACK frames can be long. So a large packet no longer
-    /// proves that it contains the piece of data that `lone_bytes` describes.
+    /// True if QUIC has ever declared a packet lost. After a loss, ACK frames can be long enough to make a packet large
+    /// by themselves. The size of a packet then no longer proves that it contains the piece of data that `lone_bytes`
+    /// describes.
     has_lost: bool,
 }
 
@@ -207,9 +208,10 @@ impl Session {
         {
             self.close_quic(code);
         }
-        // An unused connection needs no path MTU discovery. So until this node sends application data, QUIC gets
-        // buffers of only the minimum datagram size, in which it cannot build MTU probes. During the discovery (`size`
-        // is `None`), datagrams have different sizes, so each datagram needs its own system call.
+        // Path MTU discovery starts only when this node sends application data, because an unused connection does not
+        // need it. Until then, QUIC gets buffers of only the minimum datagram size, in which it cannot build MTU
+        // probes. While the discovery runs, `size` is `None`. Datagrams then have different sizes, so each needs its
+        // own system call.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,

@@ -185,9 +185,9 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // If at most `little` bytes are queued, the stream counts as empty and accepts data of any size. Every new
-        // stream begins with its preamble in the queue. So for most streams, `little` is the maximum size of a
-        // preamble.
+        // If at most `little` bytes are queued, the stream counts as empty and accepts data of any size. For replies,
+        // `little` is the normal limit of a stream. For other streams, it is the maximum size of a preamble, because a
+        // new stream begins with its preamble in the queue.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),

@@ -55,8 +55,8 @@ const LOG_FILTER: &str = "warn,quiche=error";
 /// The certificates are valid for one week, which is longer than any demo.
 const VALID_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// The time limit for all nodes to connect to each other. It is enough for 50 nodes on a small machine, which need
-/// 1,225 handshakes.
+/// The time limit for all nodes to connect to each other. Even on a small machine, it is enough for the 1,225
+/// handshakes of 50 nodes.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The demo stops one node as in a crash. This is the time limit for all other nodes to declare it dead. They suspect
