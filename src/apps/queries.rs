@@ -258,7 +258,7 @@ pub(crate) struct Counters {
     /// The number of questions that this node has neither answered nor refused. Usually, the queue
     /// of the handler was full, or the query had reached its time-out.
     pub(crate) unanswered: AtomicU64,
-    /// The number of answers from this node that the asking node has not accepted.
+    /// The number of answers whose delivery to the asking node has failed or timed out.
     pub(crate) answers_lost: AtomicU64,
 }
 

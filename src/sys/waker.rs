@@ -150,7 +150,7 @@ impl PollSet {
         Ok(())
     }
 
-    /// Sleeps until `waker` or its socket is ready. The set must not contain any other descriptors.
+    /// Sleeps until a single connection has work. The set must contain only that connection's `waker` and socket.
     pub(crate) fn sleep_for(&self, waker: &Waker) -> io::Result<Woken> {
         let mut woken = Woken::default();
         self.sleep(|_, by| {

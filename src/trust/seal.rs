@@ -99,7 +99,7 @@ pub struct Header<'a> {
     /// The id of the group key.
     pub key: KeyId,
     /// The sender's node id. [`Header::parse`] checks only that this text has 1 to 63 bytes. The caller must
-    /// look for a member with this id.
+    /// refuse the datagram unless a member has this id.
     pub node: &'a str,
     /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
     pub boot: BootId,
