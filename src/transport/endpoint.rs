@@ -565,9 +565,9 @@ impl Endpoint {
         }
     }
 
-    /// Closes all connections to `nodes`, which must be sorted. Also closes all connections whose peer uses a
-    /// certificate in `denied`. This does not ban the peer itself: it can connect again with a certificate that is not
-    /// denied.
+    /// Closes each connection whose peer has shown a certificate in `denied`. Also closes all connections to `nodes`:
+    /// the sorted names of the members whose current certificate is denied. Only certificates are denied, not names, so
+    /// any of these peers can connect again with a new certificate.
     pub(crate) fn close_denied(&self, denied: &DenyList, nodes: &[NodeId]) {
         for link in self.links.values() {
             let is_denied = link.certificate.is_some_and(|own| denied.contains(&own));

@@ -209,9 +209,9 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.in_force = parse(self.text());
-        // The maximum level must let through what the configured filter `base` accepts, even during an override. The
-        // `log` crate drops records above that level before this logger sees them. If it dropped all records, the
-        // override would not expire, because this logger checks the time limit when a record arrives.
+        // The temporary filter `other` can expire only when a log record arrives, because there is no timer for it. So
+        // records must keep arriving, even if `other` is `off`. For that, the `log` crate always passes on at least the
+        // levels of the configured filter `base`.
         let base = parse(&self.base).filter();
         log::set_max_level(base.max(self.in_force.filter()));
     }

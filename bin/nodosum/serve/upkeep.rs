@@ -156,8 +156,9 @@ impl Upkeep {
         self.wrong_address = mend;
     }
 
-    /// Loads the certificate again if its files have changed. People and tools write the files one after the other. So
-    /// this function loads them only if they have not changed again since its previous call.
+    /// Loads a renewed certificate and its key. This function runs at regular intervals. One call notices that the
+    /// files have changed, and the next call loads them if nothing has changed in between. Without this wait, the node
+    /// could load a new certificate before its new key is written.
     fn take_certificate(&mut self, node: &Node) {
         let now = stamps(&self.settings.run);
         let before = mem::replace(&mut self.certificate_seen, now);
