@@ -370,11 +370,7 @@ impl Swim {
     /// longer. A node also waits longer if its host is short of processor time, because it then reads each answer
     /// late. The other nodes probably have equally busy hosts, so they also answer late.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
-        let score = if self.config.rules.lha_probe {
-            self.health_score
-        } else {
-            0
-        };
+        let score = self.health_score * u32::from(self.config.rules.lha_probe);
         time * (score + 1) + self.slack() * 2
     }
 

@@ -50,6 +50,10 @@ const MAX_PIECES: usize = 4_096;
 /// confirmations shorten a suspicion to its minimum time.
 const MIN_TRANSMITS: u32 = 4;
 
+/// A busy node slows its gossip down, but only after it has sent a statement this many times. If every member sends a
+/// statement six times, it reaches all but one member in 400. Later transmissions mostly repeat what is known.
+const URGENT_TRANSMITS: u32 = 6;
+
 /// The maximum number of datagrams that one member gets in one round of gossip. After the first datagram, this node
 /// sends a further one only while it has news that it has never sent. Four datagrams are enough when many members
 /// join at the same time. These datagrams add little to the other traffic.
@@ -153,6 +157,13 @@ impl NewsQueue {
         first.is_some_and(|((transmits, ..), _)| *transmits == 0)
     }
 
+    /// Returns whether the next piece of news is a statement that this node has sent fewer than [`URGENT_TRANSMITS`]
+    /// times.
+    fn is_urgent(&self) -> bool {
+        let first = self.pieces.keys().next();
+        first.is_some_and(|rank| rank.3 == Kind::Statement && rank.0 < URGENT_TRANSMITS)
+    }
+
     /// Appends news to the datagram `out`, which can have up to `max_bytes`. Returns the number of appended pieces.
     /// Each piece leaves the queue after `max_transmits` transmissions.
     fn fill(&mut self, out: &mut Vec<u8>, max_bytes: usize, max_transmits: u32) -> usize {
@@ -212,8 +223,7 @@ impl Swim {
     // ---- news
 
     pub(super) fn spread_own(&mut self, now: Instant) {
-        let own = Arc::clone(&self.own);
-        self.spread_record(now, &own);
+        self.spread_record(now, &Arc::clone(&self.own));
     }
 
     /// Spreads this node's record again, because another member has an older record. Does nothing if the queue still
@@ -339,9 +349,11 @@ impl Swim {
             self.send_burst(&node);
         }
         // Plans another round even if this round had no targets. The random choice sometimes finds only dead members.
-        if self.has_news() {
-            let pause = self.stretched(self.config.gossip_interval);
+        let pause = self.config.gossip_interval;
+        if self.news.is_urgent() {
             self.timers.set(Timer::Gossip, now + pause);
+        } else if self.has_news() {
+            self.timers.set(Timer::Gossip, now + self.stretched(pause));
         }
     }
 

@@ -2015,3 +2015,28 @@ fn in_a_large_cluster_everybody_probes_a_suspect_only_when_somebody_calls_it_dea
     ];
     assert_eq!(asked, [0, 1]);
 }
+
+#[test]
+fn a_busy_node_of_a_large_cluster_slows_down_only_the_late_repeats_of_a_verdict() {
+    let config = Config {
+        max_connections: 3,
+        probe_interval: Duration::from_secs(100),
+        ..Config::lan()
+    };
+    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
+    bench.core.forget_news();
+    bench.core.timers.cancel(&Timer::Probe);
+    let verdict = Statement::Dead(Accusation {
+        node: id("a"),
+        incarnation: 1,
+        accuser: id("b"),
+    });
+    bench.tell("b", Body::Gossip, vec![verdict]);
+    let rounds = [(); 3].map(|()| {
+        bench.core.strain.note(bench.now, Duration::from_millis(50));
+        bench.tick_until(|body| *body == Body::Gossip);
+        bench.now
+    });
+    let pauses = [rounds[1] - rounds[0], rounds[2] - rounds[1]];
+    assert_eq!(pauses, [200, 400].map(Duration::from_millis));
+}

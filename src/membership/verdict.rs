@@ -443,15 +443,12 @@ impl Swim {
         let n = self.members.live();
         let late = self.slack();
         let is_large = self.is_large();
+        let has_confirmers = self.config.rules.lha_suspicion && !is_large;
         Waits {
             min: self.config.suspicion_min(n) + late,
             max: self.config.suspicion_max(n) + late,
             floor: self.config.suspicion_floor(n) + late,
-            wanted: if self.config.rules.lha_suspicion && !is_large {
-                self.config.confirmations(n)
-            } else {
-                0
-            },
+            wanted: self.config.confirmations(n) * usize::from(has_confirmers),
             is_large,
         }
     }

@@ -1921,6 +1921,14 @@ impl Story {
 }
 
 #[test]
+fn in_a_large_cluster_a_node_with_few_connections_pings_more_often() {
+    let (mut story, _) = crowded();
+    let near = u32::try_from(story.connect_all().len()).unwrap();
+    let interval = story.mesh.ping_interval(100 * MS, 5 * SECOND);
+    assert_eq!(interval, near * 400 * MS);
+}
+
+#[test]
 fn in_a_large_cluster_a_node_dials_near_members_and_those_that_are_asked_for() {
     let (mut story, names) = crowded();
     let near = story.connect_all();

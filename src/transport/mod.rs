@@ -110,8 +110,8 @@ pub struct Config {
     /// large the cluster is. Even so, the cluster detects a crash early, because many peers ping the crashed node. The
     /// interval also grows while the host is short of processor time.
     ///
-    /// The interval is never longer than a third of [`idle_timeout`](Self::idle_timeout).
-    /// Otherwise, idle connections would time out between two pings.
+    /// The interval grows to at most a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do not
+    /// time out between two pings. Each connection varies a grown interval by up to a fifth.
     pub ping_interval: Duration,
     /// A new connection to a peer can replace an older one. The older connection then has this much
     /// time to finish its requests and messages. Default: 10 s. If both nodes have finished earlier,

@@ -132,14 +132,20 @@ impl Session {
         self.phase == Phase::Draining || self.health.is_doubtful
     }
 
-    /// Returns the time between two health pings. This is `stretched`, the interval that grows with the number of
-    /// peers. But if this node must find out quickly whether the peer is gone, the configured interval applies.
+    /// Returns the time between two health pings on this connection. `stretched` is the node's interval, which grows
+    /// with the number of members. If this node must find out quickly whether the peer is gone, it does not stretch.
     fn ping_interval(&self, stretched: Duration) -> Duration {
         if self.is_watched() {
-            self.config.ping_interval
-        } else {
-            stretched
+            return self.config.ping_interval;
+        } else if stretched <= self.config.ping_interval {
+            return stretched;
         }
+        // Each connection uses its own 80 to 120 % of a long interval, so that the pings of a node's peers drift apart.
+        // Otherwise peers that connected at the same moment would always ping together, and a crash right after their
+        // pings would go unnoticed for a whole interval. Both ends get the same share from the random connection ids.
+        let ids = [self.quic.source_id(), self.quic.destination_id()];
+        let [a, b] = ids.map(|id| id.last().copied().unwrap_or(0));
+        stretched * (512 + u32::from(a.wrapping_add(b))) / 640
     }
 
     /// After an ICMP "port unreachable" or a stateless reset with a wrong token, returns the time at which the

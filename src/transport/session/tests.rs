@@ -196,14 +196,14 @@ mod of_two {
     }
 
     fn pair(now: Instant) -> [End; 2] {
-        pair_with(Config::default(), now)
+        pair_with(Config::default(), 7, now)
     }
 
-    fn pair_with(config: Config, now: Instant) -> [End; 2] {
+    fn pair_with(config: Config, id: u8, now: Instant) -> [End; 2] {
         let authority = Authority::new();
         let addrs: [SocketAddr; 2] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| it.parse().unwrap());
         let config = Arc::new(config);
-        let id = quiche::ConnectionId::from_ref(&[7; ID_BYTES]);
+        let id = quiche::ConnectionId::from_vec(vec![id; ID_BYTES]);
         [("n1", Side::Dialed), ("n2", Side::Accepted)].map(|(name, side)| {
             let identity = authority.identity(name);
             let mut settings = quic_config(&identity, &config).unwrap();
@@ -260,6 +260,21 @@ mod of_two {
         exchange(&mut ends, now);
         assert!(ends[1].session.quic.peer_error().is_some());
         assert!(ends[1].session.notices.is_empty());
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn connections_that_begin_together_ping_at_different_times_in_a_long_interval() {
+        let now = Instant::now();
+        let waits = [0, 64, 127].map(|id| {
+            let mut ends = pair_with(Config::default(), id, now);
+            settle(&mut ends, now);
+            [1, 5].map(|seconds| {
+                let at = ends[0].session.next_ping_at(Duration::from_secs(seconds));
+                (at.unwrap() - now).as_millis()
+            })
+        });
+        assert_eq!(waits, [[1_000, 4_000], [1_000, 5_000], [1_000, 5_984]]);
     }
 
     #[test]
@@ -460,7 +475,7 @@ mod of_two {
             max_packets: 320,
             ..Config::default()
         };
-        let mut ends = pair_with(config, now);
+        let mut ends = pair_with(config, 7, now);
         settle(&mut ends, now);
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
         let id = ends[0].session.outbox.open_raw(&"orders".into()).unwrap();
