@@ -134,9 +134,9 @@ impl Authority {
         })
     }
 
-    /// Loads an authority from its certificate and its key, both in PEM. `certificate_pem` can also contain
-    /// the certificates of other authorities. The function [`certificate_pem`](Self::certificate_pem) then
-    /// returns all of them, so that nodes trust all these authorities.
+    /// Loads an authority from its certificate and its key, both in PEM. The certificates of other authorities may
+    /// follow the first certificate. [`certificate_pem`](Self::certificate_pem) returns them too, so that nodes also
+    /// trust those authorities.
     ///
     /// # Errors
     ///

@@ -187,8 +187,8 @@ pub struct Cluster {
     /// which it asked. A connection has at most one such sync.
     asked: BTreeMap<ConnectionId, Instant>,
     /// The syncs that this node plans to start, by connection. Each entry has the time at which the
-    /// sync was planned, and the flag [`Known::is_asked_back`]. The flag is true if the only reason
-    /// for the sync is a question from the peer, which showed that this node lacks records.
+    /// sync was planned, and the flag [`Known::is_asked_back`]. The flag is true if this node syncs
+    /// only because the peer's own sync request showed that this node lacks records.
     to_ask: BTreeMap<ConnectionId, (Instant, bool)>,
     /// Remembers dead members and members that left.
     pub roster: Roster,
@@ -338,8 +338,8 @@ impl Cluster {
         if is_own && self.is_link(connection, &peer) {
             self.swim.handle_record(now, record);
         } else {
-            // If this node no longer uses this connection, the record may come from an earlier
-            // process of the peer. This node handles such a record like gossip.
+            // Treats the record like gossip. Either the record is about another node, or it came on an
+            // old connection and may be from before the peer restarted.
             self.swim.handle_heard(now, &peer, record);
         }
         // If the record says that the peer is leaving, this node sends an acknowledgement. It sends
@@ -370,9 +370,8 @@ impl Cluster {
             Control::Probe(seq) => self.queue(connection, vec![Control::ProbeAck(seq)]),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
-                // The peer has too many connections and is about to close this one. If this node
-                // has planned a sync on it, the sync starts now, while that is still possible. If
-                // this node is new, it may have no other peer to ask for the members.
+                // The peer has too many connections and will soon close this one. So a sync that is planned on this
+                // connection starts now. Otherwise, a new node could lose its only source of the member list.
                 self.start_sync(now, connection);
                 let reason = CloseReason::Peer(CloseCode::Duplicate);
                 self.mesh.give_way(now, connection, reason);
@@ -445,8 +444,7 @@ impl Cluster {
                     near.contains(node) || *node == self.swim.me().record.node
                 });
             }
-            // If the question shows that this node lacks none of the peer's records, this node
-            // counts itself as synced, as it does after an answer.
+            // This node needs no sync of its own if it already has all of the peer's records.
             has_learnt = !is_behind;
             if !known.is_asked_back {
                 self.queue_events(now, connection);
@@ -475,9 +473,8 @@ impl Cluster {
         self.asked.remove(&connection);
     }
 
-    /// Returns when and on which connection this node starts its next sync. This node first waits a
-    /// while for the answer to its previous sync. It then knows more records, so the next peer has
-    /// fewer to send.
+    /// Returns when and on which connection this node starts its next sync. The next sync waits a while for the answer
+    /// to the previous one. Otherwise, two peers would send the same records.
     fn next_sync(&self) -> Option<(Instant, ConnectionId)> {
         let patience = self.swim.strain().longer(ANSWER_PATIENCE);
         let last = self.asked.values().max().map(|at| *at + patience);
@@ -575,9 +572,10 @@ impl Cluster {
         self.swim.leave(now);
     }
 
-    /// Removes members whose certificate is on the deny-list. One call removes up to `most` members.
-    /// Returns the removed members that were alive or suspect, or that this node had seen die. The
-    /// result omits members that had left, or were already dead when this node first heard of them.
+    /// Removes up to `most` members whose certificate is on the deny-list, and returns their ids.
+    ///
+    /// Two kinds of members are removed but not returned: those that had left, and those that were
+    /// already dead when this node first heard of them.
     ///
     /// The caller must close the connections to the returned members. From now on, the caller must
     /// refuse all records with a denied certificate.
@@ -609,9 +607,8 @@ impl Cluster {
         self.mesh.give_way(now, connection, reason);
     }
 
-    /// Plans a sync with the member `node`. If `node` is not connected, as is usual in a large
-    /// cluster, this node asks another peer: the connected one that follows `node` in the order of
-    /// names. Any connected peer will do, because it also has the records that this node lacks.
+    /// Plans a sync with the member `node`. If `node` is not connected, this node syncs with a connected peer instead:
+    /// the next one after `node` in the order of names.
     pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
         let next = self.mesh.connected().find(|(other, _)| *other >= node);
         if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
@@ -658,9 +655,9 @@ impl Cluster {
 
     // ---- getters
 
-    /// Returns the content of the roster file. After a restart, this node reads the file to find
-    /// the other members again. The function `certificate` gets a fingerprint, and returns the
-    /// certificate in DER. It returns no bytes if the certificate is unknown.
+    /// Returns the content of the roster file. After a restart, this node reads the file to find the other members
+    /// again. `certificate` must look up a certificate by its fingerprint and return the DER bytes, or no bytes if the
+    /// certificate is unknown.
     pub fn image(&mut self, now: Instant, certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>) -> Image {
         let me = &self.swim.me().record;
         let here = self.swim.members().filter_map(|member| {
@@ -770,9 +767,8 @@ impl Cluster {
         }
     }
 
-    /// Marks members in the roster as left if they left while this node was not running. This node
-    /// then no longer waits for them to come back. `Swim` reports no event about such members, so
-    /// this function looks up their status.
+    /// Tells the roster which members left the cluster while this node was not running. Otherwise, this node would wait
+    /// for them to come back, because `Swim` reports no event about them.
     fn note_who_left(&mut self, now: Instant) {
         let has_left = |node: &&NodeId| self.status(node) == Some(MemberStatus::Left);
         let left: Vec<NodeId> = self.roster.missed().filter(has_left).cloned().collect();
@@ -874,8 +870,8 @@ impl Cluster {
         }
     }
 
-    /// Plans a sync on this connection. `is_asked_back` is true if the only reason for the sync is
-    /// a question from the peer, which showed that this node lacks records.
+    /// Plans a sync on this connection. `is_asked_back` is true if this node syncs only because the
+    /// peer's own sync request showed that this node lacks records.
     fn want_sync(&mut self, now: Instant, connection: ConnectionId, is_asked_back: bool) {
         let (_, is_back) = self.to_ask.entry(connection).or_insert((now, true));
         *is_back &= is_asked_back;

@@ -172,9 +172,8 @@ pub enum SendErrorKind {
     /// [`App::flush`](crate::App::flush) returns this error, at least one message was not
     /// acknowledged.
     ///
-    /// An inline handler cannot wait for the next connection. So it also gets this error if the
-    /// connection had already ended before the call. In that case, the node has not sent the
-    /// message.
+    /// An inline handler also gets this error if the connection ended before the call, because the handler cannot wait
+    /// for a reconnect. In that case, the node has not sent the message.
     #[error("connection to {peer} ended: {reason}")]
     Disconnected {
         /// The peer.
@@ -419,9 +418,8 @@ pub enum CommandError {
     /// This node has no key with this id. The keys encrypt the gossip between nodes.
     #[error("no gossip key {0}")]
     UnknownKey(KeyId),
-    /// [`Node::remove_key`](crate::Node::remove_key) removes the given key and all older keys. But
-    /// the node still encrypts gossip with one of these keys, so it has removed none. The error
-    /// contains the id of the key in use.
+    /// [`Node::remove_key`](crate::Node::remove_key) removed nothing, because the node still encrypts gossip with the
+    /// given key or an older one. The error contains the id of the key in use.
     ///
     /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
     /// the new key. Then remove the old keys.
@@ -442,8 +440,8 @@ pub enum CommandError {
     Stopped,
 }
 
-/// The reason why a node did not replace its certificate. After a time-out, the node may already
-/// use the new certificate. After any other error, the node keeps the old certificate.
+/// The reason why replacing a node's certificate failed. The node keeps its old certificate, unless the error is a
+/// time-out. After a time-out, the node may use either certificate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RenewError {
@@ -475,9 +473,8 @@ pub enum EventError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The filter that selects which members answer the query is too large. Use a simpler filter,
-    /// even if it selects more members. The query handlers of the additional members can return
-    /// `None` to refuse to answer.
+    /// The query's filter, which selects the members to ask, is too large. Use a simpler filter, even if it selects too
+    /// many members. A member that should not answer can return `None` from its query handler.
     #[error("the filter takes {bytes} bytes, more than {max}")]
     FilterTooLarge {
         /// The encoded size of the filter. Each node name counts as its length plus two bytes. Each

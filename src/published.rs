@@ -259,7 +259,7 @@ impl Snapshot {
         // replace all other rows.
         if closed.up.is_none() {
             let key = |it: &ClosedConnection| {
-                // A peer that dials uses a new source port each time, so the key leaves that port out.
+                // The port counts only if this node dialled. Incoming handshakes come from a new port each time.
                 let port = (it.side == Side::Dialed).then_some(it.addr.port());
                 (it.up, it.peer.clone(), it.kind, it.side, it.addr.ip(), port)
             };
@@ -427,9 +427,8 @@ impl Snapshot {
 
     /// Returns true if this node may still get a connection to `to` before `deadline`.
     ///
-    /// If the time `ask_at` has come, this function also asks the reactor to dial, and sets `ask_at` to the time of the
-    /// next request. Asking once is not enough: a node that has too many connections can close the new connection
-    /// before the caller has used it. That applies to this node and to `to`.
+    /// Also asks the reactor to dial `to`, once every `LOOK_AGAIN`. `ask_at` stores when to ask next. One dial may not
+    /// be enough, because a node with too many connections can close the new connection again.
     pub(crate) fn may_come(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
         if now >= *ask_at && now < deadline {
@@ -665,8 +664,8 @@ impl Snapshot {
         missing
     }
 
-    /// Describes the state of each seed in one sentence, for an error message. Returns nothing unless this node is
-    /// joining the cluster or has no peer.
+    /// If this node is joining the cluster or has no peer, returns one sentence about each seed, for an error message.
+    /// Otherwise, returns an empty list.
     fn unreached(&self) -> Vec<String> {
         let seeds = self.seeds();
         let is_alone = self.peers.read().is_empty() && !seeds.is_empty();

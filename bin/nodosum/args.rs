@@ -217,7 +217,7 @@ pub(crate) struct Run {
     /// Name of the cluster; must agree with the certificate
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<ClusterName>,
-    /// QUIC/seed address; port 0 picks one [default: 127.0.0.1:7946]
+    /// Local QUIC address; port 0 = any [default: 127.0.0.1:7946]
     #[arg(long, value_name = "IP:PORT", value_parser = addr, default_value = "127.0.0.1:7946")]
     pub(crate) bind: SocketAddr,
     /// Local address for gossip [default: the port after --bind]
@@ -229,7 +229,7 @@ pub(crate) struct Run {
     /// Address to which other nodes send gossip
     #[arg(long, value_name = "IP:PORT", value_parser = addr)]
     pub(crate) gossip_advertise: Option<SocketAddr>,
-    /// Member or SRV name to join through; may be repeated
+    /// Join via this address or SRV name; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_parser = seed, value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,
     /// File with more seeds, one per line; reread every second
@@ -270,7 +270,7 @@ pub(crate) struct Run {
     /// How long to keep dialling a vanished member [default: 7d]
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
-    /// Threads for connections to share [default: each has its own]
+    /// Threads that connections share [default: one per connection]
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,
@@ -292,7 +292,7 @@ pub(crate) struct Run {
 /// Where the node's admin socket is.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Admin {
-    /// The node's admin socket; needed if no node is found, or several
+    /// The node's admin socket; needed unless exactly one is found
     #[arg(
         long = "admin",
         id = "admin",
@@ -402,7 +402,7 @@ pub(crate) struct Read {
 pub(crate) struct Watch {
     #[command(flatten)]
     pub(crate) read: Read,
-    /// Repeat every SECS seconds, 2 if not given
+    /// Repeat every 2 seconds, or every SECS
     #[arg(long = "watch", id = "watch", value_name = "SECS", num_args = 0..=1, require_equals = true, default_missing_value = "2", value_parser = watch_interval)]
     pub(crate) interval: Option<Duration>,
 }
@@ -476,13 +476,13 @@ pub(crate) struct Wait {
     pub(crate) timeout: Duration,
 }
 
-/// What `wait` waits for. All of it must hold at once.
+/// The conditions of `nodosum wait`. All given conditions must be true at the same time.
 #[derive(Debug, Clone, PartialEq, Args, Serialize, Deserialize)]
 pub(crate) struct Conditions {
     /// At least this many members are alive, the node itself included
     #[arg(long, value_name = "N")]
     pub(crate) members: Option<u32>,
-    /// At least N peers are connected, including hung ones until their idle time-out
+    /// At least N peers are connected; a hung peer counts until its idle time-out
     #[arg(long, value_name = "N")]
     pub(crate) connected: Option<u32>,
     /// The node has finished its first attempt to join; this is the default condition

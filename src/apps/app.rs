@@ -1,5 +1,5 @@
-//! Applications on a node: they send and receive messages, requests, datagrams and streams. The node calls their
-//! handlers, normally on its own threads.
+//! Applications send and receive messages, requests, datagrams and streams. Their handlers normally run on threads of
+//! the node.
 
 use std::{
     fmt,
@@ -265,9 +265,8 @@ impl App {
     /// takes at most `timeout`, so one slow node can use up the time of the next ones. To reach all nodes that run this
     /// application, including this one, pass [`members`](Self::members).
     ///
-    /// If a member is not connected, this call normally does not wait for it. It waits only for members that this node
-    /// dials [on demand](MemberInfo::on_demand). If these members are not connected yet, they get the message last, in
-    /// the order in which they connect.
+    /// If a member is not connected, sending to it fails at once, unless this node dials that member
+    /// [on demand](MemberInfo::on_demand). The call waits for on-demand members to connect, and sends to them last.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
@@ -275,9 +274,8 @@ impl App {
         // One member without a connection must not hold up the others, so no send waits for a connection.
         let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
         let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, deadline)).collect();
-        // Tries to send without first checking for a connection, because the connection could close right after the
-        // check. At its connection limit, this node may close any connection at any moment to open another one. It may
-        // even close a connection that `snapshot.ask` has just requested.
+        // Tries each node at once, even if its connection may not be up yet. `far` collects the on-demand members that
+        // turn out to have no connection. They get the message later.
         let mut far = Vec::new();
         for (node, is_asked) in to.iter().zip(asked) {
             match send(node) {
@@ -313,7 +311,7 @@ impl App {
 
     /// Waits until the node `to` has received all messages that this application has sent to it before this call. A
     /// message is received when it is in the inbox of the peer's application. If the connection was lost, this call
-    /// waits for the next one; see [`App`].
+    /// waits for a new connection; see [`App`].
     ///
     /// # Errors
     ///
@@ -323,9 +321,8 @@ impl App {
     /// - [`SendErrorKind::Disconnected`] if messages were lost because their connection ended.
     /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still under way.
     ///
-    /// If messages are lost while `flush` is waiting, this call returns `SendErrorKind::Disconnected`. If no call was
-    /// waiting, the first call after the peer has reconnected returns this error. Later calls do not report the same
-    /// loss again.
+    /// A `flush` that is waiting when messages are lost reports the loss. If no `flush` is waiting, the first `flush`
+    /// after the peer has reconnected reports it. Later calls do not report the same loss again.
     ///
     /// The node may remove the peer from its list of members before the peer reconnects. Then `flush` does not report
     /// the loss. Only the event [`Disconnected`](crate::EventKind::Disconnected) reports it.
@@ -681,8 +678,7 @@ impl App {
     ) -> Result<(), RegisterError> {
         let handle = move |inbox: &Inbox, pending: PendingRequest| {
             if let Some((request, responder)) = pending.begin() {
-                // `contain` catches and counts a panic, so the counter is up to date before the requester gets the
-                // error.
+                // If the handler panics, `contain` counts the panic before the requester gets the error.
                 let outcome = contain(inbox, || handler(&request));
                 // Frees the request's memory first, because `reply` can block if the requester reads slowly.
                 drop(request);

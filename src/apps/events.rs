@@ -19,9 +19,9 @@ pub struct Event {
 /// The kind of an event.
 ///
 /// For each member, the first event is `MemberUp`. After it, there can be any number of `MemberSuspect`, `MemberAlive`
-/// and `MemberUpdated` events. The last event is `MemberDead` or `MemberLeft`. `MemberLeft` can also follow
-/// `MemberDead`, for example if an operator forces the dead member to leave. If the member comes back, there is a new
-/// `MemberUp`.
+/// and `MemberUpdated` events. When the member is gone, the node reports `MemberDead` or `MemberLeft`. It can also
+/// report both, in that order, for example if an operator forces a dead member to leave. If the member comes back,
+/// there is a new `MemberUp`.
 ///
 /// For each peer, `Connected` and `Disconnected` alternate. If a new connection to the peer replaces the old one, the
 /// node reports neither of these two events. A quick restart of the peer can be such a replacement. `MemberUpdated`

@@ -54,9 +54,9 @@ struct Waiting {
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
-    /// If `to` is a far member without a connection, asks the reactor for one. In that case, returns true if the
-    /// request should go into the list of waiting requests. It should, unless the caller is an inline handler or the
-    /// list is full.
+    /// Returns true if a request to `to` should go into the list of requests that wait for a connection.
+    ///
+    /// If `to` is a far member without a connection, this function also asks the reactor to dial that member.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let deadline = deadline_after(now(), timeout);
         let home = &self.0.home;

@@ -21,8 +21,8 @@ use crate::{
 /// The name of the internal application that carries questions to the voters, and their answers.
 pub(crate) const APP: &str = "nodosum.lease";
 
-/// A call that asks for a lease needs time to learn which node holds it. The call waits up to this long for the voters
-/// to answer, even if the caller's time-out (`patience`) is shorter.
+/// A call that asks for a lease waits up to this long for the voters to answer, even if its time-out is shorter.
+/// Otherwise, a call with a time-out of zero could never get a lease.
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// Reads the clocks of this host.
@@ -166,8 +166,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns true if this node still holds the lease. This function reads a clock and sends nothing, so
-    /// call it before each step of the work. After the first `false`, the lease is lost for good.
+    /// Returns true if this node still holds the lease. Call this function before each step of your work: it is cheap,
+    /// and does not use the network. After the first `false`, the lease is lost for good.
     ///
     /// While this function returns true, no other node holds the lease. There is one exception: if somebody pauses a
     /// virtual machine together with its clocks, the node does not notice that its lease has expired. The
@@ -176,8 +176,8 @@ impl Lease {
         !self.remaining().is_zero()
     }
 
-    /// Returns how long this node will hold the lease even if it reaches no voter any more. Normally, this
-    /// is between half and four fifths of the lease time, because the node renews the lease all the time.
+    /// Returns the time until the lease expires, unless it is renewed. The node renews the lease regularly, so the
+    /// result is normally between half and four fifths of the lease's full duration.
     pub fn remaining(&self) -> Duration {
         let core = self.leases.core.lock();
         let until = core.claims.get(&self.fence).map_or(0, |it| it.until);

@@ -1,9 +1,9 @@
 //! Queries: a node asks other nodes a question and collects their answers.
 //!
 //! **Asking.** Gossip spreads the question, so it also reaches members without a connection to the
-//! asking node. Before the node sends the question, it lists the members that should answer. These
-//! members are alive and match the filter. [`Answers`] returns the answers. It ends when all these
-//! members have answered or refused, or at the time-out.
+//! asking node. The node expects an answer from each member that is alive at the start and matches
+//! the caller's filter. The iterator [`Answers`] ends when all these members have answered or
+//! refused, or at the time-out.
 //!
 //! **Answering.** Each handler has its own thread and its own channel for questions. So a slow
 //! handler does not delay other work. The thread sends the answer as a request to the internal

@@ -17,8 +17,7 @@ use crate::{
 /// The name of the internal application that answers requests for round-trip times.
 pub(crate) const APP: &str = "nodosum.rtts";
 
-/// The maximum number of peers in one answer. This number is enough for the web page, which shows
-/// the times of at most 64 nodes.
+/// The maximum number of peers in one answer. This is more than the web page needs: it shows at most 64 nodes.
 const MAX_ROWS: usize = 256;
 
 /// The round-trip times from one node to its peers.

@@ -51,9 +51,9 @@ pub(crate) const MAX_INBOX_BYTES: usize = 1 << 20;
 /// an inbox could contain any number of empty messages.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// Connections wait in a queue for room in an inbox. The inbox removes the first connection from
-/// the queue after waking it this many times. If the connection has reserved no room by then, it
-/// may no longer need any. For example, the peer may have reset the stream.
+/// How many times an inbox wakes the first connection that waits for room, before it removes that
+/// connection from the queue. Otherwise, a connection that no longer needs room would stay first
+/// in the queue and hold up the others.
 const MAX_TURNS: u32 = 8;
 
 /// The error code with which this node resets a stream that no application accepts.

@@ -41,9 +41,8 @@ impl fmt::Debug for WayBack {
 }
 
 impl Request {
-    /// Creates a request without a reply route (`way_back`). An inline handler needs none, because the code that calls
-    /// the handler sends the reply. If the request is queued for another thread, [`PendingRequest::new`] adds the
-    /// route.
+    /// Creates a request whose `way_back` is `None`, as an inline handler gets it. For any other handler,
+    /// [`PendingRequest::new`] sets `way_back` later.
     pub(crate) fn inline(from: NodeId, payload: Vec<u8>, expires_at: Instant) -> Self {
         Self {
             from,
@@ -60,8 +59,8 @@ impl Request {
 
     /// Returns true if the requester no longer waits for the reply. Then the handler can stop its work early.
     ///
-    /// In a handler from [`on_request_inline`](crate::App::on_request_inline), this function only compares the
-    /// time with the [`deadline`](Self::deadline).
+    /// In a handler from [`on_request_inline`](crate::App::on_request_inline), the result is false until the
+    /// [`deadline`](Self::deadline), even if the requester gives up earlier.
     pub fn is_given_up(&self) -> bool {
         let is_awaited = |way_back: &WayBack| {
             way_back.replier.is_awaited(way_back.id) && !way_back.replier.is_over()
@@ -166,8 +165,8 @@ impl fmt::Debug for Responder {
 impl Responder {
     /// Sends the reply. With an `Err`, the requester gets [`RequestError::Remote`](crate::RequestError::Remote).
     ///
-    /// If the requester reads its replies too slowly, this call waits for at most 15 s. It returns earlier if the
-    /// time-out of the request passes. If the requester has stopped waiting, this call does nothing.
+    /// This call blocks if the requester reads its replies too slowly. It blocks for at most 15 s, and never beyond the
+    /// request's deadline. If the requester has given up, this call does nothing.
     pub fn reply(mut self, outcome: Result<Vec<u8>, String>) {
         self.answer(Answer::Reply(outcome));
     }

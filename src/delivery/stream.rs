@@ -54,7 +54,7 @@ pub(crate) trait Pipe: Send + Sync {
     fn release(&self);
 }
 
-/// A byte stream between two applications. They run on two nodes and have the same name.
+/// A byte stream between an application on this node and the application of the same name on a peer.
 ///
 /// A stream carries bytes in both directions, reliably and in order. If the reader is slow, the
 /// writer must wait. [`App::open_stream`](crate::App::open_stream) opens a stream.

@@ -80,8 +80,8 @@ fn median(matrix: &Matrix) -> Duration {
     all.get(all.len() / 2).copied().unwrap_or_default()
 }
 
-/// Compares a round-trip time with the median. Returns a number from 0 (fast) to 4 (slowest). A time less than a
-/// millisecond above the median gets at most 1, because a busy processor alone can cause such a small difference.
+/// Grades `rtt` against the median, from 0 (fast) to 4 (slowest). `slack` keeps tiny differences from getting a bad
+/// grade, because a busy processor alone can cause them.
 fn step(median: Duration, rtt: Duration) -> u8 {
     let slack = Duration::from_millis(2);
     let ratio = (rtt + slack).as_secs_f64() / (median + slack).as_secs_f64();

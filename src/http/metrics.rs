@@ -259,9 +259,8 @@ fn applications(out: &mut Out, figures: &Figures) {
     each("nodosum_requests_received", |of| of.requests_received);
     each("nodosum_requests_in_flight", |of| of.in_flight);
     each("nodosum_handler_panics", |of| of.handler_panics);
-    // A message to an unknown application counts as dropped, under the label `OTHERS`. Until the first such message
-    // arrives, the placeholder `nobody` makes these counters appear with the value 0. Otherwise, an alert that looks
-    // for an increase would miss that message.
+    // Messages to unknown applications count as dropped, under the label `OTHERS`. These counters are listed even while
+    // they are 0. Otherwise, an alert that looks for an increase would miss the first dropped message.
     let nobody = (OTHERS.to_owned(), AppFigures::default());
     let nobody = (!apps.contains_key(OTHERS)).then_some((&nobody.0, &nobody.1));
     let dropped = apps.iter().chain(nobody).flat_map(|(app, of)| {

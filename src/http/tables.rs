@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The maximum number of rows in one table. Connections with problems are in the first rows, so that the
-/// limit does not hide them. The JSON object `/debug/quic` contains all connections.
+/// limit does not hide them. `/debug/quic?format=json` lists all connections.
 const MAX_ROWS: usize = 200;
 
 /// The page's search filter uses at most this many words, because each word costs a pass over all rows.
@@ -357,9 +357,8 @@ impl Page<'_> {
             return html! { p class="none" { (none) } };
         }
         let is_long = rows.len() > MAX_ROWS;
-        // Keeps a row if its HTML contains all words of the page's search filter. So a row also stays if a word occurs
-        // in an HTML tag or attribute, and not in the visible text. That does no harm: the script in the browser
-        // filters again by the visible text.
+        // Keeps a row if its HTML contains every word that the user searches for. A word can also match an HTML tag by
+        // accident. That does no harm, because the browser filters the rows again by their visible text.
         let is_wanted = |row: &Markup| {
             let row = row.0.to_lowercase();
             self.wanted

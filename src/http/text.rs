@@ -7,9 +7,9 @@ use std::{
 
 use jiff::Timestamp;
 
-/// Replaces each character that could deceive a reader with a visible escape, `\u{…}`. These are control characters,
-/// line and paragraph separators, and characters that change the text direction or have no width. See Unicode UAX #9 §2
-/// and the "Trojan Source" list.
+/// Replaces deceptive characters with visible escapes, `\u{…}`. Deceptive characters are control characters, line and
+/// paragraph separators, and characters that change the text direction or have no width. See Unicode UAX #9 §2 and the
+/// "Trojan Source" list.
 pub fn clean(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {

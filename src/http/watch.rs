@@ -44,9 +44,8 @@ const MAX_EXPLAINED: usize = 16;
 /// The maximum number of nodes in the table of round-trip times. People could not read a larger table.
 pub(crate) const MAX_MATRIX: usize = 64;
 
-/// The page shows the CPU load of each thread, averaged over the time since the previous request for the page. If that
-/// request is at least this old, the average says little about the present, so the page shows no load. While the page
-/// is open in a browser, a request comes every second.
+/// The page shows the CPU load of threads only if the previous measurement is younger than this. The load is an average
+/// since that measurement, and an average over a long time says little about the present.
 const ATTENTION: Duration = Duration::from_secs(5);
 
 /// While somebody reads the page, this node asks its peers for their round-trip times at this interval. `MATRIX_BUDGET`

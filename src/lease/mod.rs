@@ -26,17 +26,16 @@
 //! - A voter refuses a question with a longer lease time than its own. After a restart, the voter waits only for its
 //!   own lease time, and a longer vote could still be valid then.
 //! - Each question contains the asker's list of voters. A voter refuses the question if its own list differs by more
-//!   than one added or removed name. If two lists differ by one name, their majorities always overlap. If they differ
-//!   by more, their majorities might have no voter in common. The lists of two askers can each pass the voter's check
-//!   and still differ from each other by two names. So operators must finish one change of the list on all nodes before
-//!   they begin the next.
+//!   than one added or removed name. Up to that difference, majorities of the two lists always have a voter in common.
+//! - Operators must finish one change of the list on all nodes before they begin the next. The voter's check alone is
+//!   not enough: two askers can both pass it with lists that differ from each other by two names.
 //! - An asker that releases its votes early also deletes the claim. So a late or repeated answer cannot make it rely on
 //!   such a vote again.
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
-//! majority. A node gives up its waiting claim when it learns that a voter has voted for a higher fence. So only the
-//! claim with the highest fence stays, and it gets the votes. The other nodes make new claims with even higher fences,
-//! which wait behind it.
+//! majority. A node gives up its waiting claim when it learns that a voter has voted for a higher fence. So of the
+//! competing claims, only the one with the highest fence stays, and it gets the votes. The nodes that gave up make new
+//! claims, which wait until the winning claim ends.
 //!
 //! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
 //! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least
@@ -104,8 +103,8 @@ pub struct Claim {
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     pub node: String,
-    /// Only used in an answer. If the voter votes for this claim, the value is zero. If it does not, a new claim needs
-    /// a fence above this value, or the voter will not accept it.
+    /// In an answer, this field is 0 if the voter votes for the claim. Otherwise, it is the fence that a new claim must
+    /// exceed to get the vote.
     #[prost(uint64, tag = "5")]
     least: u64,
 }
@@ -143,8 +142,8 @@ impl Core {
     pub fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
         Self {
             silent_until: now.uptime + time,
-            // This process does not know the fences for which earlier processes of this node have voted. Fences are
-            // derived from the wall clock, so those fences are lower than this value.
+            // A restarted voter has forgotten which fences it voted for. Fences come from the wall clock, so it assumes
+            // that they were all below `now.wall + time`.
             forgotten_fence: now.wall + time,
             process,
             voters,

@@ -71,9 +71,8 @@ impl Core {
                 fence: self.forgotten_fence,
                 ..Lease::default()
             });
-            // A restarted voter has forgotten the current holder's claim, and would refuse it as a new claim with too
-            // low a fence. So while the voter votes for nobody, it accepts any fence from a node that says that it
-            // holds the lease.
+            // While the voter votes for nobody, it accepts any fence from a node that says that it holds the lease.
+            // Otherwise, a restarted voter could refuse the current holder's fence as too low.
             let is_holder = claim.held_since > 0 && lease.choice.0 == 0;
             let is_new = !is_full && (is_holder || claim.fence > lease.fence);
             let known = lease.claims.get(&claim.fence);
@@ -123,8 +122,8 @@ impl Core {
     /// Forgets claims that nobody has repeated in time, and gives the vote for each lease to the claim with
     /// the lowest fence. If the vote or the holder has changed, tells all nodes that claim this lease.
     pub(super) fn settle(&mut self, now: Now) {
-        // A voter that has just started collects claims, but does not vote yet. So it has heard from the
-        // current holder by the time of its first vote.
+        // A voter that has just started collects claims, but does not vote yet. Otherwise, it could vote for another
+        // node before it has heard from the current holder.
         let may_vote = now.uptime >= self.silent_until;
         self.leases.retain(|_, lease| {
             lease.claims.retain(|_, claim| claim.until > now.uptime);
@@ -154,9 +153,9 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // If the question asks for votes, the asker's list of voters may differ from this node's list by one name. A
-        // question without claims only asks which leases are held. The voter refuses such a question unless the two
-        // lists are equal. So the asker learns of even a difference of one name.
+        // A question with claims passes even if the asker's list of voters differs from this node's list by one name. A
+        // question without claims only asks which leases are held. It passes only if the lists are equal, so that the
+        // asker can find out about any difference.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

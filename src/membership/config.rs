@@ -52,8 +52,7 @@ pub struct Config {
     /// The maximum size of a datagram's content in bytes, before encryption.
     pub max_payload_bytes: usize,
     /// The maximum number of members to which this node can be connected. A cluster with more live members is *large*.
-    /// In a large cluster, this node has no connection to most members. So no connection reports a closed port when
-    /// such a member crashes, and no TLS handshake delivers the member's certificate.
+    /// In a large cluster, this node is not connected to most members.
     pub max_connections: usize,
     /// The additional rules that this node follows.
     pub rules: Rules,
@@ -235,9 +234,9 @@ impl Config {
         self.probe_interval.min(self.suspicion_min(n))
     }
 
-    /// Returns how long a *hasty* probe lasts if the target's port is closed. An ordinary probe has two phases: first a
-    /// direct ping, then pings through other members and over the connection. A hasty probe sends all these pings at
-    /// once, so it needs only the time of the longer phase.
+    /// Returns the duration of a shortened probe, which is for a member whose port is closed. An ordinary probe has two
+    /// phases: first a direct ping, then pings through other members and over the connection. A shortened probe runs
+    /// both phases at the same time, so it lasts as long as the longer one.
     pub fn hasty_probe(&self) -> Duration {
         let others = self.probe_interval.saturating_sub(self.probe_timeout);
         self.probe_timeout.max(others)
@@ -251,9 +250,9 @@ impl Config {
         self.probe_timeout.min(left) * 4 / 5
     }
 
-    /// For each member, this node counts how many suspicions the member has refuted. It also counts the member's false
-    /// alarms (its accusations that others have refuted). Returns how long such a count must stay unchanged before it
-    /// falls by one. With the `lan` profile, this is one minute.
+    /// Returns how long this node remembers that a suspicion was refuted. This node counts for each member how often
+    /// the member was wrongly accused, and how often it wrongly accused others. A count falls by one when it has not
+    /// changed for this long.
     pub fn refutation_memory(&self) -> Duration {
         self.probe_interval * 60
     }
@@ -267,8 +266,8 @@ impl Config {
     }
 
     /// Returns the time between two syncs that this node starts, in a cluster of `n` members. Above 32 members, the
-    /// time grows with the logarithm of `n`. Otherwise the traffic would grow too fast, because every member starts
-    /// syncs, and each sync has a few bytes for each member.
+    /// time grows with the logarithm of `n`. With a fixed time, the cluster's traffic would grow with the square
+    /// of `n`, because every member starts syncs, and each sync has a few bytes for each member.
     pub fn sync_every(&self, n: usize) -> Duration {
         let doublings = (n as f64 / 32.0).log2().ceil().max(0.0);
         self.sync_interval * (doublings as u32 + 1)

@@ -89,9 +89,10 @@ use super::{
 const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
 /// The size of the anti-replay [`Window`], in event numbers. This node refuses events whose numbers are below the
-/// window. The events of one origin (the node that created them) can arrive in the wrong order, because they wait in
-/// the queues of several members. The window has room for two full queues: [`MAX_OWN_PENDING`] events at the origin,
-/// and [`MAX_PENDING_PER_ORIGIN`] events at another member.
+/// window.
+///
+/// Events can overtake each other while they wait in the queues of members. So the window is as large as two full
+/// queues: [`MAX_OWN_PENDING`] plus [`MAX_PENDING_PER_ORIGIN`].
 const WINDOW: u64 = 128;
 
 /// The maximum number of replay windows for each origin (a node that creates events). Each window detects the repeated
@@ -104,9 +105,8 @@ const MAX_PROCESSES: usize = 2;
 /// that should send messages through an [`App`](crate::App) instead.
 pub const MAX_OWN_PENDING: usize = 64;
 
-/// The maximum number of events from one other origin in the queue. If that origin sends one more, the queue drops an
-/// older event of the same origin: the one with the most transmissions. Other members continue to spread the dropped
-/// event. So an origin that sends many events displaces its own events, not those of other origins.
+/// The maximum number of events that the queue holds for each origin, except for this node itself. If one more arrives,
+/// the queue drops that origin's most often sent event. So a busy origin displaces only its own events.
 const MAX_PENDING_PER_ORIGIN: usize = 64;
 
 /// The maximum number of events from all origins in the queue. These events need at most a quarter of a megabyte. If
@@ -114,9 +114,8 @@ const MAX_PENDING_PER_ORIGIN: usize = 64;
 /// they can exceed the limit.
 const MAX_PENDING: usize = 256;
 
-/// The maximum total size of the recent events that this node keeps, in bytes. This node sends them again in each sync.
-/// These events travel on the control stream of a connection. The limit is a quarter of the bytes that may be queued
-/// for sending on that stream. The size of each event includes [`RECENT_OVERHEAD_BYTES`].
+/// The maximum total size of the recent events that this node keeps, in bytes. Each sync sends these events over the
+/// control stream of a connection. With this limit, they fill at most a quarter of that stream's send queue.
 const MAX_RECENT_BYTES: usize = 64 * 1_024;
 
 /// An estimate of the memory that each recent event needs besides its payload and signature, in bytes.
@@ -139,8 +138,7 @@ enum Class {
     New,
     /// This node has already received the event. Events from shortly before this node joined also count as received.
     Copy,
-    /// The number or the Lamport time of the event is too low. Or the event comes from a process of the origin that did
-    /// not sign the origin's current record.
+    /// The event's number or Lamport time is too low, or its boot id differs from the one in the origin's record.
     Stale,
     /// The origin of the event is not a live member.
     Stranger,
@@ -157,8 +155,8 @@ struct Window {
     /// The highest Lamport time of the events that this node has delivered from the process `boot`. Times that are too
     /// far ahead of this node's clock do not count.
     delivered: u64,
-    /// This node refuses all events of the process `boot` up to this Lamport time. This node may have delivered them
-    /// already, and then removed the window in which it had marked them.
+    /// This window refuses all events up to this Lamport time. This node may have delivered them already, but has
+    /// removed the window that recorded them.
     floor: u64,
 }
 
@@ -341,8 +339,8 @@ pub(super) struct UserEvents {
     forgotten: u64,
     /// The windows of each origin, at most [`MAX_PROCESSES`]. The oldest window comes first.
     windows: BTreeMap<NodeId, Vec<Window>>,
-    /// For each member, the number of this node's last event before the member joined. Members with the number 0 are
-    /// not in the map.
+    /// For each member, the number of the last event that this node created before the member joined. If there was no
+    /// such event, the member has no entry.
     came_after: BTreeMap<NodeId, u64>,
     pub(super) queue: EventQueue,
     /// The latest events and the times when they arrived. The oldest event comes first.
@@ -484,9 +482,8 @@ impl Swim {
         let new = Window::new(event.boot, 0, events.forgotten);
         let window = events.window_or(&event.origin, new);
         window.mark(event.number);
-        // Does not store a Lamport time that is too far ahead of this node's clock. Such a false time could later make
-        // this node refuse all events of processes that have no window. The reason: removing this window raises
-        // `forgotten` to `delivered`, and those processes must send times above `forgotten`.
+        // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, a false time could later
+        // end up in `forgotten`, and this node would refuse valid events as too old.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }
@@ -512,10 +509,10 @@ impl Swim {
         events.recent.iter().map(|(_, event)| event)
     }
 
-    /// Returns the event clock that this node sends to `peer`. The clock tells the peer which events this node created
-    /// before the peer joined. `boot` is the boot id of the peer's process. If the member table does not list the
-    /// peer's process as a live member, that process has not joined yet. The clock then covers all events that this
-    /// node has created so far.
+    /// Returns the event clock for `peer`, which tells the peer which events this node created before the peer joined.
+    ///
+    /// `boot` is the peer's boot id. If the peer is not a live member with this boot id, all events so far count as
+    /// created before it joined.
     pub fn event_clock(&self, peer: &NodeId, boot: Option<BootId>) -> EventClock {
         let events = &self.user_events;
         let is_known = |member: &&Member| Some(member.record.record.boot) == boot;
@@ -537,9 +534,8 @@ impl Swim {
         let Some(member) = self.members.get(from).filter(|_| *from != self.id) else {
             return;
         };
-        // Adds an anti-replay window only for the member's current process, which signed the stored record. An origin
-        // has at most `MAX_PROCESSES` windows. So a window for another process could displace the window of the current
-        // one, and this node would no longer recognize old events.
+        // Adds an anti-replay window only if the clock comes from the member's current process. This node keeps only
+        // `MAX_PROCESSES` windows for each member, so the window of an old process could push out the current one.
         let boot = member.record.record.boot;
         let events = &mut self.user_events;
         if boot.0[..] == clock.boot {

@@ -31,8 +31,8 @@ pub const MAX_CASE_ACCUSATIONS: usize = 16;
 /// The maximum number of this node's own probes that a [`Case`] stores: the first probe and the latest ones.
 /// `more_probes` counts the others.
 ///
-/// Eight probes are usually enough. Between two probes of a suspect, this node waits for about the minimum suspicion
-/// time. A suspicion lasts at most six times this minimum.
+/// A suspicion usually has fewer than eight probes. It lasts at most six times the minimum suspicion time, and this
+/// node probes the suspect about once per minimum suspicion time.
 pub const MAX_CASE_PROBES: usize = 8;
 
 /// The maximum number of members for which this node stores a [`Case`]. The data of one member needs up to about three
@@ -61,8 +61,7 @@ pub struct Explanation {
     pub dead_at: Option<Instant>,
     /// The history of the current suspicion. If the member is not suspect now, the history of its last suspicion.
     pub case: Option<Case>,
-    /// The history of the last suspicion before `case` that ended in the member's death. `None` if there is no such
-    /// suspicion.
+    /// The most recent suspicion that ended in the member's death, not counting the suspicion in `case`.
     pub last_death: Option<Case>,
 }
 
@@ -102,8 +101,8 @@ pub struct Case {
     pub probes: Vec<ProbeReport>,
     /// The number of further probes, which `probes` does not contain.
     pub more_probes: u64,
-    /// How many times another member declared the suspect dead, although the suspect had just answered over the
-    /// connection. Such a report does not shorten the suspicion to `shortest`.
+    /// The number of ignored reports that the suspect is dead. This node ignores a report if the suspect has just
+    /// answered over its connection.
     pub vetoes: u64,
     /// The outcome of the suspicion. `None` until the suspicion ends.
     pub verdict: Option<Verdict>,
@@ -136,8 +135,8 @@ pub struct ProbeReport {
     pub helpers: usize,
     /// The number of helpers that sent a negative answer (a nack), because the suspect did not answer them.
     pub nacks: usize,
-    /// True if this node also tried to ping the suspect over a connection. The attempt counts even if this node had no
-    /// connection to the suspect.
+    /// True if the probe also requested a ping over the connection to the suspect. Without a connection, no such ping
+    /// is sent.
     pub over_connection: bool,
     /// True if the suspect answered in any way: by datagram, through a helper or over the connection.
     pub answered: bool,
@@ -150,7 +149,7 @@ pub struct Verdict {
     pub at: Instant,
     /// The outcome.
     pub ending: Ending,
-    /// This node's own health score when the suspicion ended.
+    /// This node's own health score when the suspicion ended. 0 is healthy, and a higher score is worse.
     pub health_score: u32,
     /// What the connections to the suspect showed when the suspicion ended.
     pub evidence: Evidence,
@@ -226,7 +225,7 @@ impl Cases {
         self.0.remove(node);
     }
 
-    /// Returns the member's latest case, and an earlier case that ended in death.
+    /// Returns two suspicions of the member: the latest one, and the most recent earlier one that ended in death.
     pub(super) fn of(&self, node: &NodeId) -> (Option<Case>, Option<Case>) {
         let (case, last_death) = self.0.get(node).cloned().unzip();
         (case, last_death.flatten())

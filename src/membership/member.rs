@@ -18,15 +18,14 @@ use crate::{
 
 use super::{Accusation, Doubt, Evidence, ForcedLeave, MemberView, suspicion::Suspicion};
 
-/// The maximum number of additional probes that a member gets before it becomes suspect. A member gets one additional
-/// probe for each suspicion that it refuted recently. Four are enough even for a member that loses 80 % of its
-/// datagrams. Such a member still answers four of five probes, because pings also go through helpers and over the
-/// connection. So it fails five probes in a row only about once an hour.
+/// The maximum number of additional probes that a member gets before it becomes suspect. A member gets one for each
+/// suspicion that it refuted recently. With four, even a member that loses 80 % of its datagrams becomes suspect only
+/// about once an hour.
 const MAX_REFUTATIONS: u32 = 4;
 
-/// After this many recent false alarms by a member, this node distrusts the member's accusations in gossip. It then
-/// only probes the accused members, and does not suspect them. A false alarm is an accusation against a member that
-/// then proved to be alive. One false alarm is normal, because the accused member may have been paused for a moment.
+/// After this many recent false alarms by a member, this node distrusts the member's accusations in gossip, and probes
+/// the accused node itself first. A false alarm is an accusation of a node that was alive. One false alarm is normal,
+/// because the accused may have been paused for a moment.
 const MAX_FALSE_ALARMS: u32 = 2;
 
 /// This node's belief about a member.
@@ -51,11 +50,11 @@ pub(super) struct Rare {
     /// The time of the last *hasty* probe. Such a probe pings the member in three ways at once: directly, through other
     /// members, and over the connection.
     pub(super) hurried_at: Option<Instant>,
-    /// The time when this node last warned the member that another node accuses it. The member can then prove that it
-    /// is alive. This node sends a warning if it does not believe the accusation, or if the cluster is large.
+    /// The time when this node last told the member about an accusation, so that the member could refute it.
+    /// Limits the rate of these warnings.
     pub(super) warned_at: Option<Instant>,
-    /// The time when this node last sent this member a correction. A correction says that a node which the member
-    /// accuses is already dead or has left. This node uses the time to limit the rate of corrections.
+    /// The time when this node last sent the member a correction: "the node that you accuse is already dead or has
+    /// left". Limits the rate of corrections.
     pub(super) corrected_at: Option<Instant>,
     /// Another member whose record contains the same gossip address as this member's record.
     pub(super) contested_by: Option<NodeId>,
@@ -255,11 +254,11 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // Marks the stored process as replaced, but only if the incoming record is probably from a newer process. In
-        // two cases, the incoming record may be from an older process:
+        // Marks the process `before` as replaced, but not in these two cases, where the incoming record may be a late
+        // one from an older process:
         //
-        // - The incoming record says that the member has left. The last record of an old process can arrive late.
-        // - This node had a handshake with the process of the stored record, but not with that of the incoming record.
+        // - The record says that the member has left.
+        // - The record came through another node, and this node had a handshake with `before`.
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);
         }
@@ -300,8 +299,7 @@ impl Member {
         rare.is_refused |= doubt == Doubt::Refused;
     }
 
-    /// Notes that this node has no doubts about the member any more, and sets `failed_in_row` to 0. The field `doubts`
-    /// still contains the times of the earlier doubts.
+    /// Stops treating the member as possibly dead. Keeps the times of past doubts.
     pub(super) fn clear_doubts(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.is_doubtful = false;
@@ -364,7 +362,7 @@ impl Member {
         })
     }
 
-    // ---- patience
+    // ---- refutations and false alarms
 
     /// Counts a refutation: this member was a suspect and has shown that it is alive.
     pub(super) fn note_refutation(&mut self, now: Instant, memory: Duration) {

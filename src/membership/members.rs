@@ -212,9 +212,8 @@ impl Members {
             return;
         };
         if place < self.next {
-            // The slots before `next` count as already probed. `swap_remove` fills the gap with the last slot of the
-            // list, which this node has not probed yet. If the gap were before `next`, that slot would miss its probe.
-            // So `next` first moves back by one, and the removed slot changes places with the slot at the new `next`.
+            // Keeps the last member of the list from missing its probe. Without these three lines, `swap_remove` would
+            // move that member to a position before `next`, where members count as already probed.
             self.next -= 1;
             self.order.swap(place, self.next);
             place = self.next;
@@ -266,8 +265,8 @@ impl Members {
                 return chosen.into_iter().cloned().collect();
             }
         }
-        // Looks at one member after the other, because the table is small or the random attempts found too few members.
-        // The probe order is random, so each part of it is a random sample of the table.
+        // The table is small, or the random attempts found too few members. So this code scans `order` from a random
+        // position. That list is shuffled, so any part of it is a random sample.
         let start = rng.index(self.order.len());
         let (before, after) = self.order.split_at(start);
         let looked_at = after.iter().chain(before).take(MAX_LOOKS);

@@ -146,8 +146,8 @@ const MAX_TIMERS: usize = 128;
 /// If the caller cannot sign this node's record, this node waits for this time and then requests the signature again.
 const SIGN_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long this node remembers the last incarnation of a removed member. The incarnation is the version number of the
-/// member's record. During this time, old records from other members cannot bring the member back.
+/// How long this node remembers the last incarnation (record version) of a removed member, so that old records cannot
+/// bring the member back.
 const RETIRED_FOR: Duration = Duration::from_secs(60 * 60);
 
 /// The membership state machine of one node. The module documentation describes the algorithm.
@@ -172,17 +172,16 @@ pub struct Swim {
     gossiped_at: Option<Instant>,
     /// The time when this node last learnt of a record with a new certificate, such as that of a new member.
     ///
-    /// Only large clusters use this field. It limits how many certificates go into gossip, which has little room for
-    /// them. If two such records arrive close together, `introduce` does not gossip the second. The other members then
-    /// get that record in a sync.
+    /// Gossip has little room for certificates. So in a large cluster, this node does not gossip a certificate that
+    /// arrives soon after the previous one. The other members get that certificate in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
     /// node has also lost its connection to that member.
     pub is_joining: bool,
-    /// How long this node will wait between the next sync and the one after it. In a sync, this node asks a member for
-    /// the records that this node lacks. Each sync doubles the wait, up to the normal interval. A new node starts with
-    /// a short wait, because it may not know all members yet.
+    /// The wait between two syncs. In a sync, this node asks a member for the records that this node lacks. The wait
+    /// starts short, because a new node may not know all members yet. Each sync doubles the wait, up to the normal
+    /// interval.
     sync_pause: Duration,
     /// The member that this node chose for its last regular sync. Next time, this node prefers another member, which
     /// may have other news.
@@ -405,10 +404,11 @@ impl Swim {
         }
     }
 
-    /// Returns whether this node may need the forced leave `forced`, which is part of a sync entry. A forced leave is a
-    /// signed statement that removes a dead member from the cluster. Call this function before you pass the entry to
-    /// [`handle_sync`](Self::handle_sync). The result is also `true` for alive and unknown members, because the entry
-    /// itself can make them suspect or dead.
+    /// Returns whether the forced leave in a sync entry is worth keeping. A forced leave is a signed statement that
+    /// removes a dead member from the cluster.
+    ///
+    /// Call this function before you pass the entry to [`handle_sync`](Self::handle_sync). The member need not be dead
+    /// yet, because the entry can still change the member's status.
     pub fn may_want_forced_leave(&self, forced: &ForcedLeave) -> bool {
         self.members.get(&forced.node).is_none_or(|member| {
             let is_over = matches!(member.belief, Belief::Left) || member.forced().is_some();
@@ -440,10 +440,9 @@ impl Swim {
             self.on_left_ourselves(now);
         }
         self.spread_own(now);
-        // Plans the next round of gossip, which sends the new record. If this node has left, the round starts
-        // immediately. Otherwise this node waits until one gossip interval has passed after the last round. Each
-        // accusation against this node leads to a new record. Without this wait, many accusations would cause a flood
-        // of datagrams.
+        // Gossips the new record no sooner than one gossip interval after the last round. Otherwise, many accusations
+        // would cause a flood of datagrams, because each one leads to a new record. If this node has left, it gossips
+        // the record at once.
         let earliest = self.gossiped_at.map(|at| at + self.config.gossip_interval);
         let turn = earliest.filter(|at| *at > now && !has_left).unwrap_or(now);
         self.timers.set(Timer::Gossip, turn);
@@ -518,9 +517,8 @@ impl Swim {
             if let Some(suspicion) = member.suspicion_mut() {
                 let before = suspicion.deadline();
                 suspicion.is_refused = true;
-                // Resets the suspicion's timer only if this report of a closed port has changed the deadline. The
-                // deadline can already be in the past. The timer then fires immediately and can start a probe. So
-                // without this check, each further report of the closed port could start another probe.
+                // Sets the suspicion's timer again only if the deadline has changed. Otherwise, once the deadline has
+                // passed, each report of a closed port would fire the timer and could start another probe.
                 if suspicion.deadline() != before {
                     self.plan_verdict(now, node);
                 }
@@ -534,9 +532,9 @@ impl Swim {
         }
     }
 
-    /// Returns whether this node skips the immediate probe after a doubt. A doubt is a sign that a member may be dead.
-    /// Do not call this function for [`Doubt::Refused`], which always gets a probe. All other doubts are weaker signs,
-    /// because lost datagrams can also cause them.
+    /// Returns whether this node skips the immediate probe of a member that shows signs of being dead.
+    ///
+    /// Do not call this function for [`Doubt::Refused`]: a closed port is a strong sign, and always gets a probe.
     fn is_left_to_others(&mut self, now: Instant) -> bool {
         let live = self.members.live();
         // If this node received nothing during the last interval, this node itself probably has a network problem. Its
@@ -545,10 +543,8 @@ impl Swim {
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // If a member is slow, all its peers notice this at the same time. If all of them probed the slow member, a
-        // lost answer to any one of these many probes would begin a suspicion. So only a few random peers start a
-        // probe. This also limits the number of probes. `others` estimates how many peers the slow member has. In a
-        // large cluster, only a few members are connected to it.
+        // Only a few random peers of a slow member probe it immediately. If all its peers did, some probe would likely
+        // fail by chance and begin a suspicion. `others` estimates how many peers the slow member has.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {
@@ -638,8 +634,8 @@ impl Swim {
     /// Removes a member that must no longer be in the cluster, even if the member still answers. The caller must then
     /// refuse all records of the member, because a record could add the member again.
     ///
-    /// This function removes the whole table entry. It does not mark the member as dead or left, because this node
-    /// would then report that status to other members. Those members may still accept the removed member.
+    /// This function removes the whole table entry, and does not mark the member as dead or left. Otherwise, this node
+    /// would spread that status to other members, which might not have expelled the member.
     ///
     /// Returns `true` if the member was alive or suspect, or if this node had itself seen it die. Returns `false` if
     /// the member was unknown, had left, or was already dead when this node first heard of it.
@@ -776,8 +772,8 @@ impl Swim {
             let late = now.saturating_duration_since(due.max(looked_at));
             if self.config.rules.own {
                 self.strain.note(now, late);
-                // After this process was paused for longer than the probe time-out, a probe can fail although its
-                // target answered in time. `on_late` prevents this.
+                // If this process was paused, answers to its probes may still wait unread in the socket. `on_late`
+                // keeps those probes from counting as failed.
                 if late > self.config.probe_timeout {
                     self.on_late(now, late);
                 }
@@ -818,8 +814,7 @@ impl Swim {
         self.worsen_health(1);
         log::debug!(target: "swim", late:? = late; "this process stood still");
         for target in self.abandon_probes() {
-            // A timer lets `on_check` decide soon whether to repeat the abandoned probe. It does so only if there is a
-            // special reason, such as a suspicion. Otherwise the target waits for its next regular probe.
+            // `on_check` soon decides whether to probe the target again. It does so for a suspect, for example.
             let soon = self.rng.between(Duration::ZERO, self.config.probe_interval);
             self.timers.set(Timer::Check(target), now + soon);
         }

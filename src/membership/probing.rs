@@ -20,10 +20,9 @@
 //! Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many hasty
 //! checks.
 //!
-//! If the member's port is closed, a hasty check ends sooner than a regular probe. The check saves this time by
-//! starting all pings at once. Each ping still has as much time for its answer as in a regular probe. A closed port
-//! also means that the check usually needs no helpers: the other members notice the closed port on their own
-//! connections.
+//! If the member's port is closed, a hasty check ends sooner than a regular probe. Each ping still has enough time for
+//! its answer, because all pings start at once. The check then usually asks no helpers, because the other members
+//! notice the closed port on their own connections.
 //!
 //! **Patience.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
 //! a member one additional probe, up to four, before it becomes a suspect again. These probes follow each other
@@ -399,9 +398,8 @@ impl Swim {
         let seq = self.probes.next_seq();
         let interval = self.config.probe_interval;
         let longest = match self.is_probed_by_all(&target) {
-            // A node with a high health score normally waits longer for answers. But here another member has already
-            // accused the target, so the problem is not at this node. The probe therefore ignores the score, and lasts
-            // as long as the shortest suspicion.
+            // This node does not wait longer here, even if it seems unhealthy. Another member has already accused the
+            // target, so the problem is not at this node.
             true => interval + self.slack(),
             false => self.scaled(interval),
         };
@@ -432,9 +430,8 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // If the target's port is closed, the other members notice the closed port on their own connections. They then
-        // probe the target themselves, so this node asks no helpers. But a very small cluster has too few other members
-        // to confirm a suspicion. There, this node asks helpers anyway.
+        // A target with a closed port needs no helpers, because the other members notice the closed port and probe the
+        // target themselves. The exception is a cluster with too few members to confirm a suspicion.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let wanted = if (is_refused && others_confirm) || self.is_probed_by_all(&target) {
@@ -533,21 +530,19 @@ impl Swim {
         };
         // Ignores the failed probe of an alive member in two cases:
         //
-        // - The cluster is large, the member is new, and this node has never had a connection to it. Such a member may
-        //   not know this node yet, and then does not answer. So this node leaves it to the member's peers to begin a
-        //   suspicion. A member counts as new until this node has listed it as alive for `config.tombstone`. This limit
-        //   is needed because the member may have died by then, and its peers may have forgotten it. Nobody else would
-        //   then accuse it.
+        // - The cluster is large, the member is new, and this node has never had a connection to it. Perhaps the member
+        //   is silent only because it does not know this node yet.
         // - This node is still joining and has not lost its connection to the member. The member may just be busy with
         //   other new nodes.
+        //
+        // A member is new only for a limited time. Otherwise, this node might never suspect a member that is dead.
         let is_new = now < member.since + self.config.tombstone;
         let is_unknown = is_large && is_new && !member.has_evidence();
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {
             return;
         }
-        // If the member has published a newer record since the start of the probe, the failure does not count. But the
-        // member may have died after that, and other members may already have accused it. So this node plans another
-        // probe.
+        // The failure does not count if the member has published a newer record during the probe. This node then probes
+        // again, because the member may have died just after publishing the record.
         let is_outdated = member.incarnation() != probe.incarnation;
         let status = member.status();
         let may_be_tried_again = rules.own && !is_outdated && member.is_alive();
@@ -569,9 +564,8 @@ impl Swim {
             }
             MemberStatus::Suspect => self.note_accusation(now, node, &me, true, false),
             MemberStatus::Dead => {
-                // Until now, this node knew only from other members that the member is dead. This failed probe
-                // confirms the death. If an operator has forced the member out, the status changes from dead to left
-                // now.
+                // The failed probe confirms what other members have reported: the member is dead. If an operator has
+                // asked to remove the member, this call changes its status to `Left`.
                 self.force_out_if_asked(now, node);
                 return;
             }
@@ -584,9 +578,9 @@ impl Swim {
         self.on_suspect_silent(now, node);
     }
 
-    /// Increases the health score after a failed probe, because this node itself may have caused the failure. Each
-    /// helper that did not answer this node's request increases the score by one. If this node asked no helpers, the
-    /// score increases by one. The comment in the body lists the exceptions.
+    /// Worsens this node's health score after a failed probe, because this node itself may have caused the failure.
+    /// The score gets one penalty point for each helper that did not answer, or one point if no helper was asked.
+    /// The comment in the body lists the exceptions.
     fn doubt_own_health(&mut self, probe: &Probe, is_tried_again: bool) {
         let asked = probe.helpers.len();
         let silent = if asked == 0 || !self.config.rules.lha_probe {
@@ -594,11 +588,11 @@ impl Swim {
         } else {
             asked - probe.nacks.len()
         };
-        // The score does not increase if the target was already dead, because a dead target cannot answer. If this node
-        // asked no helpers, there are two more exceptions:
+        // A failed probe does not worsen this node's health score in these cases:
         //
-        // - This node will probe the target again. A higher score would only make that probe longer.
-        // - In a large cluster, another member has accused the target. So the problem is not at this node.
+        // - The target was already dead, so no answer was expected.
+        // - This node asked no helpers and will retry the probe. A worse score would only make the retry take longer.
+        // - This node asked no helpers, the cluster is large, and another member has already accused the target.
         let is_sign = asked > 0 || !(is_tried_again || self.is_probed_by_all(&probe.target));
         if is_sign && self.members.get(&probe.target).is_none_or(Member::is_live) {
             let silent = u32::try_from(silent).unwrap_or(u32::MAX);

@@ -75,9 +75,9 @@ const MAX_STATEMENT_STEP: u64 = 1 << 20;
 /// members.
 const LEAVE_FANOUT: usize = 32;
 
-/// This node reports a name conflict after this many competing records from one other process. A competing record has
-/// this node's name, and is at least as new as this node's own record. A process that has already ended leaves fewer
-/// such records behind, so a restart is not mistaken for a conflict.
+/// This node reports a name conflict after another process with the same name has outbid it this many times. To
+/// *outbid* is to sign a record that is at least as new as this node's own. Once is not enough: the record may come
+/// from before this node's restart.
 pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 
 /// After a name conflict, this node answers the other process with a newer record at most once in this interval.
@@ -130,8 +130,8 @@ impl Swim {
         self.want_above(incarnation);
     }
 
-    /// Asks the reactor to sign `desired`, the next record of this node. That record gets a higher incarnation than the
-    /// argument `incarnation`. The argument must not be lower than the incarnation of this node's current record.
+    /// Asks the reactor to sign this node's next record, with a version number above `incarnation`. The caller must
+    /// pass at least the version number of the current record.
     pub(super) fn want_above(&mut self, incarnation: u64) {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
@@ -152,9 +152,8 @@ impl Swim {
             self.spread_own_again(now);
             return;
         }
-        // Unlike `on_accused`, this function accepts an incarnation however far it is above the current one. `claim`
-        // has a valid signature of this node, so it probably comes from an earlier process of this node. The current
-        // process may have started again at incarnation 1, and must still sign a record that is newer than `claim`.
+        // This node must supersede `claim` with a newer record, however high the incarnation of `claim` is. For
+        // example, `claim` may come from before a restart that reset this node's incarnation to 1.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -162,9 +161,8 @@ impl Swim {
             if !self.may_answer_rival(now, claim) {
                 return;
             }
-            // Plans a sync, which brings this node's new record to the member that sent `claim`. Gossip cannot do that.
-            // The member still knows this node by the boot id in `claim`, and refuses this node's datagrams with any
-            // other boot id.
+            // Plans a sync to give the sender this node's new record. Gossip would not work: the sender has the wrong
+            // boot id for this node, and so refuses this node's datagrams.
             if let Source::Member(from) | Source::Sync(from) = source {
                 self.sync_after_signing = Some(from.clone());
             }
@@ -254,16 +252,11 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // This node has removed the member from its table, and this record is not newer than the member's last
-            // known record. If the sender reports the member as alive, this node adds the member again with the status
-            // dead, and probes it. The probe is needed because the member may really be alive:
+            // This node has removed the member from its table, and an old record does not prove that the member is
+            // back. So if the sender reports the member as alive, this node only adds a tombstone and probes the
+            // member.
             //
-            // - After a long network failure, two members may have forgotten each other.
-            // - The member may have restarted without its state directory, and so with a low incarnation.
-            //
-            // Without the probe, this node would reject the record for up to an hour. There is no probe if the record
-            // is older than the last known record and comes from the same process. That process may have left the
-            // cluster since.
+            // Exception: this node ignores the record if it has seen a newer one from the same process.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -300,9 +293,8 @@ impl Swim {
         }
     }
 
-    /// Returns true if this node does not pass on a record from `source` by gossip. This applies to records from a sync
-    /// in a large cluster, because the other members get these records from their own syncs. If every node also
-    /// gossiped them, they would make up most of the traffic while many nodes join.
+    /// Returns true if the record came in a sync and the cluster is large. This node does not gossip such a record,
+    /// because the other members get it from their own syncs.
     fn is_left_to_syncs(&self, source: Source<'_>) -> bool {
         matches!(source, Source::Sync(_)) && self.is_large()
     }
@@ -456,9 +448,8 @@ impl Swim {
             MemberStatus::Alive => {}
         }
         if is_met_process_gone {
-            // Starts a sync with the member, because its old process may still be running. This node had a handshake
-            // only with the old process, and knows the new process only from another member. If the old process is
-            // running, it receives the new record in the sync. It then signs a record with a higher incarnation.
+            // Another member says that `node` has restarted, but the process that this node knows may still be running.
+            // A sync shows that process the new record, so that the process can answer with a higher incarnation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
         if changed {
@@ -507,8 +498,8 @@ impl Swim {
             return;
         };
         member.hearsay = false;
-        // Drops a stored statement that forces this member out. Otherwise the statement would take effect when the
-        // member dies later.
+        // Forgets any order of an operator to force this member out of the cluster. Otherwise the old order would take
+        // effect if the member dies later.
         member.drop_forced();
         let record = Arc::clone(&member.record);
         self.forget_doubts(node);
@@ -564,16 +555,14 @@ impl Swim {
                 return;
             }
             self.suspect(now, &node, from.clone(), true);
-            // Notes that the accusation came in a sync, where the sender may only repeat an old accusation that the
-            // member has already refuted. So if the member proves to be alive, this node does not blame the sender for
-            // a false alarm.
+            // If the member proves to be alive, this node must not blame the sender for a false alarm. A sync can
+            // contain an old accusation that the member has already refuted.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
         }
-        // If the sender reports the member as dead or left, `condemn` shortens the suspicion. But experiments can
-        // switch `rules.own` off, and then `condemn` declares the member dead at once. A report in a sync is not enough
-        // for that, so the call is skipped in such experiments.
+        // If the sender reports the member as dead or left, `condemn` shortens the time that the member has to refute.
+        // The call needs the setting `rules.own`. Otherwise, a sync alone could make `condemn` declare the member dead.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

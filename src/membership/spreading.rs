@@ -44,19 +44,18 @@ pub(super) const MAX_PASSED_OVER: usize = 32;
 /// get dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
-/// If other members send the same news as this node, this node sends it fewer times. But it still sends the news at
-/// least this number of times. For example, all members may accuse the same suspect. If each of them sends its
-/// accusation four times, each member receives about four accusations. That is enough: with the `lan` profile, two
-/// confirmations shorten a suspicion to its minimum time.
+/// This node sends a piece of news at least this many times, even if other members send the same news. If all members
+/// accuse the same suspect, each of them then receives about four accusations. With the `lan` profile, three are enough
+/// to shorten the suspicion to its minimum time.
 const MIN_TRANSMITS: u32 = 4;
 
 /// A busy node slows its gossip down, but only after it has sent a statement this many times. If every member sends a
 /// statement six times, it reaches all but one member in 400. Later transmissions mostly repeat what is known.
 const URGENT_TRANSMITS: u32 = 6;
 
-/// The maximum number of datagrams that one member gets in one round of gossip. After the first datagram, this node
-/// sends a further one only while it has news that it has never sent. Four datagrams are enough when many members
-/// join at the same time. These datagrams add little to the other traffic.
+/// The maximum number of datagrams that this node sends to one member in one round of gossip. After the first datagram,
+/// this node continues only while it has news that it has never sent. Four are enough even if many members join at
+/// once.
 const MAX_BURST: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +64,8 @@ pub(super) enum Kind {
     Statement,
 }
 
-/// The *rank* of a piece of news is its position in the queue. Its parts are the number of transmissions, the size, the
-/// serial number and the kind. This node sends the piece with the lowest rank first.
+/// The *rank* of a piece of news decides its position in the queue: this node sends the lowest rank first. A rank
+/// consists of the piece's number of transmissions, size, serial number and kind.
 ///
 /// The kind never affects the order, because all serial numbers are different. It is a part of the rank only to save
 /// memory: as a field of `Piece`, it would make each piece larger.
@@ -240,15 +239,14 @@ impl Swim {
         self.spread(now, node, Kind::Record, news, 0);
     }
 
-    /// Spreads a record whose certificate other members may not have yet: the member is new, or has a new certificate.
+    /// Spreads the record of a member that is new or has a new certificate.
     ///
-    /// In a large cluster, most members never have a handshake with that member, so they cannot get the certificate
-    /// from a handshake. This node therefore sends the certificate with the record, if both fit into one datagram. Such
-    /// news is large, so it waits behind other news and is sent half as often.
+    /// In a large cluster, most nodes never get that certificate in a handshake. So this node sends the certificate
+    /// with the record, if both fit into one datagram. The pair is large, so it waits behind other news and is sent
+    /// half as often.
     ///
-    /// A datagram has room for only one record with its certificate, but a sync carries many. So in a large cluster,
-    /// this node leaves bursts of such records to the syncs. If such a record arrives less than a probe interval after
-    /// the previous one, this node does not gossip it. The other members then get the record in a sync.
+    /// If a pair arrives less than one probe interval after the previous pair, this node does not gossip it. The other
+    /// nodes get it in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -267,7 +265,7 @@ impl Swim {
     }
 
     /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node.
-    /// This node then cannot connect to all the others and still have a connection free for a node that joins.
+    /// Connections to all other members would then leave no free connection for a node that joins.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }
@@ -277,9 +275,9 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already passed on another member's statement that `node` is dead. These
-    /// transmissions count towards the limit for this node's own statement. The result is capped so that
-    /// [`MIN_TRANSMITS`] transmissions remain, for the members that have missed the news.
+    /// Returns how many times this node has already forwarded the news that `node` is dead. These transmissions count
+    /// towards the limit for this node's own statement that `node` is dead. The result is capped, so that at least
+    /// [`MIN_TRANSMITS`] transmissions remain for that statement.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);
@@ -336,8 +334,8 @@ impl Swim {
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;
-            // Skips a member whose host has reported a closed port (ICMP). No process there would receive the news.
-            // This node sends each piece only a limited number of times, so it must not waste a transmission.
+            // Skips a member whose host has reported a closed port (ICMP). This node sends news only a limited number
+            // of times, and must not waste a transmission on a process that is gone.
             !member.is_refused() && (member.is_live() || is_newly_dead)
         });
         // No member is left that can receive news, so the rounds of gossip stop. The next member that joins starts
@@ -357,10 +355,9 @@ impl Swim {
         }
     }
 
-    /// Lengthens `pause`, the time between two rounds of gossip or two syncs, if the cluster is large and this host is
-    /// short of CPU time. For example, hundreds of nodes on one host may join together. Their datagrams and syncs then
-    /// take CPU time away from the seed node that they all need. With longer pauses, fewer datagrams and syncs carry
-    /// the same news.
+    /// Returns a longer `pause` if the cluster is large and this host is short of CPU time. This node then gossips and
+    /// syncs less often. Otherwise, hundreds of joining nodes on one host would leave too little CPU time for their
+    /// seed.
     fn stretched(&self, pause: Duration) -> Duration {
         match self.is_large() {
             true => self.strain.longer(pause),
@@ -485,8 +482,7 @@ impl Swim {
     /// Returns one *mark* for each member: a short fingerprint of the member's record and status. This node sends the
     /// marks in a sync, and the peer answers only with the entries whose marks are not in this list.
     ///
-    /// Some members were already dead or had left when this node first heard of them. This node does not pass their
-    /// entries on, but it does list their marks. Otherwise peers would send those entries again.
+    /// The list also covers members that have died or left. Otherwise, peers would send their entries again.
     pub fn marks(&self) -> Vec<u64> {
         self.members.iter().map(Member::mark).collect()
     }
@@ -496,9 +492,8 @@ impl Swim {
         self.missing_entries(with, Vec::new()).0
     }
 
-    /// Returns the entries that the member `with` does not know. `marks` are the fingerprints of the entries that
-    /// `with` has; see [`marks`](Self::marks). The returned flag is true if this node lacks one of those entries, and
-    /// so can learn something from `with`.
+    /// Returns the entries that the member `with` lacks, and a flag. The flag is true if `with` has an entry that this
+    /// node lacks. `marks` contains a fingerprint of each entry that `with` has; see [`marks`](Self::marks).
     ///
     /// The result does not contain members that had already died or left when this node first heard of them. The only
     /// exception is `with` itself. If `with` has restarted, it needs its last known record, so that it can sign a

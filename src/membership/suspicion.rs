@@ -30,8 +30,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// In a cluster that is too small for confirmations by other members, this node relies on its own probes. After this
-/// many have failed, it shortens the suspicion, but only if the suspect's port is closed.
+/// The number of failed probes after which this node shortens the suspicion of a member whose port is closed. Applies
+/// if the cluster is too small for other members to confirm the suspicion.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.
@@ -44,8 +44,8 @@ pub(super) struct Waits {
     /// The shortest duration, below even `min`. It applies only with strong evidence of a crash, such as a closed port.
     /// [`Suspicion::is_fast`] has the exact conditions.
     pub(super) floor: Duration,
-    /// The number of confirmations that shorten the suspicion to `min`. The value is 0 if the cluster is too small
-    /// or too large for confirmations.
+    /// The number of confirmations that shorten the suspicion to `min`. The value is 0 in very small and in large
+    /// clusters, where this node does not wait for confirmations.
     pub(super) wanted: usize,
     /// True if the cluster is so large that this node is connected to few members. This node then relies on other
     /// members to notice that the suspect's port is closed.
@@ -56,8 +56,8 @@ pub(super) struct Waits {
 pub(super) struct Suspicion {
     /// The member that began the suspicion.
     pub(super) accuser: NodeId,
-    /// True if the accusation came in a sync. A sync contains what the accuser believes, not what the accuser has
-    /// observed. So this node does not blame the accuser if the accused member proves to be alive.
+    /// True if the accusation came in a sync, where the accuser may only be repeating old news. If the suspect proves
+    /// to be alive, this node then does not blame the accuser for a false alarm.
     pub(super) is_hearsay: bool,
     start: Instant,
     waits: Waits,
@@ -125,12 +125,11 @@ impl Suspicion {
         self.is_refused = false;
     }
 
-    /// Returns when this node checks the suspect again after a failed probe. A check is an additional probe. The first
-    /// check is at the end of the shortest possible suspicion. After that, the pause between two checks is as long as
-    /// the shortest suspicion.
+    /// Returns the time of the next extra probe of the suspect, after a probe has failed. The extra probes come at
+    /// intervals of `min`, or of `floor` if the suspect's port is closed. The first interval starts with the suspicion.
     ///
-    /// With each check, this node also gossips its accusation again. Members that have already declared the suspect
-    /// dead then tell this node so.
+    /// With each extra probe, this node also gossips its accusation again. A member that has already declared the
+    /// suspect dead then replies that the suspect is dead.
     pub(super) fn next_check(&self, now: Instant) -> Instant {
         let Waits { min, floor, .. } = self.waits;
         let shortest = if self.is_refused { floor } else { min };

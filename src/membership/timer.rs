@@ -30,7 +30,7 @@ pub(super) enum Timer {
     Check(NodeId),
     /// Probe the next member in the probe order.
     Probe,
-    /// Request a signature again, because the last attempt to sign failed.
+    /// Try again to get this node's own record signed, because the last attempt failed.
     Sign,
     /// Send news to a few random members.
     Gossip,

@@ -65,8 +65,8 @@ pub enum Event {
         /// True if the member has restarted.
         boot_changed: bool,
     },
-    /// This node has removed a member from its table. Either the member died or left long ago, or the caller
-    /// [expelled](super::Swim::expel) the member.
+    /// This node has removed a member from its table. This happens long after the member died or left, or when the
+    /// caller [expels](super::Swim::expel) the member.
     Forgotten {
         /// The removed member.
         node: NodeId,
@@ -169,8 +169,8 @@ pub struct Counters {
     /// Accusations that this node rejected, because the accused member had answered over the connection within the last
     /// probe interval.
     pub vetoes: u64,
-    /// Accusations that this node did not believe, because the accuser had recently raised false alarms. A false alarm
-    /// is an accusation that the accused member then refuted. This node probed the accused member instead.
+    /// Accusations that this node checked with a probe instead of believing them. The accuser had recently accused
+    /// members that turned out to be alive.
     pub disbelieved: u64,
     /// Changes of a member's status from alive to suspect.
     pub suspicions: u64,
@@ -179,8 +179,8 @@ pub struct Counters {
     /// Deaths that this node declared after the shortest possible time of suspicion. This happens if the suspect's host
     /// reported a closed port. In a large cluster, it also happens if another member had declared the suspect dead.
     pub fast_deaths: u64,
-    /// How many times this node made a newer record about itself to refute another node. The other node had accused
-    /// this node, or had sent a different record with this node's name.
+    /// How often this node made a newer record about itself, because another node had accused it or had sent a
+    /// conflicting record with this node's name.
     pub refutations: u64,
     /// Messages of each type that this node sent, in the order of [`MESSAGE_TYPES`](super::MESSAGE_TYPES).
     pub sent: [u64; 5],
@@ -190,11 +190,11 @@ pub struct Counters {
     pub misdirected: u64,
     /// Answers that belong to no running probe, or that come from a node that this node did not ask.
     pub stray_answers: u64,
-    /// Statements that a node is suspect, dead or forced out, if that node is not in the member table. Also counts
-    /// forwarded accusations whose original accuser is dead, has left or is unknown.
+    /// Statements that an unknown node is suspect, dead or forced out. Also counts forwarded accusations whose original
+    /// accuser is dead, has left or is unknown.
     pub unknown_members: u64,
-    /// Outdated records. Also counts statements about a member that name a different incarnation than the member table
-    /// has.
+    /// Outdated records. Also counts statements about a member, if the incarnation in the statement differs from the
+    /// one in the member table.
     pub stale: u64,
     /// Implausibly high numbers: incarnations of records, and Lamport times of events. Also counts statements that try
     /// to force a member out of the cluster while the member is alive.
@@ -204,8 +204,7 @@ pub struct Counters {
     pub conflicting_records: u64,
     /// New members that this node refused, because its member table was full.
     pub table_full: u64,
-    /// Probe requests from other members that this node refused, because it was already making too many probes for
-    /// others.
+    /// How often this node refused another member's probe request, because too many requested probes were running.
     pub relays_refused: u64,
     /// Pieces of news that do not fit into a datagram. Other members receive such news only in a sync.
     pub oversized_news: u64,

@@ -35,17 +35,18 @@
 //! also does not forward them. Instead, this node tells the accused member and immediately probes it. If the accusation
 //! is true, this probe is the only delay in detecting the failure.
 //!
-//! An attacker can invent accusations in the name of an honest member. The honest member then seems to raise false
-//! alarms, but the harm is small. Its accusations still confirm suspicions that other members began. Its accusations in
-//! a *sync* also still count. In a sync, a member sends entries of its member table. These entries can repeat what the
-//! member has only heard from others. So an accusation in a sync never counts as a false alarm.
+//! An attacker can forge false alarms in the name of an honest member, but the harm is small. The honest member can
+//! still confirm suspicions, and its accusations in a *sync* still count.
+//!
+//! In a sync, a member sends entries of its member table. An accusation in a sync never counts as a false alarm,
+//! because the sender may only be repeating what it has heard.
 //!
 //! **Large clusters.** A cluster is *large* if it has more members than this node can have connections. This node is
 //! then connected to few members. So it rarely gets the ICMP "port unreachable" that shows that a crashed member's port
 //! is closed. These rules apply:
 //!
-//! - Only members that are or were connected to the suspect begin a suspicion. But if the suspect's status has not
-//!   changed for the duration `Config::tombstone`, any member can accuse it (see `on_probe_failed`).
+//! - Only members that are or were connected to the suspect begin a suspicion. This limit ends when the suspect has had
+//!   the same status for the time `Config::tombstone` (see `on_probe_failed`).
 //! - The few members that hear the accusation tell the suspect, but do not pass the accusation on.
 //! - Only a *verdict* spreads to all members. A verdict is the statement that the suspect is dead. A member sends it
 //!   when its suspicion time is over, or after one failed probe if the suspect's port is closed.
@@ -168,8 +169,7 @@ impl Swim {
             self.counters.unknown_members += 1;
             return false;
         };
-        // Takes the name from the member table, not from the message. Timers and news store clones of the name, which
-        // then share the table's allocation instead of keeping a second one alive.
+        // Uses the name from the member table to save memory: all clones of that name share one allocation.
         let node = &member.node().clone();
         let memory = self.config.refutation_memory();
         let is_doubtful = own && by.is_some_and(|by| by.raises_false_alarms(now, memory));
@@ -207,9 +207,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a statement that the suspect is dead if it has shortened the suspicion. A mere confirmation
-                // is normally not forwarded, because members count it only if it comes directly from the accuser. With
-                // the setting `rules.own` off, forwarded confirmations count too, so this node forwards them.
+                // Forwards a statement that the suspect is dead if it has shortened the suspicion. Forwards a
+                // confirmation only if `rules.own` is off, because otherwise the receivers would not count it.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -346,8 +345,8 @@ impl Swim {
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
             for piece in self.correction(node, *known).into_iter().flatten() {
-                // If a member's record does not fit into the datagram, `break` also skips the statement that the member
-                // is dead. The accuser would ignore that statement without the record.
+                // A member's record comes before the statement that the member is dead. If the record does not fit,
+                // `break` skips both, because the accuser would ignore the statement alone.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
                     break;
                 }
@@ -382,10 +381,10 @@ impl Swim {
         [record, verdict]
     }
 
-    /// Tells other members by gossip that this node suspects `node`. If the cluster is large and the port of `node` is
-    /// closed, this node says that `node` is dead instead. In a large cluster, members pass on reports of death but no
-    /// suspicions, so a suspicion would not reach them all. Each receiver still probes `node` and waits for a
-    /// refutation.
+    /// Gossips that this node suspects `node`.
+    ///
+    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead instead, because members
+    /// of a large cluster do not forward suspicions. Each receiver still probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {
@@ -473,9 +472,8 @@ impl Swim {
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
-        // A closed port shortens a suspicion. The answer shows that the port is open, so the deadline may now be later.
-        // If even this deadline has passed, the timer is set to `again`. A timer for a past deadline would fire
-        // immediately after each answer, and this node would probe the suspect without a pause.
+        // If the suspicion's deadline has passed, the timer is set to `again` instead. Otherwise, the timer would fire
+        // right after each answer, and this node would probe the suspect without a pause.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
         if deadline.is_none() && self.config.rules.own {
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
@@ -533,8 +531,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // Gossip sends each statement a limited number of times. In a large cluster, this node may already have passed
-        // on another member's statement that `node` is dead. It then sends its own statement fewer times.
+        // In a large cluster, this node repeats its own statement less often if it has already forwarded the news that
+        // `node` is dead. `sent` is the number of repetitions that it skips.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,
@@ -572,8 +570,8 @@ impl Swim {
         let Some((member, forced)) = member.and_then(|it| Some((it, it.forced()?.clone()))) else {
             return;
         };
-        // If `hearsay` is true, the member was already dead when this node first heard of it. The caller never got
-        // `Event::Up` for the member, so it gets no `Event::Left` either.
+        // If `hearsay` is true, the member was already dead when this node first heard of it. This node never reported
+        // `Event::Up` for the member, so it reports no `Event::Left` either.
         let was_told = !member.hearsay;
         self.bury(now, node, Belief::Left);
         if was_told {

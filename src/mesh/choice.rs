@@ -14,14 +14,12 @@
 //!   connections, the older connection wins. But if the peer has moved, the connection to the new
 //!   address wins.
 //!
-//! **Late frames.** Two USE frames on different connections can arrive in the wrong order. For
-//! example, node A decides and node B follows. A first chooses a connection that B dialled. Then A
-//! chooses a connection that A dialled. The second USE arrives before the first USE. B must then
-//! ignore the first USE, because it is out of date.
+//! **Late frames.** USE frames on two connections can arrive in the wrong order. The node with the higher id must
+//! ignore the frame that was sent first. For example, A has the lower id, and A and B dial each other. A sends USE on
+//! B's connection, then changes its choice and sends USE on its own. B receives the second USE first.
 //!
-//! B recognises an outdated USE by the third rule in the list above. Once A has chosen a connection that A dialled, A
-//! does not switch to an older connection that B dialled until [`DIAL_GRACE`] has passed. So if a USE for such an older
-//! connection arrives in this time, it is out of date.
+//! B can tell that the other USE is out of date, because A's own connection wins for [`DIAL_GRACE`] (the third rule
+//! above). So during that time, B ignores USE on any older connection that B dialled.
 
 use std::time::Instant;
 
@@ -129,9 +127,8 @@ impl Mesh {
         let is_of_other = peer.boot.is_some_and(|known| known != boot);
         let is_crowded = peer.links.len() >= MAX_LINKS && !is_of_other;
         let is_counted = peer.links.is_empty() && !self.clingy.contains(node);
-        // The peer may already be sending requests on the new connection, and a refusal would end
-        // them. So at `max_connections`, this node refuses only if it must stay connected to all
-        // its present peers. Otherwise it accepts, and ends another peer's connection now or soon.
+        // At `max_connections`, this node still accepts the new connection if it can end another peer's connection to
+        // make room. A refusal would abort the requests that the new peer may already be sending.
         let can_make_room = || self.linked().iter().any(|other| !self.is_needed(other));
         let is_full = is_counted && self.has_reached_limit(0) && !can_make_room();
         Err(if *node == self.me && boot == self.boot {
@@ -179,16 +176,12 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // The handshake shows a new process of the peer. Other connections that are still in
-            // their handshake may lead to an earlier process, and must not replace `connection`.
-            // Connection ids rise with time, so `met` stores the highest id that such a connection
-            // can have. Up to this id, `check` accepts only connections to the new process. The
-            // value of `met` depends on who dialled `connection`:
+            // The peer has a new process. A slow handshake with its old process must not replace `connection`. So `met`
+            // stores the id of the newest connection that could lead to the old process, for use in `check`.
             //
             // - If the peer dialled, the new process was already running when `connection` began.
-            //   So only older connections can lead to an earlier process.
-            // - If this node dialled, the new process may have started during the handshake. So all
-            //   connections that have begun until now can lead to an earlier process.
+            // - If this node dialled, the peer may have restarted during the handshake. So the old process could be
+            //   on any connection up to `begun`, the newest one so far.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {
@@ -285,11 +278,10 @@ impl Mesh {
     }
 
     /// Asks the caller to end a connection if this node is connected to more peers than
-    /// `max_connections` allows.
+    /// `max_connections` allows. A peer with two connections counts only once.
     ///
-    /// If two nodes dial each other, they have two connections for a moment, but the peer counts
-    /// only once. The caller must not end either connection until the nodes agree which one stays.
-    /// Then `drain` takes the other connection out of use, and calls this function again.
+    /// The caller may end a connection only if it is the only one to its peer. So `drain` calls this function again,
+    /// because draining can leave a peer with just one connection.
     pub(super) fn make_room(&mut self) {
         if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);

@@ -66,8 +66,9 @@ const LEFT_RETRY: Duration = Duration::from_secs(60 * 60);
 /// with every further failure, up to [`BACKOFF_MAX`].
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
 
-/// The highest limit for the random pause after a failed dial. It is also the minimum pause after a
-/// failure that a quick retry cannot mend, for example a bad certificate.
+/// The backoff between dials stops growing at this value.
+///
+/// This is also the minimum pause after a failure that a quick retry cannot fix, such as a bad certificate.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// After this many failed dials, a peer counts as failing. One failed dial does not make a peer
@@ -149,8 +150,8 @@ impl Peer {
         }
     }
 
-    /// Returns the maximum pause before the next dial of a peer that is gone. It equals the time
-    /// for which the peer has been gone, within a lower and an upper limit.
+    /// Returns the maximum pause before the next dial of a peer that has died or left. The longer the peer has been
+    /// gone, the longer the pause.
     pub(super) fn gone_pause(&self, now: Instant) -> Duration {
         let absence = self.gone_at.map(|at| now.saturating_duration_since(at));
         let most = if self.has_left {
@@ -175,9 +176,8 @@ impl Mesh {
         is_wanted && peer.dialing.is_none()
     }
 
-    /// Dials a living member now, because an application needs a connection to it. Repeats the dial
-    /// until it succeeds, or until the time `until`. If an earlier dial has failed, this node first
-    /// waits for the end of the pause after that failure.
+    /// Dials a living member, because an application needs a connection to it. The dial starts now, unless this node is
+    /// still pausing after a failed dial. This node keeps trying until a dial succeeds or `until` has passed.
     pub fn ask(&mut self, now: Instant, node: &NodeId, until: Instant) {
         let peer = self.peers.get_mut(node);
         let is_missed =
@@ -192,10 +192,10 @@ impl Mesh {
         }
     }
 
-    /// Dials the ring neighbours of `node`, because `node` no longer answers on its connection. Does nothing unless the
-    /// cluster is large and `max_connections` allows only one ring (see the module `near`). Each silent member leaves a
-    /// gap in that ring, and these dials bridge the gap. Otherwise, two gaps would split the ring into two parts until
-    /// the silent members are declared dead. That can take a minute.
+    /// Bypasses `node`, which has stopped answering, by dialling its near members.
+    ///
+    /// This happens only in a large cluster in which this node has at most two near members. The connections then form
+    /// a single ring, and two silent members would cut the ring in two.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {
@@ -274,9 +274,8 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Limits the concurrent dials for applications to half of `max_connections`. If too many
-        // dials finished together, their connections would exceed `max_connections`. Each new
-        // connection would then push out another one that no application has used yet.
+        // Applications may cause at most `max_connections / 2` dials at a time. Otherwise, the new connections could
+        // exceed `max_connections`, and push each other out before the applications have used them.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,

@@ -1,4 +1,4 @@
-//! Decides to which nodes this node connects, and which connection to each of them it uses.
+//! Chooses the nodes that this node connects to, and the connection to use for each of them.
 //!
 //! This module has no socket, thread or clock. The caller reports which nodes belong to the
 //! cluster, and which connections began or ended. The module answers with [`Action`]s, such as
@@ -49,9 +49,8 @@ pub use seeds::{RESOLVE_TIMEOUT, SEED_INTERVAL};
 /// cluster.
 pub const MAX_SEEDS: usize = 256;
 
-/// In each pair of nodes, the node with the lower id dials first. This constant is the time that
-/// the other node waits. A random delay makes the wait up to a third longer. If there is still no
-/// connection, the other node dials too.
+/// How long a node waits for a peer with a lower id to dial first. If there is still no connection after this time,
+/// the node dials the peer itself. A random delay makes the wait up to a third longer.
 const DIAL_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a connection must last to count as stable. Shorter connections count as failures, and
@@ -243,9 +242,8 @@ struct Link {
 pub struct PeerView {
     /// True if this node keeps a connection to the peer, also while no application needs it.
     pub is_kept: bool,
-    /// How many times this node has dialled the peer since their last stable connection ended. A
-    /// connection is stable if it lasted at least [`STABLE_AFTER`]. When a stable connection ends,
-    /// this count returns to 0, and this node soon dials the peer again.
+    /// How many times this node has dialled the peer. The count returns to 0 when a connection to the peer ends after
+    /// it has lasted at least [`STABLE_AFTER`].
     pub dials: u64,
     /// Why the last connection or dial to the peer ended.
     pub last_error: Option<String>,
@@ -254,7 +252,7 @@ pub struct PeerView {
     pub next_dial: Option<Instant>,
 }
 
-/// The state machine that decides to which nodes this node connects. After each call that changes
+/// The state machine that chooses the nodes to connect to. After each call that changes
 /// the state, call [`poll_action`](Self::poll_action) and [`poll_event`](Self::poll_event) until
 /// they return `None`. Call [`handle_timeout`](Self::handle_timeout) at the time that
 /// [`poll_timeout`](Self::poll_timeout) returns.
@@ -273,10 +271,9 @@ pub struct Mesh {
     /// The number of members that are alive. This node is not counted.
     living: usize,
     near: Near,
-    /// The peers that run an old version of nodosum. That version wants a connection to every
-    /// member, and would dial again if this node ended the connection. So this node never ends
-    /// these connections to stay within `max_connections`, and they do not count towards that
-    /// limit. Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
+    /// The peers that run an old version of nodosum, which wants a connection to every member. Their connections do not
+    /// count towards `max_connections`. This node does not end them to make room, because these peers would dial again.
+    /// Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
     clingy: BTreeSet<NodeId>,
     connections: BTreeMap<ConnectionId, Phase>,
     /// The number of links to all peers together. A link is an open connection that can get new
@@ -377,9 +374,9 @@ impl Mesh {
         if let Some(seed) = &seed
             && is_connected
         {
-            // The seed leads to a peer that is already connected, so the new connection is not
-            // needed. Closing it loses no data: the peer does not use a connection that this node
-            // dialled until this node sends READY, and this node has not sent READY yet.
+            // This node is already connected to the peer at the seed's address. Closing the new
+            // connection loses no data: the peer waits for READY before it uses the connection, and
+            // this node has not sent READY yet.
             self.close(connection, CloseCode::Duplicate);
             self.seed_answered(now, seed, node, false);
         } else if let Err((code, reason)) = self.check(node, connection, boot) {

@@ -1,10 +1,8 @@
 //! Stores the peers that this node knows, and why this node knows each of them.
 //!
-//! - *Members* are nodes of the cluster. They are alive, or they are *gone*: dead or left. A dead
-//!   member is removed from the member table after a day, and is then a *former member*. But by
-//!   default, this node keeps dialling a dead member for a week. So the two nodes can connect again
-//!   after a long outage. A node with a state directory also dials these former members after a
-//!   restart.
+//! - *Members* are nodes of the cluster. They are alive, or they are *gone*: they have died or left.
+//! - A *former member* is a dead member that was removed from the member table, which happens after a day. This node
+//!   still dials it, by default for a week, so that the two can connect again after a long outage.
 //! - A *hint* is the address of a node that this node has heard about, but cannot verify yet.
 //! - All other connected peers are *strangers*.
 
@@ -66,7 +64,7 @@ pub(super) struct Peer {
     /// may have restarted, or the connection may need new keys.
     pub(super) verify: bool,
     pub(super) failures: u32,
-    /// When the peer died or left. The pauses between the dials grow with its absence.
+    /// When the peer died or left. The longer the peer has been gone, the less often this node dials it.
     pub(super) gone_at: Option<Instant>,
     /// True if the peer left. False if it died.
     pub(super) has_left: bool,
@@ -76,11 +74,11 @@ pub(super) struct Peer {
     /// Until this time, this node does not dial the peer, because the peer has the lower id and
     /// dials first.
     pub(super) grace_until: Option<Instant>,
-    /// True if the peer has ended the last connection to this node, because the peer had too many
-    /// connections. This node then dials the peer only when an application needs it.
+    /// True if the peer had too many connections and therefore closed its connection to this node. This node then dials
+    /// the peer only when an application needs it.
     pub(super) has_given_way: bool,
-    /// Allocated on the first write to one of its fields. This saves memory, because most members
-    /// of a large cluster are never dialled.
+    /// `None` until a field of the `Contact` is first written. This saves memory, because most members of a large
+    /// cluster are never dialled.
     contact: Option<Box<Contact>>,
 }
 
@@ -90,9 +88,8 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// The id of the newest connection that may have begun before the peer's present process started. That process has
-    /// the boot id `boot`. Connection ids rise with time, so any connection up to this id may lead to an earlier
-    /// process. This node refuses such a connection if its handshake shows a boot id other than `boot`.
+    /// The newest connection that may still lead to an earlier process of the peer. This node accepts that connection
+    /// and older ones only if their handshake shows the boot id in `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -103,9 +100,8 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// When the peer last chose (with the frame USE) a connection that it had dialled itself. The
-    /// second value is this node's highest connection id at that time. `Mesh::handle_used` needs
-    /// both to recognise an outdated USE that arrives out of order on another connection.
+    /// When the peer last sent USE for a connection that it had dialled, and which connection was then the newest on
+    /// this node. `Mesh::handle_used` needs both to recognise a USE frame that arrives out of order.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
@@ -186,10 +182,8 @@ impl Mesh {
         peer.has_given_way &= !is_news;
         peer.addr = Some(addr);
         peer.recorded_boot = Some(boot);
-        // `verify` makes this node dial the peer although it is connected. The first line clears
-        // the flag if the member has just become alive, because the flag is then out of date. The
-        // second line sets the flag if a connection may lead to the member's old process or old
-        // address.
+        // If an open connection may lead to the member's old process or old address, this node must dial the member
+        // again. Setting `verify` causes that dial.
         peer.verify &= !came_back;
         peer.verify |= !peer.links.is_empty() && (restarted || (moved && is_dialled_here));
         if came_back || restarted {
@@ -262,8 +256,8 @@ impl Mesh {
         for node in affected {
             self.schedule(now, &node, Pace::Backoff);
         }
-        // This node may be above its limit of connections, because it keeps those that it needs. After this change of
-        // members, it may no longer need some of them.
+        // A member that was near may now be far. If this node has too many connections, it can now close the connection
+        // to that member.
         self.make_room();
     }
 
@@ -293,8 +287,7 @@ impl Mesh {
         is_due
     }
 
-    /// Stops dialling a former member. Call this function when the member is no longer in the
-    /// member table, and this node no longer remembers it as a former member either.
+    /// Stops dialling a member. Call this function when the member is neither in the member table nor in the roster.
     pub fn member_forgotten(&mut self, now: Instant, node: &NodeId) {
         let kind = self.kind_of(node);
         if kind.is_member() {

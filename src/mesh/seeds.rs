@@ -1,19 +1,17 @@
 //! Dials the seeds. A seed is an address through which this node joins or rejoins the cluster.
 //!
-//! **Attempts.** In each attempt, the system looks up the host name of the seed. This node then
-//! dials the found addresses one after another, until it reaches a node to which it was not
-//! connected. If it reaches a connected peer instead, it closes the new connection before the peer
-//! uses it. While this node has any connection, it skips the addresses of living members. Attempts
-//! for different seeds do not wait for each other.
+//! **Attempts.** In each attempt, this node looks up the seed's host name and dials the addresses one after another.
+//! The attempt ends early when a dial finds a new peer. If a dial finds a peer that is already connected, this node
+//! closes the duplicate connection. While this node has any connection, it skips the addresses of living members.
+//! Attempts for different seeds do not wait for each other.
 //!
 //! **Pauses.** This node tries every seed again and again, for as long as it runs. A seed can lead
 //! to another node each time, for example through a load balancer. So the attempts can unite parts
 //! of a cluster that have lost contact or have never met.
 //!
-//! The pause between two attempts grows with the number of connected peers or living members. So
-//! all nodes together try a seed about once in each [`SEED_INTERVAL`], whatever the size of the
-//! cluster. If this node has no peer, the pause is short at first, and grows with every failure.
-//! Its limit is 10 s, or 2 s while the host name has no address.
+//! The larger the cluster, the longer each node pauses between two attempts. So all nodes together try a seed about
+//! once in each [`SEED_INTERVAL`]. A node without peers follows another rule: its pause starts short, and grows with
+//! every failure up to 10 s. While the host name has no address, such a node pauses for at most 2 s.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -56,9 +54,8 @@ const MAX_ROUNDS: usize = 64;
 /// can try every seed several times.
 const ALONE_AFTER: Duration = Duration::from_secs(15);
 
-/// A connection that ends within this time counts as refused, so it does not restart the wait for
-/// [`Event::Alone`]. For example, a peer closes the connection at once if a second process uses
-/// this node's id.
+/// A connection that ends within this time counts as refused. Otherwise, a node whose peers close every connection at
+/// once would never report [`Event::Alone`], because each connection would reset the timer for that event.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a node that stays without peers waits before it reports [`Event::Alone`] again.
@@ -263,8 +260,8 @@ impl Mesh {
         self.try_next_address(now, name);
     }
 
-    /// Returns all seeds, ordered by name, except those that lead to this node itself. But if every seed leads to this
-    /// node itself, returns all of them. They then explain why this node finds no other node.
+    /// Returns the seeds that do not point to this node itself, ordered by name. If there are none, returns all seeds
+    /// instead, so that the user can see why this node is alone.
     pub fn others(&self) -> impl Iterator<Item = SeedInfo> {
         let has_other = self.seeds().any(|seed| !seed.is_this_node());
         self.seeds()
@@ -278,10 +275,8 @@ impl Mesh {
             peer.is_some_and(|peer| self.is_reached(node, peer))
         };
         self.seeds.table.iter().map(move |(name, seed)| {
-            // A seed also counts as connected if a connected peer has the seed's address. For
-            // example, while a cluster starts, this node's dial of the seed can fail, and the
-            // seed's node then dials this node. The failed dial no longer matters. (A member that
-            // is connected on demand counts too; see `is_reached`.)
+            // A seed also counts as connected if a connected peer has the seed's address. For example, this node failed
+            // to dial the peer, but the peer then dialled this node.
             let there = || self.peer_at(name.parse().ok()?);
             let connected = seed.node.as_ref().filter(is_connected).cloned();
             let connected = connected.or_else(there);
@@ -371,8 +366,7 @@ impl Mesh {
             if seed.node.as_ref() == Some(node) {
                 let count = seed.failures.saturating_add(1);
                 seed.failures = if is_stable { 0 } else { count };
-                // Keeps the reason, so that the node's status can show why a seed that answers is
-                // not connected.
+                // If the connection ended early, saves the reason. The node's status shows it as the seed's error.
                 seed.last_error = (!is_stable).then(|| reason.to_string());
             }
         }
@@ -389,9 +383,9 @@ impl Mesh {
         self.end_rounds(0, |_| true);
     }
 
-    /// Handles a dial of a seed that has reached `node`. `is_new` is true if this node was not connected to `node`
-    /// before. In that case, this node skips the seed's remaining addresses, because gossip will soon tell it about the
-    /// other nodes.
+    /// Handles a successful dial of the seed `name`. `node` is the node that answered. `is_new` is true if `node` was
+    /// not connected before. This node then skips the seed's remaining addresses, because it will learn of the other
+    /// nodes by gossip.
     pub(super) fn seed_answered(&mut self, now: Instant, name: &str, node: &NodeId, is_new: bool) {
         let seed = self.seeds.seed_mut(name);
         if is_new {
@@ -464,8 +458,8 @@ impl Mesh {
         (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
-            // Ends the calls of `join` that began after this attempt had reached the seed. `seed_reached` has already
-            // ended the earlier calls.
+            // A `join` call that began after this attempt reached the seed is still waiting. Reports success to that
+            // call too.
             return self.end_rounds(1, |round| round.waiting.contains(name));
         }
         seed.failures = seed.failures.saturating_add(1);

@@ -35,7 +35,7 @@ use crate::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Subscribes to all events from now on. To get the events from the start of the node too, use
+    /// Subscribes to all events from now on. To get every event since the node started, use
     /// [`Builder::events`](crate::Builder::events).
     ///
     /// Each subscriber has its own channel with room for 1,024 events. If a subscriber reads too slowly, the node drops
@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// Returns an application that can send but receives no messages or requests. The commands of the program `nodosum`
-    /// use it.
+    /// use this function.
     #[doc(hidden)]
     pub fn register_sender(&self, name: &str) -> Result<App, RegisterError> {
         self.handle.shared.home.sender(name)
@@ -87,10 +87,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`CommandError::JoinFailed`] if every seed has failed. The error contains the reason for each seed.
-    /// [`CommandError::InvalidSeed`] and [`CommandError::TooManySeeds`] if the list of seeds is invalid. The node then
-    /// adds none of them. [`CommandError::Timeout`] if there is no result in time. The node then continues to dial the
-    /// seeds.
+    /// - [`CommandError::JoinFailed`] if every seed has failed. The error contains the reason for each seed.
+    /// - [`CommandError::InvalidSeed`] or [`CommandError::TooManySeeds`]. The node then adds no seed.
+    /// - [`CommandError::Timeout`] if there is no result in time. The node then continues to dial the seeds.
     pub fn join(
         &self,
         seeds: &[impl AsRef<str>],
@@ -316,13 +315,14 @@ impl Node {
         self.handle.shared.queries.on_query(name, Arc::new(handler))
     }
 
-    /// Waits until this node holds the lease `name`, but not longer than `patience`. A lease is a cluster-wide lock
-    /// that expires unless its holder renews it. At most one node holds it at a time, even if the network, hosts or
-    /// processes fail. So use leases for jobs that only one node may do. With a `patience` of zero, this function fails
-    /// as soon as it learns that another node holds the lease.
+    /// Waits until this node holds the lease `name`, but not longer than `patience`. With a `patience` of zero, this
+    /// function fails as soon as it learns that another node holds the lease.
     ///
-    /// This node renews the lease until you drop the returned [`Lease`]. Another node that waits for the lease then
-    /// gets it at once. This node loses the lease if it cannot reach a majority of the
+    /// A lease is a cluster-wide lock that expires unless its holder renews it. At most one node holds it at a time,
+    /// even if the network, hosts or processes fail. So use leases for jobs that only one node may do.
+    ///
+    /// This node renews the lease as long as you keep the returned [`Lease`]. When you drop it, a waiting node gets the
+    /// lease at once. This node loses the lease if it cannot reach a majority of the
     /// [voters](crate::Builder::voters), or if it stops.
     ///
     /// ```

@@ -93,8 +93,8 @@ struct Handle {
     shared: Arc<Shared>,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
-    /// The report of the first shutdown. That shutdown holds this lock until the node has ended, so further calls wait
-    /// for it.
+    /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the
+    /// first.
     ended: Mutex<Option<ShutdownReport>>,
     #[cfg(feature = "http")]
     http: Mutex<Option<http::Server>>,

@@ -57,8 +57,8 @@ impl Node {
     /// this node makes the second call, it returns immediately, because the first call is waiting for that handler to
     /// end.
     ///
-    /// Messages that are still in flight get about a second to reach the inboxes of the peers. A stream whose sending
-    /// side you have finished gets longer: if the peer reads slowly, the wait can take nearly the whole `timeout`.
+    /// Messages that are still in flight get about a second to reach the inboxes of the peers. If you have finished
+    /// sending on a stream and the peer reads slowly, the node waits longer, up to nearly the whole `timeout`.
     ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
     /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that
@@ -115,9 +115,9 @@ impl Handle {
         ended.get_or_insert_with(end).clone()
     }
 
-    /// Waits until all requests are answered and all messages are acknowledged. All connections have the same deadline,
-    /// so that the delays of slow peers do not add up. Returns before `deadline`, because closing the connections also
-    /// takes time.
+    /// Waits until all requests are answered and all messages are acknowledged. Gives up a little before `deadline`, to
+    /// leave time for closing the connections. All connections share the time limit, so the delays of slow peers do not
+    /// add up.
     fn await_idle(&self, deadline: Instant) {
         let now = Instant::now();
         let spare = DROP_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);

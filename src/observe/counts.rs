@@ -169,9 +169,9 @@ pub struct AppFigures {
 pub struct InboxFigures {
     /// The number of received messages that the application has not taken yet.
     pub messages: usize,
-    /// The size in bytes of all messages that wait in the inbox or that the application is using. A message counts
-    /// until the application drops it. A single message can exceed [`capacity_bytes`](Self::capacity_bytes), because an
-    /// empty inbox accepts a message of any size.
+    /// The size in bytes of all messages that wait in the inbox or that the application has taken and not yet dropped.
+    /// The value can exceed [`capacity_bytes`](Self::capacity_bytes), because an empty inbox accepts a message of any
+    /// size.
     pub message_bytes: usize,
     /// The number of requests that wait for a handler.
     pub requests: usize,

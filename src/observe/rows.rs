@@ -107,8 +107,8 @@ pub struct MemberInfo {
     pub connected: bool,
     /// The smoothed round-trip time to the member. `None` if this node is not connected to the member.
     pub rtt: Option<Duration>,
-    /// True if the cluster has more members than [`max_connections`](crate::Builder::max_connections), and this node
-    /// connects to the member only when an application needs that.
+    /// True if this node connects to the member only when an application needs the connection. This happens in a
+    /// cluster with more members than [`max_connections`](crate::Builder::max_connections).
     pub on_demand: bool,
     pub(crate) apps: Option<Arc<[String]>>,
 }
@@ -368,9 +368,8 @@ pub struct EventCounts {
     pub received: u64,
     /// Copies of events and queries that this node had already received.
     pub copies: u64,
-    /// Events and queries that this node stopped forwarding too early. Normally, a node forwards each event or query
-    /// several times by gossip. It drops an event or query if its gossip queue is full, or if the event or query is too
-    /// large for a datagram. Usually nothing is lost, because other nodes forward it too.
+    /// Events and queries that this node dropped while spreading them, because its gossip queue was full or they were
+    /// too large for a datagram. Usually they still arrive, because other nodes also forward them.
     pub dropped: u64,
     /// Queries that this node did not answer. Either too many queries were waiting, or the time-out had passed.
     pub unanswered: u64,
@@ -398,11 +397,10 @@ pub struct LostCounts {
     /// A member can ask this node to check whether a third member is alive. This number counts such requests that this
     /// node refused, because there were too many.
     pub probes: u64,
-    /// Each member describes itself in a signed record. If this node does not know the member's certificate yet, it
-    /// keeps the record in a buffer until it can verify the signature. This number counts records that this node
-    /// dropped from the buffer to make room for others.
+    /// Member records that this node dropped, because too many records were waiting for verification. A record waits
+    /// until this node knows the member's certificate.
     pub waiting_records: u64,
-    /// Former members that this node forgot, because it already remembered too many.
+    /// Former members that this node dropped from its list of known members, because the list was full.
     pub remembered: u64,
 }
 
@@ -516,8 +514,8 @@ pub struct Status {
     pub members: MemberCounts,
     /// The number of connections in each state.
     pub connections: ConnectionCounts,
-    /// The addresses through which this node joins its cluster, in alphabetical order. A seed can lead to this node
-    /// itself. The list omits such seeds, unless there are no others.
+    /// The seeds, in alphabetical order: the addresses through which this node joins its cluster. The list omits
+    /// addresses of this node itself, unless there are no other seeds.
     pub seeds: Vec<SeedInfo>,
     /// The events and queries of applications.
     pub events: EventCounts,

@@ -36,7 +36,7 @@ impl Reactor {
                 let fingerprint = Fingerprint(trust::fingerprint(&certificate));
                 self.endpoint.handle_up(connection, fingerprint);
                 if trust::is_denied(&certificate, &self.shared.context.denied.lock()) {
-                    // An operator has put the peer's certificate on the deny-list after the handshake checked it.
+                    // The certificate passed the handshake, but an operator has put it on the deny-list since then.
                     let close = WorkerCommand::Close(CloseCode::Denied);
                     self.endpoint.command(connection, close);
                     return;
@@ -91,8 +91,8 @@ impl Reactor {
                 self.on_down(now, connection, &reason);
                 self.cluster.handle_down(now, connection, &reason);
                 self.carry_out_all(now);
-                // Reports how many messages the peer has not acknowledged on this connection. If this was the last
-                // connection to the peer, the event `Disconnected` has already taken this count and left 0 behind.
+                // Reports the messages that the peer has not acknowledged on this connection, unless the event
+                // `Disconnected` has already reported them.
                 let messages = std::mem::take(&mut self.unacknowledged);
                 if let Some(node) = peer.filter(|_| messages > 0) {
                     self.emit(EventKind::Unacknowledged { node, messages });
@@ -108,9 +108,8 @@ impl Reactor {
     fn on_up(&mut self, connection: ConnectionId, peer: &NodeId) {
         let member = self.cluster.swim.member(peer);
         if member.is_some_and(|member| member.status == MemberStatus::Dead) {
-            // The member has just completed a handshake, but this node still considers it dead. Perhaps only some
-            // threads of the member work, and others hang. So this call marks the connection: it closes as soon as the
-            // member stops answering.
+            // This node still considers the member dead, so the new connection must close as soon as the member stops
+            // answering. The handshake does not prove that the member is healthy: some of its threads may hang.
             self.doubt(peer, true);
         }
         if self.cluster.mesh.links(peer) == [connection] {
@@ -121,9 +120,8 @@ impl Reactor {
         self.tell(connection, vec![self.keys_held()]);
     }
 
-    /// Tells each connection to a member whether this node considers the member dead. If `is_dead` is true, the
-    /// connection ends as soon as the member stops answering on it. Without this rule, applications would wait for
-    /// replies until the idle time-out.
+    /// Marks or unmarks all connections with `node`, according to `is_dead`. A marked connection closes as soon as
+    /// `node` stops answering on it. Otherwise, applications would wait for replies until the idle time-out.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);

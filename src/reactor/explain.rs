@@ -41,15 +41,15 @@ pub struct Explanation {
 pub struct Moment {
     /// The time at which the connection had this state.
     pub at: Instant,
-    /// The connection to the member at that time. If there was no connection, `last_error` tells why the previous
-    /// connection or dial ended. `next_dial` is the time from that moment until the next dial.
+    /// The state of the connection at the time `at`. If the connection was down, `connection.last_error` tells why. The
+    /// delay in `connection.next_dial` counts from `at`, not from now.
     pub connection: ConnectionInfo,
 }
 
 /// For each member and status, the state of the connection when the member last got this status.
 pub(super) type Moments = BTreeMap<(NodeId, MemberStatus), Moment>;
 
-/// Remembers the state of the connection at the moment when a member got this status.
+/// Stores `moment`, which is the state of the connection when `node` changed to `status`.
 fn note(moments: &mut Moments, node: &NodeId, status: MemberStatus, moment: Moment) {
     moments.insert((node.clone(), status), moment);
     if moments.len() > MAX_MOMENTS

@@ -27,9 +27,8 @@ use crate::{
 /// this key while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// After this node has denied a certificate, it schedules a key rotation. If a new key arrives from a peer first, the
-/// rotation is not needed. But a key that arrives within this time after the denial does not cancel the rotation. That
-/// key may be older than the denial, so the denied node may know it.
+/// For this long after the denial of a certificate, a key from a peer does not cancel the scheduled key rotation. The
+/// key may have been made before the denial, so the denied node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// In one second, peers can change this node's set of gossip keys at most eight times.
@@ -58,8 +57,8 @@ pub(super) struct Rekey {
     /// The newest key that a denied node may know. If this node has received a newer key by the time `at`, it does not
     /// make one itself.
     known: Option<KeyId>,
-    /// True if this node has denied more certificates since it scheduled this rotation. Other nodes may still accept
-    /// these certificates, and would send the new key to the denied nodes. So a second rotation must follow.
+    /// True if a second rotation must follow, because this node denied another certificate while this rotation was
+    /// waiting. The first new key may come before all nodes have denied that certificate, and so reach its owner.
     is_repeated: bool,
 }
 

@@ -180,8 +180,7 @@ impl Reactor {
     /// Returns the log level for a line which says that a node is gone. The first line about a node has level INFO.
     /// Further lines have level DEBUG until the node comes back.
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
-        // A peer that is not a member gets no line "member dead" or "member left". So its disconnection is always
-        // logged at level INFO.
+        // A peer that is not a member always gets INFO, because "disconnected" is the only line about its departure.
         if self.cluster.swim.member(node).is_some() && !self.gone.insert(node.clone()) {
             log::Level::Debug
         } else {
@@ -189,9 +188,8 @@ impl Reactor {
         }
     }
 
-    /// Sets the time between two pings on each connection. The time is longer if the cluster has many living members,
-    /// or if the host is short of processor time. Also tells the endpoint how busy the host is. On a busy host, the
-    /// endpoint accepts fewer handshakes at the same time.
+    /// Adapts pings and handshakes to the load. On a busy host, this node pings its peers less often and accepts fewer
+    /// handshakes at the same time. It also pings less often if the cluster has many live members.
     pub(super) fn pass_on_strain(&mut self) {
         let context = &self.shared.context;
         // Pings keep an idle connection open. So the time between two pings must be shorter than the idle time-out.

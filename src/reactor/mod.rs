@@ -112,12 +112,10 @@ pub(crate) struct Reactor {
     /// The rate-limited actions that this node has done lately; see [`is_rare`](Self::is_rare). Maps the name of an
     /// action and its rate-limit key to the time from which the action may be repeated.
     lately: BTreeMap<(&'static str, String), Instant>,
-    /// In a large cluster, this node's record lists the names of its applications. This field is the version of the
-    /// application registry from which the names were last copied. 0 forces a new copy.
+    /// The version of the list of applications that this node last copied into its record. Only nodes of a large
+    /// cluster do that. Setting this field to 0 forces a new copy.
     told_apps: u64,
-    /// Counts the keyrings that peers have sent, for a rate limit on the keyrings of all peers together. `is_rare`
-    /// allows an action for only so many different values of `key`. This count is passed as `key`, so each keyring uses
-    /// up one of these values, whichever peer has sent it.
+    /// Numbers the keyrings that peers send. Rate limits (`is_rare`) use this number to tell one keyring from the next.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while

@@ -60,7 +60,7 @@ impl Reactor {
         entries: Vec<membership::SyncEntry>,
     ) {
         if stream.is_some() {
-            // This node answers the sync. If neither node has a gossip key, the node that answers makes the first one.
+            // In a new cluster, the node that answers a sync makes the first gossip key.
             self.ensure_key(now);
         }
         let frames = self.sync_frames(known, entries);
@@ -101,7 +101,8 @@ impl Reactor {
             return;
         };
         if let SyncFrame::Keyring(bytes) = frame {
-            // Always accepts gossip keys, because they are small and this node cannot send gossip without a key.
+            // Accepts gossip keys even if there is no room for the rest of the sync. The keys are small, and this node
+            // cannot gossip without one.
             self.merge_keyring(now, connection, &peer, &bytes);
             return;
         }
@@ -129,8 +130,8 @@ impl Reactor {
             released = self.learn(&entry.certificate);
         }
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
-        // `released` contains earlier records that this node could verify only now, with this entry's certificate.
-        // Drops those that describe the same node as this entry's record and are not newer.
+        // `released` holds the records that were waiting for this entry's certificate. If one of them is about the same
+        // node as the entry, it stays only if it is newer than the entry's record.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
             released.retain(|it| {
                 it.record.node != record.node || it.record.incarnation > record.incarnation

@@ -9,8 +9,8 @@
 //!
 //! A user who can write to the directory could give the node a false roster. So the node refuses a
 //! directory that other users can write to. There is one exception: a group can have write access
-//! if the directory has the `setgid` bit. Kubernetes sets this bit when it mounts a volume for a
-//! pod (`fsGroup`). A wrong umask cannot set the bit by accident.
+//! if the directory has the `setgid` bit. The bit shows that somebody gave the directory to the group
+//! on purpose, as Kubernetes does with the volume of a pod (`fsGroup`).
 //!
 //! The users in such a group can replace the roster. So they can give the node false addresses, or
 //! prevent its start. But they cannot add false members to the cluster, because each member must

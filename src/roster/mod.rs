@@ -2,8 +2,8 @@
 //! the list survives a restart.
 //!
 //! A member is *gone* if it is dead or has left. The module `membership` forgets a dead member
-//! after a day, and forgets all members when the process ends. The roster remembers for longer
-//! which members are gone, and since when. A saved roster also contains all alive and suspect
+//! after a day, and forgets all members when the process ends. The roster has a longer memory.
+//! It stores which members are gone, and since when. A saved roster also contains all alive and suspect
 //! members, and the last version number of this node's own record. The roster helps in three ways:
 //!
 //! - After a restart, this node immediately gives its own record a higher version number than
@@ -271,8 +271,8 @@ impl Roster {
         entries
     }
 
-    /// Marks all changes as saved. If the node does not save its roster, the caller must still call
-    /// this function when a save is due. Otherwise, the save stays due forever.
+    /// Marks all changes as saved. The caller must call this function whenever a save is due, even on a node that has
+    /// no roster file. Otherwise, the save stays due forever.
     pub fn handle_saved(&mut self, now: Instant) {
         self.changed = false;
         self.save_after = now + SAVE_INTERVAL;

@@ -13,9 +13,8 @@ use crossbeam_channel::{Receiver, Sender};
 
 use crate::sys::{threads, waker::Waker};
 
-/// The maximum number of unfinished look-ups. This is also the maximum number of seeds, so there is normally room for
-/// all of them. But after a change of the seeds, look-ups of the old seeds can still use some of the room. If there is
-/// no room for a new look-up, it fails immediately, and the node tries again later.
+/// The maximum number of look-ups that are running or waiting. It equals the maximum number of seeds. A look-up over
+/// this limit fails immediately, and the node tries again later.
 pub(crate) const CAPACITY: usize = 256;
 
 /// The maximum number of look-ups at the same time. Usually, one or two name servers know all names of a cluster. If

@@ -42,8 +42,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// this size avoids IP fragmentation (DNS Flag Day 2020).
 const MAX_UDP_BYTES: u16 = 1_232;
 
-/// The maximum size of an answer that this module can read. Some servers send answers that are longer than
-/// [`MAX_UDP_BYTES`].
+/// The size of the buffer for an answer. It is larger than [`MAX_UDP_BYTES`], because some servers ignore that limit.
 const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 const MIN_RECORD_BYTES: usize = 11;
@@ -120,9 +119,8 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let rest = line.trim().strip_prefix("nameserver")?;
         let ip = rest.split_whitespace().next()?;
-        // A link-local address ends with `%` and the name of a network interface. Only `to_socket_addrs` can parse that
-        // form, but it would also look up a host name. So this line first checks that the part before `%` is an IP
-        // address.
+        // Skips host names, so that `to_socket_addrs` makes no DNS look-up. `parse` cannot replace `to_socket_addrs`,
+        // because `parse` refuses an address with an interface name, such as `fe80::1%eth0`.
         ip.split('%').next()?.parse::<IpAddr>().ok()?;
         (ip, 53).to_socket_addrs().ok()?.next()
     };
@@ -242,8 +240,8 @@ fn read(bytes: &[u8], question: &[u8], name: &str) -> io::Result<Option<Answer>>
     });
     let has_host = |srv: &&rdata::SRV<'_>| srv.port != 0 && !srv.target.to_string().is_empty();
     let mut records: Vec<_> = records.filter(has_host).collect();
-    // The lowest priority comes first. If priorities are equal, the highest weight comes first. RFC 2782 requires a
-    // random choice by weight instead. This simple order is enough, because a node also dials the other hosts later.
+    // Sorts by priority, the smallest number first, and then by weight, the largest first. RFC 2782 asks for a random
+    // choice by weight, but a fixed order is enough, because a node also dials the other hosts later.
     records.sort_by_key(|srv| (srv.priority, std::cmp::Reverse(srv.weight)));
     let targets = records.iter().take(MAX_TARGETS);
     let targets = targets.map(|srv| (format!("{}.", srv.target), srv.port));

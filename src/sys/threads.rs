@@ -7,9 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The stack size of the library's own threads. The only application code on them is inline handlers, which must be
-/// short. In builds without optimisation, a TLS handshake fills most of this stack. A thread uses memory only for the
-/// part of the stack that it needs.
+/// The stack size of threads that run only library code and inline handlers. A TLS handshake needs most of this size in
+/// builds without optimisation.
 const STACK_BYTES: usize = 512 * 1_024;
 
 /// The stack size of threads that run application code. This is also the default size in Rust, and application code

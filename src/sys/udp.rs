@@ -59,9 +59,9 @@ pub(crate) const MAX_SEGMENTS: usize = 64;
 /// Turns off IP fragmentation for this socket (Don't Fragment). The kernel refuses a datagram that exceeds the MTU of
 /// the local interface. The network drops a datagram that exceeds the MTU of a later hop.
 ///
-/// In the mode `PMTUDISC_PROBE`, the kernel ignores the path MTU that ICMP messages report, and still sends larger
-/// datagrams. It only reports each such ICMP message once, as an error of the socket. Each connection does its own path
-/// MTU discovery (RFC 9000 §14).
+/// Each connection finds the path MTU by itself (RFC 9000 §14). So this function chooses the mode `PMTUDISC_PROBE`, in
+/// which the kernel does not enforce a path MTU that it learns from ICMP. Each ICMP "too big" message still causes one
+/// error on the socket.
 pub fn forbid_fragments(socket: &UdpSocket) -> io::Result<()> {
     if socket.local_addr()?.is_ipv6() {
         let (option, value) = (libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE);
@@ -81,9 +81,8 @@ pub struct Offload {
     pub gso: bool,
     /// One receive can return many datagrams (Linux 5.0 or later).
     pub gro: bool,
-    /// Each accepted connection has its own connected socket. A BPF program makes the kernel
-    /// deliver datagrams from unknown senders to the listener. Without this feature, accepted
-    /// connections use the listener's socket.
+    /// Each accepted connection has its own connected socket on the listener's port (needs BPF).
+    /// Without this feature, accepted connections use the listener's socket.
     pub connected_accept: bool,
 }
 
@@ -159,7 +158,7 @@ impl BoundSocket {
         let Some(asked) = asked.filter(|_| self.addr.ip().is_unspecified()) else {
             return self.send_to(bytes, peer);
         };
-        // The interface number is 0, so that the kernel chooses the interface.
+        // `source` is an `in_pktinfo` or `in6_pktinfo`. Its interface index is 0, so the kernel chooses the interface.
         let (level, option, source) = match as_seen_from(self.addr, (asked, 0).into()).ip() {
             IpAddr::V4(ip) => {
                 let source = [&[0; 4][..], &ip.octets(), &[0; 4]].concat();
@@ -208,8 +207,8 @@ pub(crate) struct Listener {
     pub(crate) guarded: bool,
 }
 
-/// Opens the QUIC listener. Fails if another listener already uses the port. If the system supports
-/// it, the accepted connections of this node can later share the port; see [`Listener::guarded`].
+/// Opens the QUIC listener. Fails if another listener already uses the port. In the result,
+/// [`Listener::guarded`] tells whether accepted connections can have their own sockets on this port.
 pub(crate) fn listen(addr: SocketAddr, offload: Offload) -> io::Result<Listener> {
     let socket = gossip(addr)?;
     if addr.ip().is_unspecified() {
@@ -256,11 +255,10 @@ pub(crate) fn accept(
         connected(socket, as_seen_from(listener, peer))
     };
     let socket = at(listener)?;
-    // `connect` has chosen the source address from the routing table. The peer accepts answers only from `asked`, so if
-    // the chosen address is another one, this code opens a socket bound to `asked` instead. The new socket is outside
-    // the listener's reuseport group, so the group's BPF program cannot steer unknown senders away from it. Between
-    // `bind` and `connect`, the new socket can therefore get datagrams of other senders. The connection passes them to
-    // the reactor.
+    // The peer accepts answers only from the address `asked`. If `connect` has chosen another source address, replace
+    // the socket with one that is bound to `asked`.
+    // Until the replacement is connected, it can receive datagrams from other senders, because the listener's BPF
+    // program does not apply to it. The connection passes those datagrams to the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),
@@ -268,9 +266,8 @@ pub(crate) fn accept(
     }
 }
 
-/// Connects a socket to a peer. The socket is in blocking mode, because a thread may sleep in a
-/// receive while it waits for a reply. Sends never block, and most receives do not block either,
-/// because they use `MSG_DONTWAIT`.
+/// Connects a socket to a peer. The socket stays in blocking mode, so that a thread can sleep until a reply arrives.
+/// Calls that must not block pass `MSG_DONTWAIT`.
 fn connected(socket: Socket, peer: SocketAddr) -> io::Result<UdpSocket> {
     socket.connect(&peer.into())?;
     socket.set_read_timeout(Some(RECEIVE_PATIENCE))?;
@@ -307,8 +304,8 @@ fn guard(listener: &BoundSocket) -> io::Result<()> {
 
 #[expect(unsafe_code, reason = "SO_ATTACH_REUSEPORT_CBPF has no safe wrapper")]
 fn steer_to_first(listener: &BoundSocket) -> io::Result<()> {
-    // This BPF instruction (`BPF_RET | BPF_K` with `k = 0`) makes the kernel deliver each datagram
-    // to the first socket on the port, which is the listener.
+    // This BPF program is "return 0" (`BPF_RET | BPF_K`). It makes the kernel deliver datagrams from unknown
+    // senders to the first socket on the port, which is the listener.
     let mut program = [libc::sock_filter {
         code: 0x06,
         jt: 0,
@@ -381,8 +378,8 @@ pub(crate) fn is_readable(socket: &UdpSocket) -> bool {
 /// Wakes a thread that waits in [`receive`]. Later calls of `receive` return immediately. The
 /// socket can send datagrams as before.
 pub(crate) fn wake_readers(socket: &UdpSocket) {
-    // Ignores an error. The call fails only for a socket that is not connected. No thread waits in
-    // `receive` for such a socket.
+    // It is safe to ignore the error: `shutdown` fails only on an unconnected socket, where no thread waits in
+    // `receive`.
     let _ = SockRef::from(socket).shutdown(std::net::Shutdown::Read);
 }
 

@@ -3,9 +3,8 @@
 //! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
 //! [`PollSet`], which is an epoll set. A [`Poller`] adds one socket and one waker to a `PollSet`.
 //!
-//! Sometimes another thread reads the socket itself. Then the socket must not wake the sleeping thread. So the other
-//! thread first switches off the events of the socket with [`Poller::watch`]. The call of `watch` does not wake the
-//! sleeping thread.
+//! While a worker sleeps, another thread may read the worker's socket. That reader first calls [`Poller::watch`], so
+//! that arriving data does not wake the worker. The call itself does not wake the worker either.
 
 use std::{
     cell::Cell,
@@ -62,8 +61,8 @@ impl Woken {
     };
 }
 
-/// If a thread fails to read a socket twice in a row, it pauses for this time before it tries again. Each further
-/// failure makes the pause longer by this time.
+/// The length of the first pause of a thread that fails to read a socket twice in a row. Each further failure adds
+/// `REST` to the pause.
 const REST: Duration = Duration::from_millis(1);
 
 /// The maximum pause of a thread that repeatedly cannot read a socket. The pause must be short, because the thread also
@@ -89,8 +88,8 @@ pub(crate) fn rest_after(error: &io::Error) {
     }
 }
 
-/// Pauses this thread if it could not read a socket several times in a row. Each sleep begins with a call of this
-/// function.
+/// Pauses this thread if it has failed to read a socket several times in a row. A thread calls this function each time
+/// before it waits for its sockets.
 fn rest() {
     if HAS_FAILED.take() {
         let rest = NEXT_REST.get();
@@ -170,8 +169,8 @@ fn data(key: u64, is_socket: bool) -> epoll::EventData {
     epoll::EventData::new_u64(key << 1 | u64::from(is_socket))
 }
 
-/// A waker and its socket in a [`PollSet`]. Any thread can switch the events of the socket off and on again
-/// ([`watch`](Self::watch)).
+/// A waker and its socket in a [`PollSet`]. Any thread can call [`watch`](Self::watch) to set whether the socket wakes
+/// the thread that sleeps on the set.
 #[derive(Debug)]
 pub(crate) struct Poller {
     set: PollSet,

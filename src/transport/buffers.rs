@@ -4,10 +4,11 @@
 //! connection needs no buffer. A buffer has 64 KiB, because one send or receive can carry many
 //! datagrams.
 //!
-//! Large pieces of outgoing data also use these buffers until the peer has acknowledged the data. Reusing a buffer
-//! saves time, because the allocator would return freed memory to the system and request it again, page by page. The
-//! number of outgoing pieces is limited, because each connection limits its unacknowledged data. This module keeps at
-//! most [`MAX_KEPT`] unused buffers.
+//! The buffers also hold large pieces of outgoing data until the peer has acknowledged them. Each connection limits how
+//! much unacknowledged data it has.
+//!
+//! The pool saves time, because fresh memory must come from the system page by page. The pool keeps at most
+//! [`MAX_KEPT`] unused buffers.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -19,9 +20,8 @@ use parking_lot::Mutex;
 
 use crate::sys::udp::RECEIVE_BYTES;
 
-/// The maximum number of unused buffers in the pool (4 MiB in all). More are rarely useful. With the default settings,
-/// one busy stream needs fewer than 64 buffers. And most machines have fewer than 64 CPUs, so fewer than 64 threads
-/// need a buffer at the same time.
+/// The maximum number of unused buffers in the pool (4 MiB in all). That is enough for one busy stream with the default
+/// settings, or for one thread per CPU on most machines.
 const MAX_KEPT: usize = 64;
 
 static KEPT: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
@@ -37,9 +37,8 @@ pub(super) fn take() -> Buffer {
     Buffer(kept.unwrap_or_else(|| vec![0; RECEIVE_BYTES].into_boxed_slice()))
 }
 
-/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Smaller data would
-/// waste much of the buffer. A connection's memory limit would not cover the wasted part, because the limit counts only
-/// the length of `bytes`.
+/// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Otherwise, a 1 KiB
+/// message would occupy 64 KiB, but count as only 1 KiB against the connection's memory limit.
 pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < RECEIVE_BYTES / 8 * 7 || bytes.len() > RECEIVE_BYTES {
         return Bytes::copy_from_slice(bytes);

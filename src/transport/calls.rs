@@ -80,8 +80,8 @@ impl<'a> Terms<'a> {
         }
     }
 
-    /// Returns the error for a request that got no reply before the deadline. A thread that must not wait, such as an
-    /// inline handler, gets `Busy` instead of `Timeout`, because that thread gives up at once, before the deadline.
+    /// Returns the error for a request whose caller stops waiting. This is normally `Timeout`. A thread that must not
+    /// wait, such as an inline handler, gives up at once and gets `Busy`.
     fn late(&self, peer: NodeId) -> RequestError {
         if must_not_wait() {
             return RequestError::Busy(peer);
@@ -154,8 +154,9 @@ impl Connection {
     /// If `deadline` passes first, returns the error that `late` creates.
     ///
     /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try
-    /// the next connection. There is one exception: if the connection has ended and this thread must not wait, the
-    /// result is `Untaken::Failed`, because the thread could not wait for a new connection.
+    /// the next connection.
+    ///
+    /// An inline handler must not wait for the next connection. So it gets `Untaken::Failed` if this one has ended.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -188,19 +189,14 @@ impl Connection {
         })
     }
 
-    /// Waits until the work on this connection is finished, for a graceful shutdown of the node. The work is finished
-    /// when both nodes have answered all requests, and the peer has acknowledged all messages and all streams that this
-    /// node has finished. Ignores requests that this node sends after the wait has begun. Returns at `deadline` at the
-    /// latest.
+    /// Waits until this connection is idle, so that the node can shut down gracefully. Returns at `deadline` at the
+    /// latest. The function waits for three things:
     ///
-    /// `soon` is a first, shorter time limit. After it, the function no longer waits for acknowledgements of messages,
-    /// because the peer's application may never read them. It still waits until the peer has acknowledged the finished
-    /// streams. Whether it still waits for requests to be answered depends on the peer:
-    ///
-    /// - The peer has reported how many replies it still expects. Such a peer sends no new
-    ///   requests, so the function waits for the remaining replies.
-    /// - The peer has reported nothing. It could send new requests until `deadline`, so the function waits for no more
-    ///   replies.
+    /// - The peer has acknowledged the data of all raw streams that this node has finished writing.
+    /// - The peer has acknowledged all messages. This wait ends at the earlier deadline `soon`, because the peer's
+    ///   application may never read them.
+    /// - Both nodes have answered each other's requests. Requests that this node sends after this call begins do not
+    ///   count. This wait ends at `soon`, unless the peer has reported how many replies it still expects.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
         self.await_session(deadline, |Session { phase, outbox, .. }| {
@@ -274,11 +270,9 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages because it did not have the application. This message is sent
-                // anyway: the peer may have the application by now, and otherwise `slot` tells the caller.
-                //
-                // `untold` is the number of earlier messages whose refusal has not been reported yet. Counting them as
-                // lost makes `flush` report them.
+                // Sends this message although the peer has refused earlier ones: the peer may have the application by
+                // now. `untold` is the number of refused messages that no call has reported yet. Counting them as lost
+                // makes `flush` report them.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -340,7 +334,7 @@ impl Connection {
     }
 
     /// Does the same as [`flush`](Self::flush), but only for this connection. `told` is the number of lost messages
-    /// that earlier calls of `flush` had reported when this `flush` began. Only further losses cause an error.
+    /// that the application already knows about. These losses cause no second error.
     fn flush_own(&self, app: &Arc<str>, told: u64, deadline: Instant) -> Result<(), SendErrorKind> {
         let losses = self.losses();
         let mut awaited = None;
@@ -362,9 +356,8 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // The peer refuses messages if it does not have the application. Normally, every `flush` reports the
-            // refusal, until this node sends the next message of `app`. But a draining connection gets no new messages,
-            // so the reports would never stop. On such a connection, only the first `flush` reports the refusal.
+            // Fails if the peer has refused messages because it does not have the application. A draining connection
+            // reports a refusal only once. Otherwise, every `flush` would fail until that connection ends.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));

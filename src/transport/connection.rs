@@ -64,9 +64,8 @@ pub(super) fn clock() -> Instant {
     Instant::now()
 }
 
-/// Says which of the node's traffic counters include this connection. The value only moves down the list of variants,
-/// for example from `Peer` to `Folded`. If it went back to `Not`, the connection's traffic would vanish from the
-/// counters.
+/// Says where the node counts the traffic of a connection. The value must never change back to an earlier variant.
+/// After a change back to `Not`, for example, the connection's traffic would vanish from the counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Counted {
     /// No counters, because the handshake is not complete.
@@ -108,8 +107,8 @@ pub(crate) struct Connection {
     info: Mutex<Arc<ConnectionInfo>>,
     /// True if a thread wanted fresh statistics while `state` was locked. The next turn then updates `info`.
     pub(super) wants_info: AtomicBool,
-    /// Says which counters include the traffic of this connection. A thread that needs both this
-    /// lock and the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
+    /// Says where the node counts this connection's traffic, for example in the counters of the peer. A thread that
+    /// needs both this lock and the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) past: Mutex<Past>,
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of

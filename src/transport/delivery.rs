@@ -39,8 +39,8 @@ use crate::{
     },
 };
 
-/// While a thread works through queued effects, such as calls of inline handlers, it sends the collected replies each
-/// time it has run this many effects. A higher number would save system calls, but the peer would wait longer.
+/// The number of queued effects (such as calls of inline handlers) that a thread runs before it sends the replies.
+/// A higher number would save system calls, but the peer would wait longer.
 const EFFECTS_AT_ONCE: usize = 16;
 
 /// When the queue of [`Effect`]s becomes empty, it keeps memory for at most this many effects.
@@ -95,7 +95,7 @@ impl Delivery {
     }
 
     /// Returns whether the peer has sent a message, a request or a datagram to an application within the last
-    /// `RECEIVE_PATIENCE`. More will probably follow, so a blocking receive is worthwhile.
+    /// `RECEIVE_PATIENCE`. If so, the worker expects more data and keeps reading the socket.
     pub(super) fn is_asked(&self, now: Instant) -> bool {
         self.asked_at.is_some_and(|at| now < at + RECEIVE_PATIENCE)
     }

@@ -51,18 +51,16 @@ use crate::{
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 
-/// The maximum number of batches of datagrams that a thread sends in one turn. At the limit, the thread wakes the
-/// worker, which sends the rest. Without this limit, a caller could miss its deadline while it sends the data of other
-/// threads, and one connection could occupy the timer.
+/// The maximum number of batches of datagrams that a thread sends in one turn. The worker sends the rest. Without the
+/// limit, a caller could miss its deadline while it sends the data of other threads.
 const MAX_SENDS: usize = 64;
 
-/// If a receive returns only a few bytes, the socket is probably empty, so the turn skips the second receive. After
-/// this many turns, one turn makes the second receive anyway, to test that assumption.
+/// A turn normally stops reading the socket if only a few bytes have arrived, because the socket is probably empty.
+/// After this many turns, one turn reads again anyway, to check whether more data is waiting.
 const LOOK_FOR_MORE: u32 = 16;
 
-/// A peer counts as quiet if it has sent no message, request or datagram for this time. A caller that sends requests in
-/// a loop reads the socket itself. If the peer is quiet, nobody needs to read the socket between two of these requests
-/// ([`Reader::Vacant`]). Otherwise the worker must read it, so that the peer's data does not wait.
+/// A peer counts as quiet if it has sent no message, request or datagram for this long. If the peer is quiet and a
+/// local caller sends requests in a loop, no thread reads the socket between two requests ([`Reader::Vacant`]).
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
@@ -138,8 +136,8 @@ impl Connection {
         })
     }
 
-    /// Does the same as [`with_session`](Self::with_session) for a change that must not be skipped. If this thread
-    /// already holds the lock of a connection, it passes `act` to the worker.
+    /// Calls `act` with the session, and then sends what `act` has added. If this thread already holds the lock of any
+    /// connection, the worker calls `act` later instead.
     pub(super) fn change(&self, act: impl FnOnce(&mut Session, Instant) + Send + 'static) {
         self.note_use();
         if holds_lock() {
@@ -316,8 +314,8 @@ impl Connection {
     /// Sends the waiting data. Then waits until `slot` is filled or `deadline` is reached. If no
     /// other thread is waiting, this thread reads the socket while it waits.
     ///
-    /// If this thread finds the slot filled while it holds the lock, it calls `then` with the session before its next
-    /// send. So that send includes what `then` has changed.
+    /// If this thread finds `slot` filled before it stops reading the socket, it calls `then` and sends what `then` has
+    /// added. The caller must not rely on `then` being called.
     pub(super) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
@@ -341,9 +339,8 @@ impl Connection {
     /// socket has data or a command arrives, and then receives. Here it blocks in the receive call instead, which saves
     /// a system call for each request.
     ///
-    /// Other threads cannot wake the worker from that call. The worker checks for commands after each receive, so a
-    /// command waits until data arrives, or for at most [`udp::RECEIVE_PATIENCE`]. Other work for the worker waits
-    /// until this function returns, which takes up to twice as long.
+    /// Other threads cannot wake the worker from the receive call. So a command may wait for up to
+    /// [`udp::RECEIVE_PATIENCE`]. The worker's other work may wait for up to two times `RECEIVE_PATIENCE`.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let deadline = clock() + 2 * udp::RECEIVE_PATIENCE;
@@ -384,9 +381,8 @@ impl Connection {
         });
     }
 
-    /// Makes room in the outbox if a writer of a stream waits for it. To do so, moves data to QUIC now instead of at
-    /// the end of the turn. The waiting writer may be this thread, which would otherwise block in a receive although it
-    /// could write.
+    /// Makes room in the outbox by moving its data to QUIC, if a thread waits to write to a stream. That thread may be
+    /// the current one, which would otherwise block on the socket instead of writing.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -423,9 +419,8 @@ impl Connection {
             let asked_at = state.delivery.asked_at;
             let is_quiet = asked_at.is_none_or(|at| now > at + QUIET_AFTER);
             let is_alone = self.waiting.load(SeqCst) == 1;
-            // `leave` notes when this caller stopped reading. A short pause until its next request shows that it sends
-            // requests in a loop. The time for handling the data must not count towards that pause, so this code reads
-            // the clock again.
+            // Passes `clock()` and not the older `now`, because `leave` starts to measure the pause until the caller's
+            // next request. With `now`, the time spent on handling the data would count as part of the pause.
             state.reading.leave(clock(), is_quiet && is_alone);
         } else if !has_received || !self.may_block(&state, now, deadline) {
             state.reading.give_back();
@@ -488,9 +483,8 @@ impl Connection {
             }
             received = udp::receive(socket, buffer, false);
         }
-        // A turn normally stops reading if it has received only a few bytes. If `is_curious` is true, the turn has read
-        // on anyway. If that has found more data (`count > 1`), the next turn also reads on. Otherwise, the next
-        // `LOOK_FOR_MORE` turns skip the extra read.
+        // If `is_curious` is true, this turn has made an extra read to check whether the socket was really empty. If
+        // the extra read found data, the next turn checks too. If not, the next `LOOK_FOR_MORE` turns skip the check.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -526,8 +520,8 @@ impl Connection {
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
-            // After a panic or the command `Abandon`, the result is `None` although the connection is still open. This
-            // call ends it.
+            // Usually `work` has already ended the connection. But after a panic or the command `Abandon`, the
+            // connection is still open.
             self.end(CloseReason::Local(CloseCode::Internal));
         }
         is_asked

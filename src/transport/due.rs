@@ -64,9 +64,8 @@ impl Due {
         loop {
             let at = self.at.load(SeqCst);
             self.look_at.store(at, SeqCst);
-            // Another thread may have stored an earlier time in `self.at` just before the store above. That thread has
-            // compared its time with the old `look_at`, so it may not wake the timer. Therefore the loop runs again if
-            // `self.at` is now earlier.
+            // Plans again if another thread has just set an earlier time. That thread might have read the old
+            // `look_at`, and concluded that it need not wake the timer.
             if self.at.load(SeqCst) >= at {
                 return at;
             }

@@ -1,7 +1,7 @@
 //! The end of a connection, in three steps:
 //!
 //! 1. The worker reports the end to the waiting callers, and then to the reactor ([`Notice::Down`]).
-//! 2. The timer thread repeats the closing datagram.
+//! 2. If this node has sent CONNECTION_CLOSE, the timer thread sends it again, in case it was lost.
 //! 3. That thread drops its reference to the connection, and the reactor forgets the connection ([`Notice::Gone`]).
 
 use std::{
@@ -46,8 +46,7 @@ impl Connection {
             });
             drop(self.run_effects(state, &mut [], now));
             for notice in notices {
-                // This thread may block on a full queue, because it holds no lock and the reactor always reads the
-                // queue.
+                // Waiting on a full queue is safe: this thread holds no lock, and the reactor keeps reading the queue.
                 let _ = self.context.notices.send(Box::new((self.id, notice)));
             }
             self.context.reactor.wake();

@@ -9,15 +9,16 @@
 //!    unknown, the listener answers with the supported version.
 //! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
 //!    host, both limits are lower.
-//! 3. A sender can prove its source address with a token. The listener accepts at most 32
-//!    handshakes without a token at the same time, and 16 from one source address (fewer on a busy host). Above these
-//!    limits, the listener answers with a Retry packet, which contains a token. The listener does
-//!    not need to store anything for a Retry.
+//! 3. If 32 handshakes from unproven source addresses are in progress, a new sender must first prove its address. For
+//!    one address, the limit is 16 (lower on a busy host). The listener answers with a Retry packet and stores nothing.
+//!    The sender proves its address by sending back the token from that packet.
 //!
 //! After the handshake, QUIC packets have a short header. After a restart of this node, such a
 //! packet may belong to no known connection. The listener then answers with a *stateless reset*.
 //! The reset tells the sender that the connection no longer exists. A reset is always smaller than
-//! the datagram that has caused it. The listener limits the number of answers per second.
+//! the datagram that has caused it.
+//!
+//! The listener sends only a limited number of resets, Retry packets and other answers per second.
 //!
 //! All functions in this module run on the reactor. So none of them waits for the network.
 
@@ -281,7 +282,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Handles a datagram that arrived at the listener, or at the socket of a connection to which it does not belong.
+    /// Handles a datagram that arrived at the listener, or at the socket of the wrong connection.
     /// `allocate` returns the id for a new connection.
     pub(crate) fn handle_datagram(
         &mut self,
@@ -309,14 +310,12 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The connection id is known, but the source address is new. The peer's address may have changed (NAT
-                // rebinding), while this connection still sends to the old one. A stateless reset makes the peer open a
-                // new connection.
+                // The peer's address may have changed (NAT rebinding), but this connection keeps sending to the old
+                // one. So the listener warns the peer with a stateless reset that has a wrong token. The peer then
+                // closes the connection unless it soon gets a valid packet (`Session::note_refused`).
                 //
-                // But the datagram could also be an attacker's replay. The reset then goes to the attacker, who could
-                // end the connection with the real reset token. So this reset deliberately has a wrong token. A real
-                // peer still takes it as a warning, and closes the connection if nothing else arrives
-                // (`Session::note_refused`).
+                // The token must be wrong. Otherwise, an attacker could replay a datagram, receive the real token, and
+                // use it to end the connection.
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);
@@ -565,9 +564,8 @@ impl Endpoint {
         }
     }
 
-    /// Closes each connection whose peer has shown a certificate in `denied`. Also closes all connections to `nodes`:
-    /// the sorted names of the members whose current certificate is denied. Only certificates are denied, not names, so
-    /// any of these peers can connect again with a new certificate.
+    /// Closes each connection whose peer has shown a certificate in `denied`, or whose peer is in `nodes`. `nodes` must
+    /// be sorted. The peers can connect again with a new certificate.
     pub(crate) fn close_denied(&self, denied: &DenyList, nodes: &[NodeId]) {
         for link in self.links.values() {
             let is_denied = link.certificate.is_some_and(|own| denied.contains(&own));
@@ -578,9 +576,10 @@ impl Endpoint {
         }
     }
 
-    /// Removes a connection after `Notice::Gone`, and waits until its thread has ended. Until this call, an ended
-    /// connection still gets its late datagrams. If its handshake never completed, it also still counts as a handshake
-    /// in progress. This count keeps strangers from occupying more threads than the limits on handshakes allow.
+    /// Removes a connection after `Notice::Gone`, and waits until its thread has ended.
+    ///
+    /// A failed handshake counts against the limits on handshakes until this call. Otherwise, strangers could occupy
+    /// more threads than those limits allow.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {

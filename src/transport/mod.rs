@@ -162,11 +162,11 @@ pub struct Config {
     /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its
     /// peers answer fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// The maximum number of packets that a node encrypts with the AES-GCM key of one connection. The limit assumes
-    /// packets of 2,048 bytes. If the packets are smaller, the node can encrypt more of them.
+    /// Limits how much data a node encrypts with the AES-GCM key of one connection. The limit is measured in packets of
+    /// 2,048 bytes, so a packet of half that size counts as about half a packet.
     ///
-    /// The QUIC library quiche never changes the key, so the node replaces the connection before it reaches this limit.
-    /// Open streams stay on the old connection. When the old connection reaches the limit, these streams end with an
+    /// The QUIC library quiche never changes the key, so the node opens a new connection long before the limit.
+    /// Streams that are already open stay on the old connection. If they use up the rest of the limit, they end with an
     /// error.
     ///
     /// The default is 2^28, the limit of RFC 9001 appendix B.1.1, minus a reserve of 2^16. The reserve is necessary
@@ -237,7 +237,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the size of the largest datagram that quiche may make. quiche itself makes none above 16,383 bytes.
+    /// Returns `max_datagram_bytes`, but at most 16,383, because quiche never makes a larger datagram.
     fn max_packet_bytes(&self) -> usize {
         self.max_datagram_bytes.min(16_383)
     }
@@ -245,10 +245,9 @@ impl Config {
     /// Checks the settings. The error message names the settings that are wrong or do not fit
     /// together.
     pub(crate) fn check(&self) -> Result<(), String> {
-        // `connection_window` must be so large that unread streams cannot block the others. `stalling` is the number of
-        // streams that applications can leave unread, and each of them then holds `stream_window` bytes of the
-        // connection's window. The node itself reads replies and control data without delay, so four more stream
-        // windows are enough for those.
+        // Unread streams must not fill `connection_window`, or they would block the whole connection. Applications can
+        // leave up to `stalling` streams unread, with `stream_window` bytes in each. The `+ 4` leaves room for replies
+        // and control data, which the node reads without delay.
         let in_line = 2 * (crate::delivery::inbox::MAX_APPS + MAX_RAW_STREAMS);
         let stalling = (in_line + outbox::MAX_LARGE_STREAMS) as u64;
         let needed = (stalling + 4).saturating_mul(self.stream_window);
@@ -399,8 +398,8 @@ pub(crate) enum Notice {
         /// verified this certificate.
         certificate: Vec<u8>,
         keyring_digest: Vec<u8>,
-        /// True if the peer speaks only protocol version 1. Such a peer does not understand [`Control::GivesWay`], the
-        /// frame with which a node announces that it ends a connection because it has too many connections.
+        /// True if the peer speaks only protocol version 1. That version does not have the frame
+        /// [`Control::GivesWay`].
         is_old: bool,
     },
     /// The peer has sent the frame USE for this connection, so applications can now use it.
@@ -449,8 +448,8 @@ pub(crate) enum Command {
     /// This connection is replaced or no longer needed. Finish all open requests, messages and streams. Then close the
     /// connection with [`CloseCode::Duplicate`].
     Drain,
-    /// Tells the connection whether this node considers the peer dead. After `true`, the connection closes as soon as
-    /// the peer stops answering. `false` means that this node considers the peer alive again.
+    /// `true` means that the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
+    /// `false` means that the cluster considers the peer alive again.
     Doubt(bool),
     /// Send a health ping now.
     Ping,
@@ -460,8 +459,8 @@ pub(crate) enum Command {
     StartSync(Vec<Vec<u8>>),
     /// The peer has started a sync on this stream. Answer with these frames.
     AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
-    /// Apply this change to the session. The calling thread could not apply it, because that thread already held the
-    /// lock of a connection.
+    /// Apply this change to the session. A thread sends this command if it cannot lock the session itself, because it
+    /// already holds the lock of a connection.
     Change(Change),
     /// End the connection without informing the peer, like a killed process.
     Abandon,

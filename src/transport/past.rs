@@ -11,9 +11,8 @@ use parking_lot::Mutex;
 use super::{Connection, session::outbox::MAX_REFUSALS};
 use crate::observe::rows::ConnectionState;
 
-/// The lost messages to one peer, counted for each application. If the map has more than [`MAX_REFUSALS`] entries, the
-/// connection removes the applications that this node no longer has. The outbox uses the same constant to limit its
-/// refusals.
+/// Counts the lost messages to one peer, for each application. If the map has more than [`MAX_REFUSALS`] entries, the
+/// connection removes the entries of applications that are no longer registered.
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a
@@ -42,10 +41,8 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// A connection remembers the connections that it has replaced, so that new messages do not overtake older ones. This
-/// is the maximum number that it remembers. There are normally only one or two, because most replaced connections end
-/// within seconds. A replaced connection stays longer only while applications use its streams, and by then it rarely
-/// has messages left. So it is safe to forget the oldest.
+/// The maximum number of earlier connections in `Past::replaced`. Beyond this number, the oldest are forgotten.
+/// Forgetting is safe, because a connection that old rarely has messages left that newer messages could overtake.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

@@ -122,8 +122,8 @@ impl Pipe for RawPipe {
             if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
-            // The closure reads the bytes in the turn in which they arrive, before that turn sends its packets. So one
-            // datagram can carry both the ACK and the flow-control update.
+            // The callback below reads new bytes before this thread sends their ACK. Reading lets the peer send more,
+            // so the ACK and the new flow-control limit can share one datagram.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 read = Some(session.read_raw(self.id, buffer));
             });

@@ -13,8 +13,8 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! While the peer sends requests in a loop, the worker itself reads the socket as a [`Reader::Caller`]. The worker then
-//! blocks in the receive call, and notices commands and other wake-ups only after that call returns.
+//! While the peer sends requests in a loop, the worker waits for the next request in a blocking receive. During this
+//! wait, the worker counts as a [`Reader::Caller`], and does not notice commands or other wake-ups.
 
 use std::time::{Duration, Instant};
 
@@ -22,9 +22,8 @@ use std::time::{Duration, Instant};
 /// the pauses are normally much shorter.
 const LOOP_PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a socket may stay without a reader between two requests of a loop. Then the timer gives
-/// the socket to the worker thread. The timer may be up to 2 ms late, so data waits at most about 3
-/// ms.
+/// If no thread reads the socket for this long between two requests of a loop, the timer gives the socket to the worker
+/// thread. The timer may be up to 2 ms late, so data waits at most about 3 ms.
 const VACANT: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -43,8 +42,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// The number of further turns in which the reader stops after it has received only a few bytes. It assumes that
-    /// the socket is then empty, and saves the system call that would confirm this.
+    /// A countdown of turns. While it is above 0, a turn that has received only a few bytes assumes that the socket is
+    /// now empty, and stops reading. This saves one system call.
     pub(super) trusted_turns: u32,
 }
 
@@ -71,8 +70,8 @@ impl Reading {
         self.by = Reader::Worker;
     }
 
-    /// Does nothing unless the socket is vacant, which means that no thread reads it. Gives a vacant socket to the
-    /// worker thread if a request has no reply yet (`is_awaited`), or if the socket has been vacant for [`VACANT`].
+    /// Gives the socket to the worker thread if no thread has read it for [`VACANT`]. If a request still needs its
+    /// reply (`is_awaited`), the worker gets a vacant socket at once.
     pub(super) fn look(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
@@ -81,9 +80,10 @@ impl Reading {
         }
     }
 
-    /// Returns the time at which the timer must check whether the socket has been without a reader for too long. Also
-    /// returns a time while a caller that sends requests in a loop is still reading. That caller will soon leave the
-    /// socket vacant, and does not have to wake the timer if the check is already planned.
+    /// Returns when the timer must check whether the socket has been without a reader for too long.
+    ///
+    /// For a caller that sends requests in a loop, the check is planned in advance. Otherwise, that caller would have
+    /// to wake the timer when it stops reading.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

@@ -1,5 +1,5 @@
-//! Remembers in a thread-local what the current thread is doing for the library. When application code calls the
-//! library, this role tells whether the call may block.
+//! Tells whether a call into the library may block the current thread. That depends on the thread's *role*: what the
+//! thread is doing for the library at the moment.
 
 use std::cell::Cell;
 

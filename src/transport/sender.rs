@@ -89,8 +89,8 @@ impl Sender {
     /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be shorter. If the
     /// socket is full, keeps the remaining datagrams. Returns true if the peer's host has reported a closed port.
     pub(super) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
-        // Checks whether the socket's current GSO segment size, `self.segment`, suits this batch. For several
-        // datagrams, it must equal their size. A single datagram may also be smaller.
+        // With GSO, the kernel cuts each send into pieces of `self.segment` bytes. `fits` is true if those pieces would
+        // be exactly the datagrams of `batch`.
         let fits = if batch.len() > segment {
             self.segment == segment
         } else {
@@ -138,11 +138,11 @@ impl Sender {
 
     /// Turns GSO off on the socket, because the kernel has refused a send. Returns `true` if the sender must try again.
     ///
-    /// `is_single` is true if the refused send had only one datagram. Some systems refuse even such a send while GSO is
-    /// on. GSO then stays off only until the next batch of several datagrams.
+    /// GSO stays off for good if the refused send had several datagrams. The cause can be a network device without
+    /// checksum offload, or datagrams above the path MTU.
     ///
-    /// If the refused send had several datagrams, GSO stays off for good. The kernel refuses such a send if the network
-    /// device has no checksum offload, or if the datagrams exceed the path MTU.
+    /// If the send had only one datagram (`is_single`), GSO is off only until the next send of several. Some systems
+    /// refuse single datagrams while GSO is on.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

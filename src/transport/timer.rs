@@ -68,10 +68,9 @@ impl Drop for Running {
 }
 
 pub(crate) struct Timer {
-    /// All connections of the process share this lock, so it is the unfair `Mutex` of `std`: a running thread can
-    /// always take it when it is free. The `Mutex` of `parking_lot` is fair: it sometimes passes the lock directly to a
-    /// sleeping thread. On a busy host, that thread would hold the lock while it waits for a CPU, and block hundreds of
-    /// other threads.
+    /// This is the `Mutex` of `std`, because the one of `parking_lot` sometimes hands the lock to a sleeping thread. On
+    /// a busy host, that thread would hold the lock while it waits for a CPU, and block all connections of the process
+    /// that need the timer.
     state: Mutex<State>,
     wake: Condvar,
     began: Instant,

@@ -10,8 +10,8 @@
 //! reset token proves that the reset comes from that node. The node calculates the token from the connection id and a
 //! secret. This secret depends only on the node's private key, so it is the same after a restart.
 //!
-//! If the node restarts with a new private key, it calculates wrong tokens for its earlier connections. A peer cannot
-//! verify a reset with a wrong token, so it checks whether the node still answers.
+//! If the node restarts with a new private key, peers cannot verify its resets of earlier connections. A peer that gets
+//! an unverifiable reset checks whether the node still answers.
 
 use std::{net::SocketAddr, time::Duration};
 

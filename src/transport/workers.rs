@@ -59,8 +59,8 @@ struct Shared {
 }
 
 impl Workers {
-    /// Prepares `threads` shared worker threads, but does not start them. If `threads` is 0, prepares `IDLE_THREADS`
-    /// threads instead. A connection then moves to a thread of its own when an application uses it.
+    /// Prepares `threads` shared worker threads, but does not start them. 0 has a special meaning: `IDLE_THREADS`
+    /// threads serve the unused connections, and each connection that applications use gets a thread of its own.
     pub(super) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
         let member = |_| {
@@ -104,8 +104,8 @@ impl Workers {
         Ok(())
     }
 
-    /// Waits until the threads have ended, but at most [`END_PATIENCE`]. Returns the names of the threads that still
-    /// run. A thread ends a moment after its last connection.
+    /// Waits at most [`END_PATIENCE`] for the threads to end. Returns the names of the threads that still run. A thread
+    /// ends by itself soon after it has no connections left.
     pub(super) fn end(&mut self) -> Vec<String> {
         let deadline = Instant::now() + END_PATIENCE;
         let threads = self.members.iter_mut().filter_map(|it| it.thread.take());

@@ -35,8 +35,8 @@ use crate::names::{Fingerprint, NodeId};
 /// the previous or the next certificate.
 const MAX_PER_NODE: usize = 2;
 
-/// The maximum number of certificates in the table, which limits its use of memory. The certificates in a full table
-/// add up to 16 MiB if they have a typical size, and to 64 MiB if they have the largest allowed size.
+/// The maximum number of certificates in the table. A full table holds 16 MiB of typical certificates, or 64 MiB of the
+/// largest allowed ones.
 const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 
 /// A cache of parsed certificates. All nodes of this process share it, so only one of them has to check a certificate.
@@ -154,9 +154,9 @@ impl Certificates {
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps
     /// this node's own certificate.
     ///
-    /// Returns the new deny-list, which can be longer than `denied`. An ECDSA signature has two valid forms, so a
-    /// certificate can have two fingerprints (see `leaf::is_denied`). The table stores a certificate under only one of
-    /// them. If `denied` contains the other one, this function adds the stored one to the list.
+    /// Returns the new deny-list: `denied`, plus the fingerprints under which the table had stored the denied
+    /// certificates. Those fingerprints may be missing from `denied`, because a certificate with an ECDSA signature can
+    /// have two fingerprints (see `leaf::is_denied`).
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));
@@ -205,9 +205,8 @@ impl Certificates {
         if held.len() >= MAX_PER_NODE {
             let held = held.iter().filter_map(|key| self.by_fingerprint.get(key));
             let least = held.min_by_key(|(held, origin)| (*origin, held.not_before));
-            // If a certificate from a third node (`Claimed`) is newer, it replaces even one from a handshake
-            // (`Proven`). Otherwise, this node could get a renewed certificate only in a handshake with the
-            // certificate's owner.
+            // A newer certificate may replace a `Proven` one, even if the newer one is only `Claimed`. Otherwise, this
+            // node would need a handshake with the owner to get a renewed certificate.
             let is_newer = |(least, _): &&(Arc<Leaf>, _)| leaf.not_before > least.not_before;
             let least = least.filter(|least| origin > Origin::Claimed || is_newer(least));
             let Some(least) = least.map(|(least, _)| least.fingerprint) else {

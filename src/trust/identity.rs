@@ -309,8 +309,8 @@ impl Identity {
         verify(context, &self.0.authority, now)
     }
 
-    /// Returns all inputs of [`verify_chain`](Self::verify_chain) except the leaf certificate. The caller caches the
-    /// result of that check, and uses these inputs as part of the cache key.
+    /// Returns the certificates that [`verify_chain`](Self::verify_chain) can use as issuers. To cache a result of that
+    /// function, use this list together with the leaf certificate as the cache key.
     ///
     /// The list contains the intermediate certificates, an empty entry as a separator, and the certificates of the
     /// authority. Each certificate is in DER, followed by one byte that says whether it is valid at `now`.
@@ -418,7 +418,7 @@ fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime
     let rest: Vec<X509> = authority.iter().filter(is_no_namesake).cloned().collect();
     let is_valid =
         rest.len() < authority.len() && verify_chain(&rest, &chain[0], &chain[1..], now).is_ok();
-    // Clears BoringSSL's error queue. Otherwise, the TLS handshake would fail with the errors of the first try.
+    // Clears BoringSSL's error queue. Otherwise, old errors from `verify_cert` above would fail the TLS handshake.
     let _ = ErrorStack::get();
     is_valid
 }

@@ -120,8 +120,8 @@ impl Drop for GroupKey {
 pub struct Merged {
     /// True if the keyring has changed. The node must then send its keyring to the other nodes.
     pub changed: bool,
-    /// True if the keyring refused an offered key because the key's generation was too high. Each such offer
-    /// raises the highest accepted generation by one. So the same offer may succeed later.
+    /// True if the keyring refused an offered key because the key's generation was above the keyring's limit. Each
+    /// refused offer raises the limit by one, so the same offer may succeed later.
     pub ahead: bool,
 }
 
@@ -241,8 +241,8 @@ impl Keyring {
         };
         let floor = id(&wire.floor_id, "floor")?.map(|id| (wire.floor_generation, id));
         let send = id(&wire.send, "send key")?;
-        // All keys must be newer than the newest removed key (`floor`), so this check compares the oldest key
-        // with the floor. If there are no keys, the check also fails, because `None` is lower than any floor.
+        // A keyring with a floor (its newest removed key) must have at least one key, and even its oldest key must be
+        // newer than the floor.
         if floor.is_some() && keys.first().map(GroupKey::rank) <= floor {
             return Err("no key above the floor");
         }
@@ -288,9 +288,8 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Normally, an offered key above `limit` is refused, and `seen_generation` rises to `limit`. But the `limit` of
-        // an empty keyring is very high, so `seen_generation` would rise too far. So if the keyring was empty,
-        // `seen_generation` rises only to the highest generation that was accepted.
+        // If the keyring was empty, only accepted keys raise `seen_generation`. Otherwise, a peer could offer one key
+        // above `limit`, and `seen_generation` would jump to `limit`, which is very high for an empty keyring.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -315,8 +314,8 @@ impl Keyring {
         }
     }
 
-    /// Notes that a member has the keys `ids`, because it has offered a keyring with these keys. Adds them to the keys
-    /// that the member has confirmed, and does not replace those: an old offer may arrive after a newer confirmation.
+    /// Adds `ids` to the keys that a member has confirmed. `ids` are the keys in a keyring that the member has offered.
+    /// Earlier confirmations stay, because an old offer may arrive after a newer confirmation.
     pub fn confirm_also(&mut self, node: &NodeId, ids: &[KeyId]) {
         let known = self.confirmed_by(node).iter();
         let known = known.filter(|id| !ids.contains(id));
@@ -427,9 +426,9 @@ impl Keyring {
         }
     }
 
-    /// Selects another key for encryption if the keyring no longer contains the current one. After a merge,
-    /// `offered` is the key with which the peer encrypts gossip. If the keyring contains that key, this
-    /// function selects it. If not, this function selects the oldest key, which most members have.
+    /// Selects another key for encryption if the keyring no longer contains the current one. The first choice is
+    /// `offered`, the key that the peer uses, if the keyring contains it. The second choice is the oldest key, because
+    /// most members have that key.
     fn replace_lost_send_key(&mut self, offered: Option<KeyId>) {
         if self.send_key().is_none() {
             let offered = offered.filter(|id| self.get(*id).is_some());

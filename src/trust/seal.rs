@@ -60,9 +60,8 @@ const fn header_len(node_len: usize) -> usize {
     1 + 8 + 1 + node_len + 16 + 8
 }
 
-/// The size of the replay window. A receiver accepts this many of a sender's latest datagrams in any order. It refuses
-/// all older datagrams. Even the busiest node needs seconds to send a thousand datagrams. So the receiver accepts
-/// datagrams that arrive seconds late.
+/// The size of the replay window. A receiver accepts this many of a sender's latest datagrams in any order, and refuses
+/// all older ones. The size is enough, because even the busiest node needs seconds to send so many datagrams.
 const WINDOW: u64 = 1_024;
 
 /// The reason why this node cannot open a datagram.
@@ -203,9 +202,8 @@ impl Opener {
     /// Checks and decrypts a datagram, and returns its payload. `header` is the parsed header of the
     /// datagram.
     ///
-    /// `expected_boot` identifies the sender's current process. The caller finds this id in the sender's
-    /// verified record, and must refuse the datagram if there is no such record. So datagrams of strangers
-    /// need no decryption.
+    /// `expected_boot` is the boot id in the sender's verified record. If the caller has no record of the sender, the
+    /// caller must refuse the datagram instead of calling this function.
     ///
     /// # Errors
     ///

@@ -44,8 +44,8 @@ const MAX_REMEMBERED_PER_NODE: usize = 2;
 /// The maximum size of an ECDSA signature in DER, for a key on the curve P-256.
 const MAX_ECDSA_BYTES: usize = 72;
 
-/// The maximum number of records that wait for a certificate. Together, they take about 1 MiB. A node that joins a
-/// large cluster may exceed this limit. It drops the oldest waiting records, and gets them again in a sync.
+/// The maximum number of records that wait for a certificate. Together, they take about 1 MiB. If more arrive, this
+/// node drops the oldest ones, and gets them again in a later sync.
 const MAX_WAITING: usize = 1_024;
 
 /// The maximum number of records that wait for the same certificate. With a limit of one, a forged record could evict

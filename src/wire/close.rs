@@ -23,8 +23,8 @@ pub enum CloseCode {
     SelfDial,
     /// An error inside the node, for example a panic in one of its threads.
     Internal,
-    /// The closing node knows another process with the peer's identity. Usually, the peer has restarted, and
-    /// this connection belongs to its old process. Otherwise, two running processes share one identity.
+    /// The closing node has seen a second process with the peer's identity. Usually, the peer has restarted, and this
+    /// connection belongs to its old process. It can also mean that two running processes share one identity.
     Superseded,
     /// The peer's certificate is on the deny-list of the closing node.
     Denied,

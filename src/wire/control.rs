@@ -188,9 +188,9 @@ pub struct Known {
     /// member has in the view of the sender. The module `membership` computes the marks.
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
-    /// True if the sender only asks back. That is, the receiver asked for a sync first, and its request showed that the
-    /// sender lacks some records. The receiver answers this sync, but must not ask back in turn. Otherwise, two nodes
-    /// with different views would ask each other forever.
+    /// True if this is a counter-request: node A asked for a sync, B saw that A has records that B lacks, and now B
+    /// asks A. Node A answers, but must not send a counter-request of its own. Otherwise, the two nodes could ask each
+    /// other forever.
     #[prost(bool, tag = "2")]
     pub is_asked_back: bool,
 }
@@ -339,8 +339,8 @@ impl Hello {
     /// Returns true if the peer that sent this HELLO expects an extra byte at the end of a raw stream (a stream of
     /// plain application bytes). Both nodes then send such a byte together with the FIN, and the reader drops it.
     ///
-    /// quiche 0.30 considers a stream complete when all its bytes are acknowledged. So it can forget a stream while a
-    /// FIN without bytes is still unsent or lost. A FIN that travels with a byte is resent until that byte arrives.
+    /// The extra byte makes sure that the FIN arrives. quiche 0.30 can forget a stream once all its bytes are
+    /// acknowledged, so a FIN that is sent alone can get lost for good.
     pub fn marks_ends(&self) -> bool {
         self.protocol.1 >= 2
     }

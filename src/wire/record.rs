@@ -23,8 +23,8 @@ use crate::names::{BootId, ClusterName, NodeId, canonical};
 /// With this limit, a record always fits in one datagram of 1,200 bytes.
 pub const MAX_TAG_BYTES: usize = 512;
 
-/// The protobuf overhead of one of a node's tags, in bytes. A long key or value has a few more bytes of overhead.
-/// [`MAX_RECORD_BYTES`] leaves room for them.
+/// The number of bytes that protobuf adds to each key-value pair in a node's `tags`. For a long key or value, protobuf
+/// adds a few bytes more, but the record still fits into [`MAX_RECORD_BYTES`].
 const TAG_OVERHEAD_BYTES: usize = 6;
 
 /// The maximum size of an encoded record in bytes. Names, addresses and tags of the maximum length fit into

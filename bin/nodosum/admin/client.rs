@@ -22,9 +22,8 @@ use crate::{
     print::{Failure, cannot, clean},
 };
 
-/// The margin that the client adds to the command's time-out when it waits for a reply. When the time-out expires, the
-/// node sends an error, and the margin gives that error time to arrive. The same duration is the time limit for sending
-/// a request.
+/// How much longer than the command's time-out the client waits for a reply. The node reports a time-out with an error,
+/// which needs time to arrive. `PATIENCE` is also the time limit for sending a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.

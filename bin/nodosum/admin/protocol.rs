@@ -81,8 +81,8 @@ pub(crate) enum Command {
     Settings,
 }
 
-/// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, they must also be
-/// listed there.
+/// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, a node must also
+/// be in `nodes` to get the query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(crate) name: String,

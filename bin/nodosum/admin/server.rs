@@ -44,8 +44,8 @@ use crate::print::{Deadline, Failure, cannot, clock::uptime};
 /// people and scripts connect to the admin socket.
 const MAX_CLIENTS: usize = 64;
 
-/// If more than this number of clients are connected, the server refuses new clients of `nodosum events --follow`. Such
-/// clients can stay connected for days, and must leave some of the `MAX_CLIENTS` slots for short commands.
+/// The server refuses a new `nodosum events --follow` if more than this number of clients are connected. That command
+/// can run for days, so without this limit it could leave no room for short commands.
 const MAX_BESIDE_FOLLOWERS: usize = 48;
 
 /// How often the server checks whether its socket file exists. Other programs can delete the file.

@@ -180,9 +180,10 @@ pub(crate) fn bind(path: &Path) -> Result<Bound, Failure> {
     })
 }
 
-/// Returns the file mode for a socket in `dir`. The group may use the socket only if `dir` is the default directory and
-/// the group can read and enter it. nodosum itself creates that directory with the mode 0700, so an administrator must
-/// have given the group this access on purpose.
+/// Returns the file mode for a socket in `dir`. Normally, only the owner may use the socket.
+///
+/// The group may use the socket too if `dir` is the default directory and has the group permissions `r` and `x`.
+/// nodosum never sets these permissions, so an administrator has set them on purpose.
 fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
     let found = dir.filter(|dir| *dir == default_dir).map(fs::metadata);
     let is_for_group =

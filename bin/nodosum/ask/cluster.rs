@@ -134,8 +134,8 @@ fn rotate(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
     let rotated = call(admin, Command::RotateKey)?;
     loop {
         let view = call(admin, Command::Keys)?;
-        // Checks the newest key, which is the first in the list. Usually this command has created it. But if somebody
-        // else has rotated at the same time, it can be their key, and all members will then use that one.
+        // Waits for the newest key (the first in the list), even if this command did not create it. If two people
+        // rotate at the same time, all members will use the newer of the two keys.
         let newest = view.list("keys").first().ok_or_else(unexpected)?;
         if newest.holds("seals") && newest["confirmed"] == newest["members"] {
             let (key, confirmed) = (clean(newest.text("key")), confirmed(newest));

@@ -6,8 +6,8 @@
 //! collect the file `NAME`, it writes `NAME.error` with the reason instead. It then continues with the next file,
 //! because people need the tar file most when something fails.
 //!
-//! The file contains no secret keys and no messages of applications. The settings contain the paths of secret files,
-//! but not the content of these files.
+//! The tar file contains no secret keys and no messages of applications. It shows the paths of secret files, but not
+//! their content.
 
 use std::{
     fmt::{Display, Write as _},

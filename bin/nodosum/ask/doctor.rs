@@ -235,8 +235,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let mut of_node = node(&args.admin);
     let is_certificate = |found: &Finding| found.subject == CERTIFICATE;
     if tls_dir.is_some() {
-        // The certificate in `tls_dir` already has a finding. So the finding about the certificate of the running node
-        // is kept only if it reports a problem. The node can still be using an older certificate.
+        // The doctor has already reported on the certificate in `tls_dir`. The running node may still use an older
+        // certificate, so the doctor reports on that one too, but only if it has a problem.
         of_node.retain(|found| !is_certificate(found) || found.level != "ok");
     } else if !of_node.iter().any(is_certificate) {
         let told = "not looked at";
@@ -407,8 +407,8 @@ fn reach(subject: &str, addr: SocketAddr, patience: Duration) -> Finding {
                     (--bind, by default 7946), not the next one, where gossip goes";
         return fail(subject, format!("{addr} does not answer over UDP"), mend);
     };
-    // If a datagram is too large, the network drops it, and no answer arrives. So the doctor waits only for a few
-    // round-trip times, and not for the whole `patience`.
+    // The doctor waits only a few round-trip times for each larger size. Otherwise, a datagram that is too large for
+    // the path would cost the whole `patience`.
     let brief = (rtt * 8).max(Duration::from_millis(100)).min(patience);
     let mut larger = SIZES[1..].iter();
     let too_large = larger.position(|size| ask(&socket, *size, brief).is_none());
@@ -489,8 +489,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // An unreachable seed is normally a warning. It is a failure if the node has no connection at all, unless every
-    // seed is the node's own address. That exception is the normal case for the first node of a cluster.
+    // An unreachable seed is a failure if the node has no connection and has a seed other than itself. Otherwise, it is
+    // a warning. The first node of a cluster normally has only itself as a seed.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());
@@ -608,9 +608,8 @@ fn address(admin: &Admin) -> Result<Option<Finding>, Failure> {
     Ok(wrong.or_else(|| own.and_then(|[quic, _]| translated(quic))))
 }
 
-/// Checks `told`, the address that the node advertises. If this host does not have that address, a router or a
-/// container engine must forward its traffic to the node (NAT). In that case, the doctor sends a test datagram to the
-/// address. If no answer arrives, the doctor only warns, because some routers do not support NAT hairpinning.
+/// Warns if `told`, the address that the node advertises, is not an address of this host and does not answer a test
+/// datagram. This is only a warning: behind a router without NAT hairpinning, other hosts may still reach the address.
 fn translated(told: SocketAddr) -> Option<Finding> {
     let is_reached = is_here(told.ip())
         || socket_to(told).is_ok_and(|it| ask(&it, SIZES[0], CLOCK_PATIENCE).is_some());

@@ -116,9 +116,9 @@ fn evidence(out: &mut String, evidence: &Json) {
     }
 }
 
-/// Appends the history of the suspicion `case` to `out`, in chronological order. The history lists the accusations
-/// against the suspected member and the probes that the running node has sent to it. It also shows the state of the
-/// connection to the member when it was suspected and when it was declared dead.
+/// Appends the history of the suspicion `case` to `out`, in chronological order. The history lists the accusations and
+/// the running node's probes. It also shows the state of the connection at two moments: when the member became a
+/// suspect, and when the member was declared dead.
 fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     let confirmations = match case.number("confirmations_wanted") {
         0 => "so few need no confirmation",

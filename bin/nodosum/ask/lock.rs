@@ -44,9 +44,11 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
         let mut command = Command::new(&args.command[0]);
         let mut still = 0;
         let danger = |_| {
-            // This process is the guard: it runs the user's command, while its parent watches the lease. If the parent
-            // has died or is suspended, the guard kills the command. A suspension counts only if two checks in a row
-            // see it, because the guard can wake up just before its parent when a shell resumes the whole job.
+            // This process is the guard, which runs the user's command. The parent process watches the lease, so the
+            // guard kills the command if the parent is dead or suspended.
+            //
+            // The parent must be suspended in two checks in a row. When a shell resumes both processes, the guard can
+            // wake up first.
             still = if stands_still(parent) { still + 1 } else { 0 };
             let is_guarded = getppid() == Pid::from_raw(parent) && still < 2;
             (!is_guarded).then_some(Signal::KILL)

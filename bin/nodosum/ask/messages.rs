@@ -80,8 +80,7 @@ pub(super) fn exit_of(view: &Json, answered: &str, failed: &str) -> Exit {
     }
 }
 
-/// Returns the table row of one node. The column `OUTCOME` shows the text of `error`, or the word `ok` if there is no
-/// error.
+/// Returns the table row of one node. `error` is `None` if the command succeeded for that node.
 pub(super) fn outcome(node: &Json, error: Option<&str>) -> Json {
     let row = Json::object().with("node", node.clone());
     row.with("error", error)

@@ -107,9 +107,8 @@ fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
 /// Returns `conn` with two additional values: the bytes per second in each direction. The values are null if `before`
 /// does not contain this connection.
 ///
-/// The node samples the counters of a connection only from time to time. `up_seconds` is the age of the connection at
-/// the last sample, so its increase is the time between two samples. If there is no new sample, the previous rates are
-/// kept.
+/// The node samples the byte counters and `up_seconds` together, and only from time to time. If the node has taken no
+/// new sample since `before`, the rates stay the same.
 fn with_rates(conn: &Json, before: &[Json]) -> Json {
     let keys = ["peer", "addr", "side"];
     let is_same = |earlier: &&Json| keys.iter().all(|key| earlier[key] == conn[key]);
@@ -120,11 +119,10 @@ fn with_rates(conn: &Json, before: &[Json]) -> Json {
         .with("out_rate", rate("out_rate", "sent_bytes"))
 }
 
-/// Returns how much a counter has increased per second between the samples `before` and `now`. If no time has passed
-/// between them, returns the rate that is stored in `before`.
+/// Returns how much the counter `now[key]` has increased per second since the sample `before`.
 ///
-/// `rate`, `key` and `clock` are JSON keys in a sample. The stored rate is under `rate`, the counter is under `key`,
-/// and the time of the sample, in seconds, is under `clock`.
+/// `now[clock]` is the time of the sample, in seconds. If no time has passed, returns the previous result, which is
+/// stored in `before[rate]`.
 fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
     let before = before?;
     let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);
@@ -262,7 +260,7 @@ impl View {
 }
 
 /// Returns the peers that match the filter, in the selected order. In a large cluster, suspect and dead members come
-/// first. Far members that are alive have no connection, and appear only if the user has set a filter.
+/// first. Without a filter, a far member (connected only on demand) appears only if it is suspect or dead.
 fn rows<'a>(view: &View, now: &'a Look) -> Vec<&'a Json> {
     let filter = view.filter.as_ref();
     let is_far = |row: &Json| row.text("state") == FAR;

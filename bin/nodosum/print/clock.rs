@@ -24,8 +24,8 @@ pub(crate) fn until(then: SystemTime) -> Duration {
     then.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// Returns a function that formats an `Instant` as a date and time in UTC, such as `1970-01-01T00:02:00.000Z`. `dates`
-/// reads the wall clock only once, so the returned function always gives the same text for the same instant.
+/// Returns a function that formats an `Instant` as a date and time in UTC, such as `1970-01-01T00:02:00.000Z`. That
+/// function always gives the same text for the same instant, even if the wall clock changes between two calls.
 pub(crate) fn dates() -> impl Fn(Instant) -> String {
     let (now, today) = (Instant::now(), Timestamp::now());
     move |at| {

@@ -1,8 +1,8 @@
 //! Reads two lists that people keep in files of their own: the seeds and the deny-list. `#` starts a comment.
 //!
-//! A seed is the address of another node in the cluster. Each line contains one seed. [`upkeep`](crate::serve::upkeep)
-//! rereads the file every second and compares the seeds with the previous ones. So the node also notices new seeds when
-//! a symbolic link is switched to another file, which is how Kubernetes updates a ConfigMap.
+//! A seed is the address of another node in the cluster. The seeds file has one seed on each line.
+//! [`upkeep`](crate::serve::upkeep) rereads that file every second. So the node notices new seeds even if the path is a
+//! symbolic link that gets a new target, as with a Kubernetes ConfigMap.
 //!
 //! The deny-list contains certificates that this node refuses, for example because somebody has stolen them. Each line
 //! contains the SHA-256 fingerprint of one certificate. The node reads the deny-list when the node starts and when a

@@ -209,9 +209,8 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.in_force = parse(self.text());
-        // The temporary filter `other` can expire only when a log record arrives, because there is no timer for it. So
-        // records must keep arriving, even if `other` is `off`. For that, the `log` crate always passes on at least the
-        // levels of the configured filter `base`.
+        // Never sets the maximum level lower than the configured filter `base` needs. The logger notices that a
+        // temporary filter has expired only when it gets a record. With the level `off`, it would never get one.
         let base = parse(&self.base).filter();
         log::set_max_level(base.max(self.in_force.filter()));
     }

@@ -3,7 +3,7 @@
 //! The command starts with these steps, in this order:
 //!
 //! - Load the settings and the certificate.
-//! - Create the admin socket, which accepts commands such as `nodosum members`.
+//! - Create the admin socket, through which commands such as `nodosum members` will reach the node.
 //! - Register the built-in application `echo`.
 //! - Start the node.
 //! - Accept commands on the admin socket.
@@ -66,8 +66,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     keep_memory_private();
     check_combination(args)?;
     let identity = load_identity(args.tls_dir.as_deref())?;
-    // Invalid seeds in the seeds file are ignored here, and `Upkeep` logs them later. An invalid seed that is given
-    // directly in the settings still reaches the builder, and makes the start of the node fail.
+    // Skips invalid seeds from the seeds file; `Upkeep` logs them later. Only an invalid seed in the settings
+    // themselves keeps the node from starting.
     let (seeds, _) = seeds_of(args).map_err(Failure::configuration)?;
     let builder = configure(Node::builder(identity.clone()), args, &seeds)?;
     // Creates the admin socket before the node starts. The default path of the socket contains the name of the node. So

@@ -58,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Undoes the changes to some settings. For each key for which `is_kept` returns true, restores the row from
-    /// `before`, the old settings. Changes only `rows`, not `run`. Returns the keys whose change was undone.
+    /// Resets some settings to their old values in `before`. `is_kept` selects these settings by key. Changes only
+    /// `self.rows`, not `self.run`. Returns the keys of the settings that this call changed.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {
@@ -146,8 +146,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
 /// only command lines of `run` and `config show`.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // A path in `entry.values` went through a lossy conversion to UTF-8. If the path comes from an environment
-        // variable, `entry.origin` is the name of that variable, and this code reads the exact bytes from there.
+        // If a path comes from an environment variable, reads that variable again (`entry.origin` is its name). The
+        // copy in `entry.values` is damaged if the path is not valid UTF-8.
         Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
             Some(exact) => arg.default_value(exact),
             None => arg.default_values(entry.values.clone()),

@@ -73,9 +73,8 @@ impl Session {
             return Err((CloseCode::Denied, CloseReason::Local(CloseCode::Denied)));
         }
         match &self.expected {
-            // Also accepts this node's own name. Then either this node has connected to itself, or another
-            // process uses the same certificate. `check_hello` later finds out which case it is, and reports
-            // the error.
+            // Refuses an unexpected name. If the peer has this node's own name, the refusal is left to `check_hello`,
+            // which can tell whether this node has dialled itself.
             Some(expected) if *expected != node && node != own.node => Err(wrong(format!(
                 "certificate is for {node}, expected {expected}"
             ))),

@@ -5,10 +5,9 @@
 //! - An ICMP message says that the peer's port is closed, or a stateless reset says that the peer does not know the
 //!   connection.
 //!
-//! Each ping wakes threads on both nodes, so the nodes send few pings. A ping and its answer show each node that the
-//! other node is alive. So the two nodes alternate, and each node sends a ping after about two intervals
-//! ([`Config::ping_interval`](crate::transport::Config::ping_interval)). If nothing has arrived for about one interval,
-//! a node sends its ping earlier.
+//! The two nodes take turns to ping, because one ping and its answer show both that the other is alive. So each node
+//! pings about once in two intervals ([`Config::ping_interval`](crate::transport::Config::ping_interval)). A node pings
+//! sooner if the peer has been silent for about one interval.
 
 use std::{
     collections::BTreeMap,
@@ -67,9 +66,8 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// The values of two of quiche's counters, received packets and probe timeouts, from when `note_silence` last saw a
-    /// new packet. Each probe timeout since then has happened while the peer was silent. Once the reactor has been told
-    /// of the silence, the second value is `usize::MAX`, which prevents a second report.
+    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. The second value is
+    /// `usize::MAX` once this node has reported the silence.
     silence: (usize, usize),
 }
 
@@ -162,10 +160,8 @@ impl Session {
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // `own` and `quiet` are durations. The next ping is due when `own` has passed since this node's last ping. It
-        // is due earlier if the peer has been silent for the duration `quiet`. But at least `interval` must pass after
-        // the last ping. `own` and `quiet` differ between the two nodes, so that the nodes do not ping at the same
-        // moment. One ping is enough, because the ping and its answer show each node that the other node is alive.
+        // The next ping is due `own` after the last ping, or sooner once the peer has been silent for `quiet`. The two
+        // sides use different values, so that they do not ping at the same moment.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
@@ -273,8 +269,8 @@ impl Session {
     /// restarted with a new key.
     ///
     /// Anybody can forge both signs. So this node sends an ack-eliciting packet, and closes the connection for `reason`
-    /// only if nothing arrives within [`REFUSED_PATIENCE`]. It closes the connection at once if it has dialled and the
-    /// handshake is unfinished, or if the cluster considers the peer dead.
+    /// only if nothing arrives within [`REFUSED_PATIENCE`]. In two cases, the connection closes at once: this node is
+    /// still dialling the peer, or the cluster considers the peer dead.
     #[cold]
     pub(crate) fn note_refused(&mut self, now: Instant, reason: CloseReason) {
         if self.health.refused.is_some() {

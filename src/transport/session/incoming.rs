@@ -116,8 +116,7 @@ impl Incoming {
     /// Adds a thread that waits for new bytes of this stream. Returns an error if too many threads already
     /// wait.
     fn wait(&mut self) -> RawRead {
-        // Removes the threads that have stopped waiting. Such a thread has dropped its slot, so only this
-        // list still refers to the slot.
+        // Removes the threads that have stopped waiting. Each thread holds a clone of its `Arc` only while it waits.
         self.readers.retain(|other| Arc::strong_count(other) > 1);
         if self.readers.len() >= MAX_READERS {
             let why = "too many threads read this stream";
@@ -213,9 +212,8 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Applications do not use the connection yet. So this node reads only bidirectional streams: the control
-            // stream and the streams of syncs. The raw streams of applications are bidirectional too, but `open` makes
-            // them wait.
+            // Only the control stream and syncs may deliver data in this phase, and both are bidirectional. An
+            // application's bidirectional stream passes this check too, but `open` then makes it wait.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -460,15 +458,13 @@ impl Session {
                 return Ok(false);
             }
             if !self.may_open(kind) || !self.offer_raw(turn, id, &preamble.app) {
-                // The peer may also wait for bytes from this node. So this node ends its own direction of the
-                // stream, too.
+                // Refuses the stream in both directions, because the peer may be waiting for bytes from this node.
                 self.reset_half(id);
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // This stream carries one large request or reply. Even a peer that obeys the limit of `may_open` can seem
-            // to exceed it, because a new stream may arrive before the end of an earlier one. So a stream above the
-            // limit waits, and is not an error.
+            // If too many streams with a large request or reply are open, this stream waits. The peer may have done
+            // nothing wrong: a new stream can arrive before the end of an old one.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -481,8 +477,8 @@ impl Session {
     /// Returns true if the peer may open another stream of this kind. Refused streams do not count, because
     /// they need no memory.
     ///
-    /// For messages, requests and replies, the limit is twice `MAX_APP_STREAMS`, the number that the peer may use at a
-    /// time. The margin is needed because a new stream may arrive before the end of an old one.
+    /// The peer may use `MAX_APP_STREAMS` streams in total for messages, requests and replies. This node tolerates
+    /// twice as many, because a new stream can arrive before the end of an old one.
     fn may_open(&self, kind: StreamKind) -> bool {
         use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
         let (same, max): (&[StreamKind], _) = match kind {
@@ -657,9 +653,8 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
-            // `Drained` says that the peer has finished its work on this connection. The frame counts only if this node
-            // has already finished its own work. Otherwise, the peer may have sent the frame before it knew of this
-            // node's last streams.
+            // `Drained` says that the peer has finished its work on this connection. This node ignores the frame while
+            // it still has work here itself, because the peer may not have seen this node's newest streams yet.
             (_, Some(Control::Drained(_))) => self.peer_drained = self.drained,
             // The reactor handles all other frames.
             (_, Some(frame)) => self.notices.push_back(Notice::Control(frame)),

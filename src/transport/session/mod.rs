@@ -168,9 +168,8 @@ pub(super) struct Session {
     /// The first frame of the peer (HELLO), if the peer has opened the connection. Kept until the handshake
     /// is complete.
     greeted: Option<Hello>,
-    /// The deadline of the handshake, or in the phase `Draining` the deadline for the remaining work. `None` in the
-    /// phases between. Also `None` while applications' streams of plain bytes (*raw* streams) keep a draining
-    /// connection open, because those streams have no time limit.
+    /// The time by which the handshake or the phase `Draining` must end. `None` in the phases between the two. Also
+    /// `None` while an application's byte stream keeps a draining connection open.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
@@ -181,16 +180,16 @@ pub(super) struct Session {
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The ids of streams that the peer has opened, and on which it wants no data from this node. The peer says so with
-    /// the frame `Refused`. An id is kept here if that frame has overtaken the first bytes of the stream.
+    /// The streams for which the peer's frame `Refused` has arrived before the stream itself. The frame says that the
+    /// peer wants no data from this node on that stream.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
     told_apps: u64,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
-    /// The number of bytes that applications have read from their streams since `write` last let QUIC build outgoing
-    /// packets. Reading frees room in the flow-control window, and the peer may not know of this room yet.
+    /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
+    /// room in the flow-control window, and the peer learns of that room only from a packet.
     read_bytes: u64,
     /// Why this node refuses the peer's certificate. The connection closes a little later, because the peer
     /// first needs the last packets of the handshake.
@@ -202,8 +201,8 @@ pub(super) struct Session {
     /// True if the peer has said with the frame `Drained` that its work is finished too. The frame counts only if
     /// `drained` was already true. Otherwise, the peer may have sent it before it knew of this node's last streams.
     peer_drained: bool,
-    /// A key may encrypt only a limited number of packets (the AEAD confidentiality limit). When [`wear_of`] reaches
-    /// this number of packets, this node checks whether it needs a new connection with new keys.
+    /// When [`wear_of`] reaches this value, this node checks whether it needs a new connection with new keys. The
+    /// reason is that a key may encrypt only a limited number of packets (the AEAD confidentiality limit).
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -305,9 +304,8 @@ impl Session {
         if !is_reset {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
-            // The datagram looks like a stateless reset, but QUIC has not accepted its token. It may be forged. But a
-            // real peer also sends a wrong token if it has restarted with a new private key, or if this node's address
-            // has changed (NAT rebinding). So `note_refused` treats the datagram as a hint that the connection is gone.
+            // The datagram looks like a stateless reset with a wrong token. That is only a hint that the connection is
+            // gone. The datagram may be forged, or it may come from a peer that has restarted with a new private key.
             self.note_refused(now, CloseReason::Reset);
         }
     }
@@ -353,10 +351,8 @@ impl Session {
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
                 self.deadline = Some(turn.now + self.config.drain_timeout);
                 self.enter(Phase::Draining);
-                // Applications can send on the connection that replaces this one only after this one has sent its
-                // remaining data or has closed. So this node must notice quickly if the peer is gone, and pings more
-                // often in the phase `Draining`. `begin_anew` restarts the ping interval and the count of unanswered
-                // pings.
+                // Restarts the health pings, which are more frequent while draining. Messages for the new connection
+                // wait for this old one, so this node must notice quickly if the peer is gone.
                 self.health.begin_anew(turn.now);
             }
             Command::Use | Command::Drain => {}
@@ -374,9 +370,9 @@ impl Session {
                     // answer has none, so `expect` notes the kind in advance.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Too many syncs are unfinished, so this sync fails immediately. Without a notice, the reactor
-                    // would wait for its end. The sync has no stream, so the notice contains an invented id. The lowest
-                    // bit of the id marks this node as the opener, as in a real stream id.
+                    // Too many syncs are unfinished, so the new sync fails. The notice tells the reactor not to wait
+                    // for it. No stream was opened, so the stream id is made up. As in a real id, the lowest bit says
+                    // which side started the sync.
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
                         is_whole: false,
@@ -474,8 +470,7 @@ impl Session {
         }
     }
 
-    /// Does the work of QUIC's timer if it has expired at `now`. QUIC does not get `now`, because it reads the clock
-    /// itself.
+    /// Handles QUIC's timeout if it is due.
     pub(super) fn on_quic_time(&mut self, now: Instant) {
         if self.quic.timeout_instant().is_none_or(|at| now < at) {
             return;
@@ -520,9 +515,8 @@ impl Session {
             self.outbox.push_control(Control::Drained(true));
             self.outbox.has_changed = true;
         }
-        // The peer's application may still read a stream of plain bytes (a raw stream) that this node has finished. So
-        // if the connection has had raw streams, this node waits without a time limit for the frame `Drained`, with
-        // which the peer says that its work is finished too.
+        // If the connection has ever had a raw stream (plain bytes), this node waits for the peer's frame `Drained`
+        // without a time limit. The peer's application may still be reading that stream.
         let may_stay = is_settled && self.outbox.had_raws;
         if has_raws || may_stay {
             self.deadline = None;
@@ -540,7 +534,7 @@ impl Session {
     }
 
     /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts
-    /// until both nodes have ended their directions.
+    /// until it has ended in both directions.
     fn has_raws(&self) -> bool {
         let mut streams = self.incoming();
         streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
@@ -549,10 +543,8 @@ impl Session {
     /// Enforces the limit `max_packets` for a key that has encrypted `wear` packets so far. At the limit, closes this
     /// connection. Long before that, asks the reactor for a new connection, which has new keys.
     ///
-    /// When it asks depends on raw streams (applications' streams of plain bytes). If there are none, it asks as soon
-    /// as `wear` reaches `worn_at`, so that the next raw stream starts with fresh keys. Otherwise, it waits until half
-    /// of the limit. Raw streams keep a replaced connection open, so asking sooner would leave many old connections to
-    /// one peer.
+    /// Normally, the function asks as soon as `wear` reaches `worn_at`. While applications have byte streams open, it
+    /// waits until half of the limit. Otherwise, old connections would pile up, because these streams keep them open.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -587,10 +579,9 @@ impl Session {
 
     #[cold]
     fn close_quic(&mut self, code: CloseCode) {
-        // If the peer has not answered the handshake yet, retransmissions of handshake packets may be pending. After
-        // `close`, quiche 0.30 would produce them endlessly, and this thread would hang. So this loop first takes these
-        // packets from quiche and drops them. If it drops another packet too, nothing is lost, because QUIC sends no
-        // data after `close` anyway.
+        // Drops the handshake packets that wait for retransmission. Otherwise, quiche 0.30 would produce them endlessly
+        // after `close`, and this thread would hang. The loop may also drop one other packet. That is harmless, because
+        // QUIC sends no data after `close` anyway.
         let mut dropped = vec![0; self.quic.max_send_udp_payload_size()];
         for _ in 0..HANDSHAKE_PROBES {
             let is_handshake = self.quic.send(&mut dropped).is_ok() && dropped[0] & 0x80 != 0;
@@ -661,8 +652,7 @@ impl Session {
             CloseReason::Reset
         };
         match reason {
-            // The peer wanted to reach another node, but has reached this one. So the peer has refused the
-            // name in this node's certificate.
+            // The peer has refused this node's certificate because it wanted to reach a node with another name.
             CloseReason::Tls { by_peer: true, .. } if self.is_mistaken(own) => {
                 CloseReason::Peer(CloseCode::Identity)
             }
@@ -709,10 +699,9 @@ impl Session {
     }
 }
 
-/// Returns how many packets a connection's key has encrypted, counted as for [`Config::max_packets`]. Each direction
-/// has its own key, and the result is for the key that has encrypted more. The peer's key counts too, because the peer
-/// may be unable to dial a new connection itself. Forged packets do not count, because quiche's statistics leave them
-/// out.
+/// Returns how much the keys have been used: the packets sent or the packets received, whichever is more. The unit is
+/// that of [`Config::max_packets`]. Received packets use up the peer's key. This node watches that key too, because the
+/// peer may be unable to dial a new connection. Forged packets do not count.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
     // each packet.

@@ -67,8 +67,8 @@ pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 /// The maximum number of *refusals* that this node remembers for a connection. A refusal means that the peer has
 /// rejected an application's stream of messages, because the peer does not have that application.
 ///
-/// If there are more refusals, this node forgets the oldest one. That refusal probably concerns an application that
-/// this node no longer has, because a node has at most [`MAX_APPS`] applications at a time, far fewer than this limit.
+/// Beyond this limit, this node forgets the oldest refusal. The limit is far above [`MAX_APPS`], so the oldest refusal
+/// is probably for an application that this node has removed.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
 /// A request or reply with more bytes than this does not fit into one frame. Such a unit is *large*, and can get its
@@ -82,20 +82,18 @@ const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 /// peer could need too much memory for incomplete requests. Large replies have the same limits on number and size.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
-/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. Such a frame tells the
-/// peer that a caller no longer waits for a reply. Leaving the frame out is harmless, because it only saves the peer
-/// some work.
+/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. These frames are
+/// optional: they only save the peer some work, by telling it that a caller no longer waits for a reply.
 pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 
 /// The id of the control stream, which carries the protocol between the nodes. This is always the first stream of the
 /// node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
-/// All streams have the same priority in QUIC, so QUIC serves them round robin.
+/// The QUIC priority of every stream. The outbox prefers urgent streams by itself, with `urgency`.
 ///
-/// With different priorities, quiche 0.30 can stall. Sometimes a stream's data is declared lost, but is acknowledged
-/// later (a spurious loss). That stream stays in quiche's send queue with nothing to send. Until it has new data, it
-/// would block all streams with a lower priority.
+/// With different QUIC priorities, quiche 0.30 can stall. If data is declared lost but is then acknowledged, its stream
+/// stays in quiche's send queue with nothing to send. That stream blocks all lower priorities until it gets new data.
 const PRIORITY: u8 = 127;
 
 /// Returns the urgency of a stream. A lower number is more urgent: the outbox gives QUIC that stream's data first.
@@ -104,7 +102,7 @@ fn urgency(kind: StreamKind) -> u8 {
         StreamKind::Control => 0,
         StreamKind::Requests | StreamKind::Replies => 64,
         StreamKind::Sync => 96,
-        // These streams are served round robin. So a large unit on one of them does not hold up the others.
+        // Streams with the same urgency take turns. So a large request or reply does not hold up messages.
         StreamKind::Messages | StreamKind::LargeRequest | StreamKind::LargeReply => 127,
         StreamKind::Raw => 192,
     }
@@ -234,8 +232,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // If `make_place` finds no idle stream to end, the new stream exceeds `MAX_APP_STREAMS`. That happens only
-            // while applications that are no longer registered still have busy streams.
+            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. The limit is enough for all registered
+            // applications, but a removed application can still have busy streams.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -243,11 +241,8 @@ impl Outbox {
         stream.or_insert_with(|| SendStream::open(kind, app))
     }
 
-    /// Makes sure that one more application stream fits within `MAX_APP_STREAMS`. Returns `false` if the limit is
-    /// reached and all streams are busy.
-    ///
-    /// At the maximum number of streams, this function ends the oldest idle stream. So the streams of removed
-    /// applications do not stay until the connection ends.
+    /// Makes room for one more application stream. If there are already `MAX_APP_STREAMS`, ends the oldest idle one.
+    /// Returns `false` if there is no room and no stream is idle.
     #[cold]
     fn make_place(&mut self) -> bool {
         use StreamKind::{Messages, Replies, Requests};
@@ -279,8 +274,8 @@ impl Outbox {
         Some(untold)
     }
 
-    /// Returns the number of refused messages that `app` has not been told about, or `None` if there is no refusal. The
-    /// caller must tell `app`, because the next call does not count these messages again.
+    /// Returns how many refused messages the caller must now report to `app`. The next call does not count them again.
+    /// Returns `None` if the peer has not refused the message stream of `app`.
     #[cold]
     pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let (_, stream) = self.refused(app)?;
@@ -347,8 +342,8 @@ impl Outbox {
         }
     }
 
-    /// Notes that the peer wants no more data on a stream. The next write to the stream then returns an
-    /// error. If nobody writes to the stream any more, removes the stream.
+    /// Notes that the peer wants no more data on a stream. Removes the stream if this node has nothing more to add.
+    /// Otherwise, the next write returns an error.
     #[cold]
     fn stop(&mut self, id: u64, code: u64) {
         let Some(stream) = self.streams.get_mut(&id) else {
@@ -431,9 +426,8 @@ impl Outbox {
     #[cold]
     pub(crate) fn may_wait_for_room(&mut self, app: &Arc<str>, now: Instant) -> bool {
         let stream = self.app(StreamKind::Replies, app);
-        // If this stream's queue is within its limit, the peer still accepts replies. The reply then has no room only
-        // because other streams have used up the memory limit of the process. In this case, `STUCK_AFTER` does not
-        // apply.
+        // `STUCK_AFTER` applies only if this stream's own queue is full. If the reply waits only because the process is
+        // at its memory limit, the peer is not to blame.
         stream.queued_bytes <= MAX_QUEUED_BYTES
             || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
     }
@@ -441,8 +435,8 @@ impl Outbox {
     /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
     /// handler for `app`.
     ///
-    /// Even at the memory limit of the process, `NoHandler` replies may fill up to a sixteenth of the stream's queue.
-    /// Other peers may have used up the memory, and this peer should still get its answer.
+    /// When the process is at its memory limit, these replies get a sixteenth of the usual room, rather than none. So
+    /// this peer still gets its answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -621,12 +615,9 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns true if this node has finished its direction of a raw stream, but the peer has not yet acknowledged all
-    /// data. This node ends the stream with an extra byte. QUIC holds that byte until the peer has acknowledged all
-    /// data, and `ending` shows whether QUIC still holds it.
+    /// Returns true if this node has finished writing to a raw stream, but the peer has not yet acknowledged all data.
     ///
-    /// A peer with protocol version 1 gets no extra byte. With that peer, the result becomes false as soon as QUIC has
-    /// taken all data of the stream.
+    /// If the peer has protocol version 1, the result becomes false earlier: as soon as QUIC has taken all data.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -880,9 +871,9 @@ impl Outbox {
 /// Describes the data that [`Outbox::write`] has given to QUIC.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Written {
-    /// The number of bytes that QUIC has taken, and the number of pieces (datagrams or chunks of stream data) in which
-    /// it took them.
+    /// The number of bytes that QUIC has taken.
     pub(crate) bytes: usize,
+    /// The number of datagrams and chunks of stream data that QUIC has taken.
     pub(crate) pieces: usize,
     /// True if some of the data came from an application.
     pub(crate) has_spoken: bool,

@@ -35,14 +35,14 @@ const AFTER_MUCH: Duration = Duration::from_millis(100);
 /// frame is waiting for the next packet.
 const ROOM_FOR_A_FRAME: usize = 64;
 
-/// An acknowledgement takes fewer bytes of a packet than this, unless many packets were lost.
+/// An upper bound for the size of an ACK frame, unless many packets were lost.
 const ACK_BYTES: usize = 40;
 
 /// The minimum number of bytes that a packet adds to the data of a stream: the first byte, the connection id, the
 /// packet number, the AEAD tag and the header of the frame.
 const MIN_OVERHEAD: usize = 1 + ID_BYTES + 1 + 16 + 4;
 
-/// A connection can count as idle only after this node has sent no application data on it for this time.
+/// How long this node must go without sending application data before a connection can count as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
 /// A send that follows the previous one within this time is part of a *burst*: more data will probably follow. The
@@ -63,7 +63,7 @@ pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
     pub(crate) must_send: bool,
-    /// True if datagrams have arrived since the last write, so that the peer may expect an acknowledgement.
+    /// True if datagrams have arrived since the last call of `write`. The peer may then expect an acknowledgement.
     pub(super) has_received: bool,
     /// When this node began to delay an acknowledgement. `None` if no acknowledgement is delayed.
     ack_owed_at: Option<Instant>,
@@ -77,18 +77,15 @@ pub(crate) struct Pace {
     talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// An upper bound for the number of streams that are in quiche's send queue with nothing to send. Each such stream
-    /// can make one call of quiche's `send` return no packet, although other streams have data. A stream gets into this
-    /// state after a spurious loss: its data is declared lost, but then acknowledged. So the bound is 0 until the first
-    /// loss or retransmission, and the number of all streams afterwards.
+    /// How many times `fill` retries if quiche's `send` returns no packet: once per stream, but only if QUIC has ever
+    /// lost or retransmitted a packet. A spurious loss can leave empty streams in quiche's send queue. Each of them can
+    /// make one `send` return no packet, although other streams have data.
     idle_streams: usize,
-    /// Set if `write` has just given QUIC a single piece of data, and QUIC has nothing else to send. The value is the
-    /// size of the piece. When a packet is large enough to contain the piece, `fill` knows that no packet follows, and
-    /// saves a call of quiche's `send`.
+    /// The size of QUIC's unsent data, if that data is just one datagram or one chunk of a stream. `fill` compares
+    /// this size with the size of a packet to tell whether QUIC has sent everything.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. After a loss, ACK frames can be long enough to make a packet large
-    /// by themselves. The size of a packet then no longer proves that it contains the piece of data that `lone_bytes`
-    /// describes.
+    /// True if QUIC has ever declared a packet lost. From then on, `lone_bytes` stays `None`. Otherwise, `fill` could
+    /// mistake a long ACK-only packet for the packet with the data, because `fill` only compares sizes.
     has_lost: bool,
 }
 
@@ -208,10 +205,10 @@ impl Session {
         {
             self.close_quic(code);
         }
-        // Path MTU discovery starts only when this node sends application data, because an unused connection does not
-        // need it. Until then, QUIC gets buffers of only the minimum datagram size, in which it cannot build MTU
-        // probes. While the discovery runs, `size` is `None`. Datagrams then have different sizes, so each needs its
-        // own system call.
+        // An unused connection needs no path MTU discovery. So until this node sends application data, QUIC gets
+        // buffers that are too small for MTU probes.
+        //
+        // During the discovery, `size` is `None`: datagrams differ in size, so each needs its own system call.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -228,9 +225,8 @@ impl Session {
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // `lone_bytes` is set if QUIC had just one piece of data to send. If the packet is large enough to contain that
-        // piece and still has room, QUIC has nothing more to send. Knowing this saves a call of `send`, which costs
-        // about a twentieth of the time of a request.
+        // Saves a call of `send` by recognising the last packet. `lone_bytes`, if set, is the size of all data that
+        // QUIC had to send. A packet that is large enough for this data and still has room must be the last one.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max

@@ -24,9 +24,10 @@ use crate::{
 /// accepts a message that is larger than the limit. Otherwise, such a message could never be sent.
 pub(crate) const MAX_QUEUED_BYTES: usize = 1 << 20;
 
-/// The maximum number of bytes of replies that may wait on one stream. This node stops reading the peer's requests as
-/// soon as more than [`MAX_QUEUED_BYTES`] of replies wait. `MAX_AT_ONCE_BYTES` is higher than that, because the
-/// requests that this node has already read still need room for their replies.
+/// The hard limit for the bytes of replies that wait on one stream.
+///
+/// This node already stops reading new requests at the lower limit [`MAX_QUEUED_BYTES`]. The room between the two
+/// limits is for the replies to requests that it has read before.
 const MAX_AT_ONCE_BYTES: usize = 16 << 20;
 
 /// Pieces of data with up to `MAX_SMALL_BYTES` are copied into a common buffer of about `MAX_TAIL_BYTES`.
@@ -185,9 +186,8 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // If at most `little` bytes are queued, the stream counts as empty and accepts data of any size. For replies,
-        // `little` is the normal limit of a stream. For other streams, it is the maximum size of a preamble, because a
-        // new stream begins with its preamble in the queue.
+        // A stream with at most `little` queued bytes counts as empty, and takes data of any size. The allowance is
+        // needed because even a new stream has its header in the queue.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),

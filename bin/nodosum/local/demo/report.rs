@@ -13,8 +13,7 @@ use crate::{
 /// The number of steps in the demo. Each heading contains this number, for example `2/7`.
 const STEPS: usize = 7;
 
-/// The JSON keys of the durations that the final summary shows. Each step stores the duration that it has measured
-/// under one of these keys.
+/// The JSON keys of the measured durations that the final summary shows.
 const SECONDS: [&str; 4] = [
     "ready_seconds",
     "formation_seconds",
