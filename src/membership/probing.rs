@@ -51,6 +51,7 @@ use crate::{names::NodeId, observe::rows::MemberStatus};
 use super::{
     Action, Body, ProbeReport, Swim,
     member::{Belief, Member},
+    suspicion::Suspicion,
     timer::Timer,
 };
 
@@ -396,14 +397,12 @@ impl Swim {
         };
         let incarnation = member.incarnation();
         let seq = self.probes.next_seq();
-        let interval = self.config.probe_interval;
-        let longest = match self.is_probed_by_all(&target) {
-            // This node does not wait longer here, even if it seems unhealthy. Another member has already accused the
-            // target, so the problem is not at this node.
-            true => interval + self.slack(),
-            false => self.scaled(interval),
+        let longest = match self.probed_by_all(&target) {
+            // Another member has already accused the target, so this node's own health does not matter. The probe
+            // lasts as long as the shortest suspicion.
+            Some(suspicion) => suspicion.waits.floor,
+            None => self.scaled(self.config.probe_interval),
         };
-        let end = now + longest;
         let probe = Probe {
             target: target.clone(),
             incarnation,
@@ -417,7 +416,7 @@ impl Swim {
         self.probes.by_target.insert(target.clone(), seq);
         let timeout = now + self.config.probe_timeout + self.slack();
         self.timers.set(Timer::ProbeDirect(seq), timeout);
-        self.timers.set(Timer::ProbeEnd(seq), end);
+        self.timers.set(Timer::ProbeEnd(seq), now + longest);
         self.ping(seq, target);
     }
 
@@ -434,7 +433,7 @@ impl Swim {
         // target themselves. The exception is a cluster with too few members to confirm a suspicion.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
-        let wanted = if (is_refused && others_confirm) || self.is_probed_by_all(&target) {
+        let wanted = if (is_refused && others_confirm) || self.probed_by_all(&target).is_some() {
             0
         } else {
             self.config.indirect_probes
@@ -453,12 +452,12 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns true if the cluster is large and another member began the suspicion of `node`. All members may then
-    /// probe `node`, so this node asks no helpers. If each member asked helpers, one suspect would cost thousands of
+    /// Returns the suspicion of `node` if the cluster is large and another member began it. All members may then probe
+    /// `node`, so this node asks no helpers. If each member asked helpers, one suspect would cost thousands of
     /// datagrams. The accuser has already asked some helpers.
-    fn is_probed_by_all(&self, node: &NodeId) -> bool {
-        let suspicion = self.members.get(node).and_then(Member::suspicion);
-        self.is_large() && suspicion.is_some_and(|suspicion| suspicion.accuser != self.id)
+    fn probed_by_all(&self, node: &NodeId) -> Option<&Suspicion> {
+        let suspicion = self.members.get(node)?.suspicion();
+        suspicion.filter(|suspicion| self.is_large() && suspicion.accuser != self.id)
     }
 
     fn end_probe(&mut self, seq: u32) -> Option<Probe> {
@@ -593,7 +592,7 @@ impl Swim {
         // - The target was already dead, so no answer was expected.
         // - This node asked no helpers and will retry the probe. A worse score would only make the retry take longer.
         // - This node asked no helpers, the cluster is large, and another member has already accused the target.
-        let is_sign = asked > 0 || !(is_tried_again || self.is_probed_by_all(&probe.target));
+        let is_sign = asked > 0 || !is_tried_again && self.probed_by_all(&probe.target).is_none();
         if is_sign && self.members.get(&probe.target).is_none_or(Member::is_live) {
             let silent = u32::try_from(silent).unwrap_or(u32::MAX);
             self.worsen_health(silent);

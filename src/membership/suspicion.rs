@@ -60,7 +60,7 @@ pub(super) struct Suspicion {
     /// to be alive, this node then does not blame the accuser for a false alarm.
     pub(super) is_hearsay: bool,
     start: Instant,
-    waits: Waits,
+    pub(super) waits: Waits,
     /// The members that have confirmed the suspicion, at most `waits.wanted`.
     confirmers: BTreeSet<NodeId>,
     /// True if another member has declared the accused member dead.

@@ -2040,3 +2040,28 @@ fn a_busy_node_of_a_large_cluster_slows_down_only_the_late_repeats_of_a_verdict(
     let pauses = [rounds[1] - rounds[0], rounds[2] - rounds[1]];
     assert_eq!(pauses, [200, 400].map(Duration::from_millis));
 }
+
+#[test]
+fn a_short_pause_delays_a_verdict_in_a_large_cluster_by_one_more_probe() {
+    let config = Config {
+        max_connections: 3,
+        ..Config::lan()
+    };
+    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
+    bench.core.timers.cancel(&Timer::Probe);
+    let verdict = Statement::Dead(Accusation {
+        node: id("a"),
+        incarnation: 1,
+        accuser: id("b"),
+    });
+    bench.tell("b", Body::Gossip, vec![verdict]);
+    bench.tick_until(|body| matches!(body, Body::Ping { .. }));
+    bench.now += Duration::from_millis(900);
+    bench.core.handle_timeout(bench.now);
+    assert_eq!(bench.core.counters().probes_abandoned, 1);
+    let resumed = bench.now;
+    while bench.core.counters().deaths == 0 {
+        bench.tick();
+    }
+    assert_eq!(bench.now - resumed, Duration::from_millis(1_200));
+}
