@@ -815,8 +815,7 @@ impl Swim {
         log::debug!(target: "swim", late:? = late; "this process stood still");
         for target in self.abandon_probes() {
             // `on_check` soon decides whether to probe the target again. It does so for a suspect, for example.
-            let soon = now + self.config.gossip_interval;
-            self.timers.set(Timer::Check(target), soon);
+            self.check_by(now + self.config.gossip_interval, &target);
         }
         let is_concerned = |m: &&Member| m.is_refused() || m.suspicion().is_some();
         let concerned = self.members.iter().filter(is_concerned);

@@ -126,8 +126,7 @@ impl Probes {
     }
 
     pub(super) fn count(&self, purpose: Purpose) -> usize {
-        let probes = self.own.values();
-        probes.filter(|probe| probe.purpose == purpose).count()
+        self.own.values().filter(|it| it.purpose == purpose).count()
     }
 
     /// Returns whether `node` is the target of the running probe `seq`.
@@ -302,11 +301,8 @@ impl Swim {
         // Each suspect may need a check, but only `MAX_CHECKS` checks run at a time. So the checks run in batches, and
         // this check waits for at most one probe interval per batch.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
-        let (soonest, latest) = (
-            self.config.probe_timeout,
-            self.config.probe_interval * batches as u32,
-        );
-        let again = now + self.rng.between(soonest, latest);
+        let latest = self.config.probe_interval * batches as u32;
+        let again = now + self.rng.between(self.config.probe_timeout, latest);
         self.timers.set(Timer::Check(node.clone()), again);
         false
     }
@@ -433,11 +429,8 @@ impl Swim {
         // target themselves. The exception is a cluster with too few members to confirm a suspicion.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
-        let wanted = if (is_refused && others_confirm) || self.probed_by_all(&target).is_some() {
-            0
-        } else {
-            self.config.indirect_probes
-        };
+        let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();
+        let wanted = self.config.indirect_probes * usize::from(!others_probe);
         let helpers = self.members.choose(wanted, &mut self.rng, |member| {
             *member.node() != target && member.is_alive()
         });
@@ -594,8 +587,7 @@ impl Swim {
         // - This node asked no helpers, the cluster is large, and another member has already accused the target.
         let is_sign = asked > 0 || !is_tried_again && self.probed_by_all(&probe.target).is_none();
         if is_sign && self.members.get(&probe.target).is_none_or(Member::is_live) {
-            let silent = u32::try_from(silent).unwrap_or(u32::MAX);
-            self.worsen_health(silent);
+            self.worsen_health(u32::try_from(silent).unwrap_or(u32::MAX));
         }
     }
 

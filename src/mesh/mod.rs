@@ -554,8 +554,8 @@ impl Mesh {
     /// of living members, and when this node is short of processor time. It is never shorter than
     /// `least` or longer than `most`.
     pub fn ping_interval(&self, least: Duration, most: Duration) -> Duration {
-        // Counts at most four members for each connection. A node with few connections must ping more often, because
-        // its peers have few connections too, and only pings reveal their crash quickly.
+        // Counts at most four members for each connection, so a node with few connections gets a short interval. Only
+        // its few peers can notice its crash, and they adopt this interval.
         let members = u32::try_from(self.living.min(4 * self.up)).unwrap_or(u32::MAX);
         let wanted = PING_SHARE.saturating_mul(members).max(least);
         self.strain.longer(wanted).min(most)

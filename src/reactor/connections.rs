@@ -17,7 +17,7 @@ use crate::{
     trust,
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Pong},
+        control::Control,
     },
 };
 
@@ -68,10 +68,7 @@ impl Reactor {
             Notice::Answered { at } => self.cluster.handle_answered(now, connection, at),
             Notice::Doubted(doubt) => self.cluster.handle_doubted(now, connection, doubt),
             Notice::Worn => self.cluster.mesh.replace(now, connection),
-            Notice::Pinged { id } => {
-                let reactor_age_ms = 0;
-                self.tell(connection, vec![Control::Pong(Pong { id, reactor_age_ms })]);
-            }
+            Notice::Pinged(pong) => self.tell(connection, vec![Control::Pong(pong)]),
             Notice::Control(frame) => self.handle_control(now, connection, frame),
             Notice::Sync { .. } | Notice::SyncEnd { .. }
                 if self.overloading.contains(&connection) => {}

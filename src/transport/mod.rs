@@ -87,7 +87,7 @@ use crate::{
     trust::DenyList,
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, SyncFrame},
+        control::{Control, Pong, SyncFrame},
     },
 };
 
@@ -111,7 +111,8 @@ pub struct Config {
     /// interval also grows while the host is short of processor time.
     ///
     /// The interval grows to at most a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do not
-    /// time out between two pings. Each connection varies a grown interval by up to a fifth.
+    /// time out between two pings. A connection uses the shorter interval of its two nodes, and varies a
+    /// grown interval by up to a fifth.
     pub ping_interval: Duration,
     /// A new connection to a peer can replace an older one. The older connection then has this much
     /// time to finish its requests and messages. Default: 10 s. If both nodes have finished earlier,
@@ -411,8 +412,8 @@ pub(crate) enum Notice {
     Doubted(Doubt),
     /// The peer has sent a health ping, which asks whether this node's reactor still runs. If the reactor has run
     /// recently, the connection answers on its behalf. Otherwise, the connection sends this notice, and the reactor
-    /// must answer.
-    Pinged { id: u64 },
+    /// must send the enclosed answer.
+    Pinged(Pong),
     /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
     /// reaches [`Config::max_packets`].
     Worn,

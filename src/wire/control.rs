@@ -78,6 +78,9 @@ pub struct Pong {
     /// only this value shows whether the reactor is running.
     #[prost(uint64, tag = "2")]
     pub reactor_age_ms: u64,
+    /// The ping interval of the answering node in milliseconds, or 0 if the node does not say.
+    #[prost(uint64, tag = "3")]
+    pub interval_ms: u64,
 }
 
 /// Confirms that messages of a stream have reached the inbox of their application.
@@ -473,6 +476,7 @@ mod tests {
             Control::Use(true),
             Control::Ping(Ping { id: u64::MAX }),
             Control::Pong(Pong {
+                interval_ms: 3_200,
                 id: 7,
                 reactor_age_ms: 200,
             }),

@@ -19,7 +19,7 @@ use crossbeam_channel::Sender;
 use super::{Phase, Session, Turn};
 use crate::{
     observe::rows::{ConnectionInfo, Doubt, Side},
-    transport::Notice,
+    transport::{Notice, millis},
     wire::{
         close::{CloseCode, CloseReason},
         control::{Control, Ping, Pong},
@@ -61,6 +61,9 @@ pub(super) struct Health {
     next_ping: u64,
     /// The time from which this node counts the interval until its next regular ping.
     asked_at: Instant,
+    /// The peer's ping interval. This node uses it if it is shorter than its own, because a peer with few connections
+    /// needs frequent pings on each of them. Otherwise its crash would be noticed late.
+    peer_interval: Duration,
     last_ping: Option<Duration>,
     missed: u64,
     missed_total: u64,
@@ -79,6 +82,7 @@ impl Health {
             pings: BTreeMap::new(),
             next_ping: 1,
             asked_at: now,
+            peer_interval: Duration::MAX,
             last_ping: None,
             missed: 0,
             missed_total: 0,
@@ -133,6 +137,7 @@ impl Session {
     /// Returns the time between two health pings on this connection. `stretched` is the node's interval, which grows
     /// with the number of members. If this node must find out quickly whether the peer is gone, it does not stretch.
     fn ping_interval(&self, stretched: Duration) -> Duration {
+        let stretched = stretched.min(self.health.peer_interval);
         if self.is_watched() {
             return self.config.ping_interval;
         } else if stretched <= self.config.ping_interval {
@@ -232,13 +237,17 @@ impl Session {
 
     #[cold]
     pub(super) fn on_ping(&mut self, turn: &Turn<'_>, id: u64) {
-        let age = turn.host.reactor_age();
-        if age <= REACTOR_FRESH.max(turn.host.ping_interval() / 10) {
-            let reactor_age_ms = age.as_millis() as u64;
-            let pong = Control::Pong(Pong { id, reactor_age_ms });
-            self.outbox.push_control(pong);
+        let (age, interval) = (turn.host.reactor_age(), turn.host.ping_interval());
+        let mut pong = Pong {
+            id,
+            reactor_age_ms: 0,
+            interval_ms: millis(interval),
+        };
+        if age <= REACTOR_FRESH.max(interval / 10) {
+            pong.reactor_age_ms = millis(age);
+            self.outbox.push_control(Control::Pong(pong));
         } else if self.notices.len() <= super::MAX_KEPT_NOTICES {
-            self.notices.push_back(Notice::Pinged { id });
+            self.notices.push_back(Notice::Pinged(pong));
         }
     }
 
@@ -250,6 +259,10 @@ impl Session {
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);
         self.health.missed = 0;
+        if pong.interval_ms > 0 {
+            let interval = Duration::from_millis(pong.interval_ms);
+            self.health.peer_interval = interval.max(self.config.ping_interval);
+        }
         // A busy peer may never answer the older pings, and they would then count as a miss at every later ping. So
         // this node forgets them, unless a caller waits for the answer.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());

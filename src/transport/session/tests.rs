@@ -68,6 +68,7 @@ mod of_two {
     struct Node {
         hello: Hello,
         has_room: bool,
+        ping_interval: Duration,
         messages: Vec<Vec<u8>>,
         requests: Vec<Vec<u8>>,
         apps_of_peer: Vec<String>,
@@ -86,7 +87,7 @@ mod of_two {
             Duration::ZERO
         }
         fn ping_interval(&self) -> Duration {
-            Duration::from_secs(1)
+            self.ping_interval
         }
         fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)> {
             (known != 1).then(|| (1, vec!["orders".to_owned()]))
@@ -239,6 +240,7 @@ mod of_two {
                         keyring_digest: Vec::new(),
                     },
                     has_room: true,
+                    ping_interval: Duration::from_secs(1),
                     messages: Vec::new(),
                     requests: Vec::new(),
                     apps_of_peer: Vec::new(),
@@ -275,6 +277,22 @@ mod of_two {
             })
         });
         assert_eq!(waits, [[1_000, 4_000], [1_000, 5_000], [1_000, 5_984]]);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_node_adopts_a_shorter_ping_interval_of_its_peer_down_to_the_configured_one() {
+        let now = Instant::now();
+        let mut ends = pair_with(Config::default(), 64, now);
+        settle(&mut ends, now);
+        let waits = [3_200, 0, 1, 9_000].map(|of_peer| {
+            ends[1].node.ping_interval = Duration::from_millis(of_peer);
+            ends[0].session.ping_now(now);
+            exchange(&mut ends, now);
+            let at = ends[0].session.next_ping_at(Duration::from_secs(5));
+            (at.unwrap() - now).as_millis()
+        });
+        assert_eq!(waits, [3_200, 3_200, 1_000, 5_000]);
     }
 
     #[test]
