@@ -270,8 +270,8 @@ impl Cluster {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
             self.queue_event_clock(connection);
-            // On a new connection, the node that dialled asks first for the records that it lacks.
-            // The other node asks back if the question shows that it lacks records too.
+            // Only the node that dialled starts a sync here. The other node starts its own sync if
+            // the request shows that the dialler has records that the other node lacks.
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.want_sync(now, connection, false);
             }
@@ -429,9 +429,8 @@ impl Cluster {
         self.note_who_left(now);
         let mut has_learnt = true;
         if stream.is_some() {
-            // The peer's sync question has one mark (a fingerprint of record and status) for each
-            // member that the peer knows. So a peer with one mark is new, and knows only itself. A
-            // peer that runs the first release sends no marks.
+            // The peer has sent one mark (a fingerprint) for each member that it knows. A new peer
+            // knows only itself.
             let is_new = known.marks.len() == 1;
             let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
             if is_new && self.swim.is_large() && self.swim.strain().is_high() {
@@ -533,8 +532,8 @@ impl Cluster {
 
     // ---- commands
 
-    /// Adds a former member that the previous process of this node has saved. Call this function
-    /// before [`start`](Self::start). This node then dials the former member.
+    /// Restores a member from the roster that this node saved before its restart, so that this node
+    /// dials the member. Call this function before [`start`](Self::start).
     pub fn remember(&mut self, now: Instant, record: &Record, entry: &roster::Entry) {
         let me = &self.swim.me().record;
         if record.node == me.node || record.cluster != me.cluster {
@@ -548,8 +547,8 @@ impl Cluster {
         }
     }
 
-    /// Tries to reach the seeds for the first time. When the node has started, the cluster reports
-    /// [`Event::Started`].
+    /// Begins the first attempt to join the cluster through `seeds`. [`Event::Started`] follows
+    /// later, even if the attempt fails.
     pub fn start(&mut self, now: Instant, seeds: Vec<String>) {
         self.swim.is_joining = !seeds.is_empty();
         let round = self.mesh.join(now, seeds);
@@ -678,8 +677,8 @@ impl Cluster {
         self.leaving.as_ref()
     }
 
-    /// Returns true if this node has signed the record with which it leaves, and no longer waits
-    /// for the confirmation of a connected peer.
+    /// Returns true if this node has signed the record that says it leaves, and has no peer to wait for. This node
+    /// waits only for connected peers that have not confirmed the record yet.
     pub fn has_left(&self) -> bool {
         let is_lost = |peer| self.mesh.connection_to(peer).is_none();
         let leaving = self.leaving.as_ref().filter(|it| it.incarnation.is_some());
@@ -767,8 +766,8 @@ impl Cluster {
         }
     }
 
-    /// Tells the roster which members left the cluster while this node was not running. Otherwise, this node would wait
-    /// for them to come back, because `Swim` reports no event about them.
+    /// Tells the roster which members left the cluster while this node was not running. `Swim` reports no event about
+    /// those members, so the roster would keep waiting for them.
     fn note_who_left(&mut self, now: Instant) {
         let has_left = |node: &&NodeId| self.status(node) == Some(MemberStatus::Left);
         let left: Vec<NodeId> = self.roster.missed().filter(has_left).cloned().collect();

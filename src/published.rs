@@ -117,8 +117,8 @@ type Rows = BTreeMap<NodeId, Arc<Row>>;
 /// a request for metrics takes only milliseconds, even in a large cluster.
 const MAX_PEERS_COUNTED: usize = 1_000;
 
-/// The longest time that a waiting thread sleeps before it checks the published state again. The thread may be waiting
-/// for a member to register an application, and that change wakes no thread.
+/// A waiting thread checks the published state at least this often, because some changes do not wake it. For example,
+/// no thread is woken when a member registers an application.
 ///
 /// A thread that waits for a connection also repeats its request to the reactor at this interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);

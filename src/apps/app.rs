@@ -61,14 +61,15 @@ impl Delivery {
 ///
 /// **Missing connections.** If a member is alive but not connected, the node dials it again and again. A call with a
 /// time-out waits for the next connection, within its time-out. So the loss of an earlier connection does not make the
-/// call fail. In a large cluster, the node connects to most members only when you send something to them; see
-/// [`max_connections`](crate::Builder::max_connections). If the member is dead or has left, or if this node does not
-/// know it, the call fails at once.
+/// call fail. But if the member is dead, has left or is unknown, the call fails at once. In a large cluster, the node
+/// connects to most members only when you send something to them; see
+/// [`max_connections`](crate::Builder::max_connections).
 ///
 /// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) do not wait for a member to reconnect, because one
-/// member must not hold up the others. An inline handler and a callback of [`request_then`](Self::request_then) cannot
-/// wait for anything, because their thread may have to read from the peer. In such a handler or callback, a call that
-/// would wait fails at once. To try again, pass the work to another thread.
+/// member must not hold up the others.
+///
+/// In an inline handler or a callback of [`request_then`](Self::request_then), a call that would have to wait fails at
+/// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
 #[derive(Clone)]
 #[must_use = "the application and its handlers end when the last `App` is dropped"]
 pub struct App(pub(super) Arc<Registration>);
@@ -274,8 +275,8 @@ impl App {
         // One member without a connection must not hold up the others, so no send waits for a connection.
         let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
         let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, deadline)).collect();
-        // Tries each node at once, even if its connection may not be up yet. `far` collects the on-demand members that
-        // turn out to have no connection. They get the message later.
+        // First tries to send to every node. `far` collects the members that this node connects to only on demand and
+        // that have no connection yet. They get the message when their connection is up.
         let mut far = Vec::new();
         for (node, is_asked) in to.iter().zip(asked) {
             match send(node) {

@@ -51,9 +51,9 @@ pub(crate) const MAX_INBOX_BYTES: usize = 1 << 20;
 /// an inbox could contain any number of empty messages.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// How many times an inbox wakes the first connection that waits for room, before it removes that
-/// connection from the queue. Otherwise, a connection that no longer needs room would stay first
-/// in the queue and hold up the others.
+/// Connections wait in a queue for room in an inbox. The inbox removes the first connection from
+/// the queue after waking it this many times. Without this limit, a connection that no longer needs
+/// room would stay first and hold up the others.
 const MAX_TURNS: u32 = 8;
 
 /// The error code with which this node resets a stream that no application accepts.
@@ -145,9 +145,8 @@ impl Budget {
         }
         if let Some(place) = place {
             state.waiting.remove(place);
-            // A connection has only one entry in the queue, even if items on several of its streams
-            // need room. That entry is now gone. So this wakes the connection, which then asks for
-            // room for its other items.
+            // Other streams of this connection may still need room, but the connection is no longer in the queue.
+            // Wakes the connection, so that it asks again.
             waker.wake();
         }
         Some(self.reserve(&mut state, bytes))
@@ -194,9 +193,8 @@ impl Budget {
     fn give_back(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.held -= bytes;
-        // If the item of the first connection still does not fit, this function wakes nobody. The
-        // inbox then still contains other items. When the application drops one of them, this
-        // function runs again.
+        // Wakes nobody if there is still too little room for the first connection in the queue. This
+        // function runs again when the application drops the next item from the inbox.
         let first = state.first().map(|first| first.bytes);
         if first.is_none_or(|first| !state.fits(first)) {
             return;

@@ -1,10 +1,9 @@
 //! Reads the head of an HTTP request: its first line and its headers. Refuses bad requests before the node
 //! does any work for them.
 //!
-//! The server answers only GET and HEAD. The host in a request must be an IP address, `localhost`, or a name
-//! from the configuration. This check prevents DNS rebinding, an attack in which a web site makes its own
-//! name point to this server. The browser then sends the name of the web site as the host, and the server
-//! refuses the request. The server accepts every IP address, because the attack needs a name.
+//! The server answers only GET and HEAD. It also refuses a request unless the host is an IP address, `localhost`, or a
+//! name from the configuration. This prevents DNS rebinding, in which an attacker points the name of a web site to this
+//! server. The visitor's browser then sends that unknown name as the host, so the server refuses the request.
 
 use std::net::SocketAddr;
 

@@ -107,9 +107,8 @@ impl Core {
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // If the voter demands a higher fence, the claim cannot win, so this node ends the claim. The exception
-                // is a demand that is far ahead of this node's wall clock. Fences are derived from wall clocks, so such
-                // a demand comes from a wrong clock, and this node ignores it.
+                // If the voter demands a higher fence, this node gives up the claim, which cannot win. Fences are wall
+                // clock times, so a demand far in the future comes from a wrong clock and is ignored.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);

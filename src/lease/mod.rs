@@ -10,8 +10,8 @@
 //! question contains the time at which it was sent, and the answer repeats this time.
 //!
 //! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the last question
-//! about the claim. When the vote ends, the voter votes for the waiting claim with the lowest fence, and tells the node
-//! that made this claim (module `voter`).
+//! about the claim. Meanwhile, the other claims wait. Each claim has a number, its *fence*. When the vote ends, the
+//! voter votes for the waiting claim with the lowest fence, and tells the node that made that claim (module `voter`).
 //!
 //! **Why two nodes never hold one lease.** Two majorities have a voter in common, and this voter votes
 //! for one claim at a time. So it is enough that each vote ends for the asker before it ends for the
@@ -23,8 +23,8 @@
 //!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
 //!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
 //! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time.
-//! - A voter refuses a question with a longer lease time than its own. After a restart, the voter waits only for its
-//!   own lease time, and a longer vote could still be valid then.
+//! - A voter refuses a question with a longer lease time than its own. Otherwise, the voter could restart, wait for
+//!   its own lease time, and vote again while its earlier vote is still valid.
 //! - Each question contains the asker's list of voters. A voter refuses the question if its own list differs by more
 //!   than one added or removed name. Up to that difference, majorities of the two lists always have a voter in common.
 //! - Operators must finish one change of the list on all nodes before they begin the next. The voter's check alone is
@@ -34,8 +34,8 @@
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
 //! majority. A node gives up its waiting claim when it learns that a voter has voted for a higher fence. So of the
-//! competing claims, only the one with the highest fence stays, and it gets the votes. The nodes that gave up make new
-//! claims, which wait until the winning claim ends.
+//! claims that split the votes, only the one with the highest fence stays, and the freed votes go to it. The nodes that
+//! gave up make new claims, which wait until the winning claim ends.
 //!
 //! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
 //! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least

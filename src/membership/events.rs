@@ -88,8 +88,7 @@ use super::{
 /// The number of bytes that a signature and its protobuf fields add to an event.
 const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
-/// The size of the anti-replay [`Window`], in event numbers. This node refuses events whose numbers are below the
-/// window.
+/// How many of the latest event numbers an anti-replay [`Window`] covers. This node refuses events with older numbers.
 ///
 /// Events can overtake each other while they wait in the queues of members. So the window is as large as two full
 /// queues: [`MAX_OWN_PENDING`] plus [`MAX_PENDING_PER_ORIGIN`].
@@ -105,13 +104,13 @@ const MAX_PROCESSES: usize = 2;
 /// that should send messages through an [`App`](crate::App) instead.
 pub const MAX_OWN_PENDING: usize = 64;
 
-/// The maximum number of events that the queue holds for each origin, except for this node itself. If one more arrives,
-/// the queue drops that origin's most often sent event. So a busy origin displaces only its own events.
+/// The maximum number of queued events from one other node. If that node exceeds the limit, the queue drops one of that
+/// node's events: the one that has been sent most often.
 const MAX_PENDING_PER_ORIGIN: usize = 64;
 
-/// The maximum number of events from all origins in the queue. These events need at most a quarter of a megabyte. If
-/// the queue is full, a new event of another node replaces an older event. This node's own events replace nothing, so
-/// they can exceed the limit.
+/// The maximum number of events in the queue, from all origins together. They need at most a quarter of a megabyte.
+/// When the queue is full, a new event of another node replaces an older event. This node's own events are added even
+/// beyond the limit.
 const MAX_PENDING: usize = 256;
 
 /// The maximum total size of the recent events that this node keeps, in bytes. Each sync sends these events over the
@@ -155,8 +154,8 @@ struct Window {
     /// The highest Lamport time of the events that this node has delivered from the process `boot`. Times that are too
     /// far ahead of this node's clock do not count.
     delivered: u64,
-    /// This window refuses all events up to this Lamport time. This node may have delivered them already, but has
-    /// removed the window that recorded them.
+    /// Events up to this Lamport time are refused, because they may be duplicates. This node may have recorded them in
+    /// an earlier window that no longer exists.
     floor: u64,
 }
 
@@ -332,10 +331,12 @@ pub(super) struct UserEvents {
     /// The number of this node's last own event.
     number: u64,
     /// The Lamport time in the first [`EventClock`] that this node has received. Events up to this time may be from
-    /// before this node joined. So this node refuses them if their process has no entry in `windows` yet.
+    /// before this node joined. So this node refuses them, unless `windows` has an entry for the process that created
+    /// them.
     floor: Option<u64>,
-    /// The highest `delivered` time of all windows that this node has removed. Events up to this Lamport time may be
-    /// duplicates. So this node refuses them if their process has no window. This value is never higher than `lamport`.
+    /// The highest `delivered` time of all windows that this node has removed. Never higher than `lamport`.
+    /// Events up to this time may be duplicates. So this node refuses them, unless `windows` has an entry for the
+    /// process that created them.
     forgotten: u64,
     /// The windows of each origin, at most [`MAX_PROCESSES`]. The oldest window comes first.
     windows: BTreeMap<NodeId, Vec<Window>>,

@@ -31,8 +31,7 @@ pub const MAX_CASE_ACCUSATIONS: usize = 16;
 /// The maximum number of this node's own probes that a [`Case`] stores: the first probe and the latest ones.
 /// `more_probes` counts the others.
 ///
-/// A suspicion usually has fewer than eight probes. It lasts at most six times the minimum suspicion time, and this
-/// node probes the suspect about once per minimum suspicion time.
+/// Eight are usually enough, because this node probes a suspect about six times during the longest suspicion.
 pub const MAX_CASE_PROBES: usize = 8;
 
 /// The maximum number of members for which this node stores a [`Case`]. The data of one member needs up to about three

@@ -47,8 +47,8 @@ pub(super) struct Rare {
     pub(super) forced: Option<Box<ForcedLeave>>,
     /// The time of the last doubt of each kind. A doubt is a sign on a connection that the member may be dead.
     doubts: Option<Box<Doubts>>,
-    /// The time of the last *hasty* probe. Such a probe pings the member in three ways at once: directly, through other
-    /// members, and over the connection.
+    /// The time when this node last pinged the member in three ways at once: directly, through other members, and over
+    /// the connection.
     pub(super) hurried_at: Option<Instant>,
     /// The time when this node last told the member about an accusation, so that the member could refute it.
     /// Limits the rate of these warnings.
@@ -254,8 +254,8 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // Marks the process `before` as replaced, but not in these two cases, where the incoming record may be a late
-        // one from an older process:
+        // Marks the process `before` as replaced, unless the incoming record may come from an even older process.
+        // That is possible in two cases:
         //
         // - The record says that the member has left.
         // - The record came through another node, and this node had a handshake with `before`.
@@ -283,8 +283,8 @@ impl Member {
 
     // ---- evidence
 
-    /// Notes that the member's reactor thread answered at the time `at`. If the answer is newer than all doubts (signs
-    /// on the connection that the member may be dead), the doubts no longer count.
+    /// Notes that the member's reactor thread answered at the time `at`. Forgets all signs that the member may be dead
+    /// (doubts), unless one of them is at least as new as the answer.
     pub(super) fn note_answer(&mut self, at: Instant) {
         self.answered_at = self.answered_at.max(Some(at));
         if self.last_doubt_at().is_none_or(|doubt_at| doubt_at < at) {

@@ -7,8 +7,7 @@
 //! The probe order is a shuffled list. This node probes the members in the order of the list. After the last member,
 //! this node shuffles the list again (SWIM §4.3). A new member gets a random position in the list. Otherwise all nodes
 //! would probe a new member at the same time. If the random position is in the part that this node has already probed,
-//! the new member must wait for the next shuffle. To find the next member, this node looks at a limited number of
-//! positions, even if the list is long.
+//! the new member must wait for the next shuffle.
 
 use std::{
     collections::BTreeSet,

@@ -239,9 +239,10 @@ struct StatementWire {
 }
 
 impl Message {
-    /// Decodes a message from the node `from`. If an accusation does not name the accuser, the accuser is `from`. This
-    /// function skips statements of unknown kinds, because a newer version may have sent them. The caller decodes the
-    /// records and events, whose sizes have their own limits.
+    /// Decodes a message from the node `from`. The records and events in it stay encoded; the caller decodes them.
+    ///
+    /// If a statement names no author, its author is `from`. This function skips statements of unknown kinds, because a
+    /// newer version may have sent them.
     pub fn decode(from: &NodeId, bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: MessageWire = decode("message", bytes, MAX_MESSAGE_BYTES)?;
         for (field, length, max) in [

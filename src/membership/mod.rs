@@ -123,9 +123,8 @@ pub use message::{
 };
 pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
 
-/// If a member is slow to answer on its connections, all its peers notice this. On average, only this many of them
-/// probe the member immediately. Three are enough, because with the `lan` profile, three failed probes shorten the
-/// suspicion to its minimum time: one member accuses the slow member, and two confirm the accusation.
+/// How many peers, on average, immediately probe a member that is slow to answer on its connections. Three are enough:
+/// with the `lan` profile, three failed probes shorten a suspicion to its minimum time.
 const DOUBT_ASKERS: usize = 3;
 
 /// In a large cluster, each member usually has connections to about this many others. If the member is slow, only these
@@ -407,8 +406,8 @@ impl Swim {
     /// Returns whether the forced leave in a sync entry is worth keeping. A forced leave is a signed statement that
     /// removes a dead member from the cluster.
     ///
-    /// Call this function before you pass the entry to [`handle_sync`](Self::handle_sync). The member need not be dead
-    /// yet, because the entry can still change the member's status.
+    /// The result can be `true` for a member that is still alive. The reason is that the caller asks before it passes
+    /// the entry to [`handle_sync`](Self::handle_sync), and the entry may report the member's death.
     pub fn may_want_forced_leave(&self, forced: &ForcedLeave) -> bool {
         self.members.get(&forced.node).is_none_or(|member| {
             let is_over = matches!(member.belief, Belief::Left) || member.forced().is_some();
@@ -814,7 +813,7 @@ impl Swim {
         self.worsen_health(1);
         log::debug!(target: "swim", late:? = late; "this process stood still");
         for target in self.abandon_probes() {
-            // `on_check` soon decides whether to probe the target again. It does so for a suspect, for example.
+            // When this timer fires, `on_check` decides whether the target needs a new probe.
             self.check_by(now + self.config.gossip_interval, &target);
         }
         let is_concerned = |m: &&Member| m.is_refused() || m.suspicion().is_some();

@@ -280,9 +280,8 @@ impl Swim {
             Belief::Left => (false, false),
         };
         if accuse_again {
-            // The member is still a suspect after this node's failed probe, because too few others have confirmed the
-            // suspicion. So this node sends its accusation again. A receiver that has newer information about the
-            // suspect sends that information back.
+            // Tells other members again that the suspect has not answered this node's probe. If one of them has newer
+            // information about the suspect, it sends that information back.
             self.accuse(now, &node);
         }
         if wanted && is_doubtful {
@@ -298,8 +297,8 @@ impl Swim {
         if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        // Each suspect may need a check, but only `MAX_CHECKS` checks run at a time. So the checks run in batches, and
-        // this check waits for at most one probe interval per batch.
+        // The more suspects there are, the longer this check may wait: one more probe interval for every `MAX_CHECKS`
+        // suspects. Each of them may need a check too.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
         let latest = self.config.probe_interval * batches as u32;
         let again = now + self.rng.between(self.config.probe_timeout, latest);
@@ -317,8 +316,8 @@ impl Swim {
     }
 
     /// Plans a *hasty check*: a probe that pings `node` directly, through other members and over the connection, all at
-    /// once. Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many
-    /// hasty checks.
+    /// once. This node starts at most one hasty check of `node` in each probe interval, however often other members
+    /// accuse `node`.
     pub(super) fn ask_soon(&mut self, now: Instant, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -445,9 +444,9 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns the suspicion of `node` if the cluster is large and another member began it. All members may then probe
-    /// `node`, so this node asks no helpers. If each member asked helpers, one suspect would cost thousands of
-    /// datagrams. The accuser has already asked some helpers.
+    /// Returns the suspicion of `node` if the cluster is large and another member began it. All members might then be
+    /// probing `node`, so this node does not ask others to help with its probe. If every member asked for help, one
+    /// suspect would cost thousands of datagrams.
     fn probed_by_all(&self, node: &NodeId) -> Option<&Suspicion> {
         let suspicion = self.members.get(node)?.suspicion();
         suspicion.filter(|suspicion| self.is_large() && suspicion.accuser != self.id)
@@ -526,8 +525,6 @@ impl Swim {
         //   is silent only because it does not know this node yet.
         // - This node is still joining and has not lost its connection to the member. The member may just be busy with
         //   other new nodes.
-        //
-        // A member is new only for a limited time. Otherwise, this node might never suspect a member that is dead.
         let is_new = now < member.since + self.config.tombstone;
         let is_unknown = is_large && is_new && !member.has_evidence();
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {

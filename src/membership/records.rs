@@ -152,8 +152,10 @@ impl Swim {
             self.spread_own_again(now);
             return;
         }
-        // This node must supersede `claim` with a newer record, however high the incarnation of `claim` is. For
-        // example, `claim` may come from before a restart that reset this node's incarnation to 1.
+        // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
+        //
+        // Any other `claim` may need an answer, however high its incarnation is. This node may have signed it before
+        // a restart.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -252,11 +254,8 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // This node has removed the member from its table, and an old record does not prove that the member is
-            // back. So if the sender reports the member as alive, this node only adds a tombstone and probes the
-            // member.
-            //
-            // Exception: this node ignores the record if it has seen a newer one from the same process.
+            // This node has removed the member, and an old record does not prove that the member is back. So this node
+            // lists the member as dead, and probes it to find out.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -448,8 +447,8 @@ impl Swim {
             MemberStatus::Alive => {}
         }
         if is_met_process_gone {
-            // Another member says that `node` has restarted, but the process that this node knows may still be running.
-            // A sync shows that process the new record, so that the process can answer with a higher incarnation.
+            // Another member says that `node` has restarted, so this node syncs with `node`. If the old process is
+            // in fact still running, it sees the new record in the sync and answers with a higher incarnation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
         if changed {
@@ -475,12 +474,11 @@ impl Swim {
         let Some(past) = member.past_of(claim.boot) else {
             return true;
         };
-        // This record comes from an old process of the member, which a newer process has replaced. But the old process
-        // can outlive the newer one, so this node still accepts the record in two cases:
+        // The record is from an old process of the member, which may still be running. This node accepts the record
+        // only if the newer process seems to be gone:
         //
-        // - The old process itself sent the record. It can connect only while the newer process is not connected.
-        // - The newer process is dead or has left. The old process has signed a higher incarnation, which shows that it
-        //   has seen the last record of the newer process.
+        // - Either the old process itself has connected, which is possible only while the newer one is not connected.
+        // - Or the newer process is dead or has left.
         if source == Source::Connection || !is_live {
             return true;
         }
@@ -555,14 +553,16 @@ impl Swim {
                 return;
             }
             self.suspect(now, &node, from.clone(), true);
-            // If the member proves to be alive, this node must not blame the sender for a false alarm. A sync can
+            // Marks the suspicion as hearsay, so that a false alarm does not count against the sender. A sync can
             // contain an old accusation that the member has already refuted.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
         }
-        // If the sender reports the member as dead or left, `condemn` shortens the time that the member has to refute.
-        // The call needs the setting `rules.own`. Otherwise, a sync alone could make `condemn` declare the member dead.
+        // The sender says that the member is gone, so `condemn` shortens the member's time to refute.
+        //
+        // Experiments can switch `rules.own` off. `condemn` is then skipped, because it would declare the member dead
+        // on the sender's word alone.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -44,9 +44,8 @@ pub(super) const MAX_PASSED_OVER: usize = 32;
 /// get dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
-/// This node sends a piece of news at least this many times, even if other members send the same news. If all members
-/// accuse the same suspect, each of them then receives about four accusations. With the `lan` profile, three are enough
-/// to shorten the suspicion to its minimum time.
+/// This node sends a piece of news at least this many times, even if other members send the same news. Otherwise,
+/// members would hear fewer accusations against a suspect, and would wait longer before they declare the suspect dead.
 const MIN_TRANSMITS: u32 = 4;
 
 /// A busy node slows its gossip down, but only after it has sent a statement this many times. If every member sends a
@@ -241,12 +240,12 @@ impl Swim {
 
     /// Spreads the record of a member that is new or has a new certificate.
     ///
-    /// In a large cluster, most nodes never get that certificate in a handshake. So this node sends the certificate
-    /// with the record, if both fit into one datagram. The pair is large, so it waits behind other news and is sent
-    /// half as often.
+    /// In a large cluster, most nodes never get that certificate in a handshake. So this node gossips the certificate
+    /// with the record, if both fit into one datagram. Certificates are big, so they wait behind other news and are
+    /// sent half as often.
     ///
-    /// If a pair arrives less than one probe interval after the previous pair, this node does not gossip it. The other
-    /// nodes get it in a sync.
+    /// This node does not gossip a certificate that arrives less than one probe interval after the previous one. Other
+    /// nodes get that certificate in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -265,7 +264,7 @@ impl Swim {
     }
 
     /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node.
-    /// Connections to all other members would then leave no free connection for a node that joins.
+    /// In a large cluster, a node cannot connect to all other members and still have room for a node that joins.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }
@@ -275,9 +274,10 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already forwarded the news that `node` is dead. These transmissions count
-    /// towards the limit for this node's own statement that `node` is dead. The result is capped, so that at least
-    /// [`MIN_TRANSMITS`] transmissions remain for that statement.
+    /// Returns how many times this node has already forwarded another member's statement that `node` is dead. This node
+    /// sends its own statement that many times less.
+    ///
+    /// The result is capped, so that this node still sends its own statement at least [`MIN_TRANSMITS`] times.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);
@@ -355,9 +355,8 @@ impl Swim {
         }
     }
 
-    /// Returns a longer `pause` if the cluster is large and this host is short of CPU time. This node then gossips and
-    /// syncs less often. Otherwise, hundreds of joining nodes on one host would leave too little CPU time for their
-    /// seed.
+    /// Lengthens a `pause` of gossip or syncs if the cluster is large and this host is short of CPU time. Without
+    /// longer pauses, hundreds of joining nodes on one host would leave too little CPU time for their seed.
     fn stretched(&self, pause: Duration) -> Duration {
         match self.is_large() {
             true => self.strain.longer(pause),
@@ -390,9 +389,9 @@ impl Swim {
         if let Some(statement) = statement.filter(|_| self.config.rules.buddy) {
             let statement = message::encode_statement(Some(&self.id), &statement);
             let room = self.config.max_payload_bytes.saturating_sub(payload.len());
-            // Sometimes, the statement and this node's own record do not fit into one datagram together. This datagram
-            // then leaves out the statement, because the record can be a refutation that the member must receive. Later
-            // datagrams contain the statement.
+            // The statement tells the receiver that it is suspect, dead or forced out. If the datagram has room for
+            // either the statement or this node's own record, but not for both, the record wins. The record may refute
+            // an accusation against this node.
             let own = self.news.size_of(&self.id, Kind::Record);
             let crowds_out = |own| own <= room && own + statement.len() > room;
             if !own.is_some_and(crowds_out) {

@@ -19,9 +19,9 @@
 //!   suspect's host has reported a closed port (ICMP "port unreachable"), a probe by this node has failed, and enough
 //!   members have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe
 //!   replaces them.
-//! - In a large cluster, each node is connected to few members, so few members can accuse the suspect first-hand.
-//!   There, nobody waits for confirmations. If another member has declared the suspect dead, one failed probe by this
-//!   node shortens the suspicion to `floor`.
+//! - In a large cluster, this node does not wait for confirmations, because few members are connected to the suspect.
+//!   If another member has declared the suspect dead and a probe by this node has failed, a suspicion in a large
+//!   cluster lasts only for the time `floor`.
 
 use std::{
     collections::BTreeSet,
@@ -125,11 +125,10 @@ impl Suspicion {
         self.is_refused = false;
     }
 
-    /// Returns the time of the next extra probe of the suspect, after a probe has failed. The extra probes come at
-    /// intervals of `min`, or of `floor` if the suspect's port is closed. The first interval starts with the suspicion.
+    /// Returns the time at which this node probes the suspect again, after a failed probe.
     ///
-    /// With each extra probe, this node also gossips its accusation again. A member that has already declared the
-    /// suspect dead then replies that the suspect is dead.
+    /// The pause is `waits.min`, or the shorter `waits.floor` if the suspect's port is closed. The first pause counts
+    /// from the start of the suspicion.
     pub(super) fn next_check(&self, now: Instant) -> Instant {
         let Waits { min, floor, .. } = self.waits;
         let shortest = if self.is_refused { floor } else { min };

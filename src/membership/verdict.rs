@@ -35,22 +35,21 @@
 //! also does not forward them. Instead, this node tells the accused member and immediately probes it. If the accusation
 //! is true, this probe is the only delay in detecting the failure.
 //!
-//! An attacker can forge false alarms in the name of an honest member, but the harm is small. The honest member can
-//! still confirm suspicions, and its accusations in a *sync* still count.
+//! An attacker can forge false alarms, so that this node distrusts an honest member. The harm is small: that member's
+//! accusations still confirm suspicions, and still count if they arrive in a *sync* (a transfer of member entries).
 //!
-//! In a sync, a member sends entries of its member table. An accusation in a sync never counts as a false alarm,
-//! because the sender may only be repeating what it has heard.
+//! An accusation in a sync never counts as a false alarm, because the sender may only be repeating what it has heard.
 //!
 //! **Large clusters.** A cluster is *large* if it has more members than this node can have connections. This node is
 //! then connected to few members. So it rarely gets the ICMP "port unreachable" that shows that a crashed member's port
 //! is closed. These rules apply:
 //!
-//! - Only members that are or were connected to the suspect begin a suspicion. This limit ends when the suspect has had
-//!   the same status for the time `Config::tombstone` (see `on_probe_failed`).
-//! - The few members that hear the accusation tell the suspect, but do not pass the accusation on.
-//! - Only a *verdict* spreads to all members. A verdict is the statement that the suspect is dead. A member sends it
-//!   when its suspicion time is over, or after one failed probe if the suspect's port is closed.
-//! - Each member that hears the verdict probes the suspect. It declares the suspect dead if this probe fails and no
+//! - This node ignores a failed probe of a new member to which it has never been connected. A member counts as new for
+//!   the time `Config::tombstone` (see `on_probe_failed`).
+//! - Only a few members hear an accusation. They tell the suspect, but do not pass the accusation on.
+//! - Only the statement that the suspect is dead spreads to all members. A member sends this statement when the
+//!   suspicion time is over, or after one failed probe if the suspect's port is closed.
+//! - Each member that hears the statement probes the suspect. It declares the suspect dead if this probe fails and no
 //!   refutation comes within one probe interval.
 //!
 //! # How long it takes to detect a crash
@@ -207,8 +206,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a statement that the suspect is dead if it has shortened the suspicion. Forwards a
-                // confirmation only if `rules.own` is off, because otherwise the receivers would not count it.
+                // Forwards a "dead" statement if it has shortened the suspicion. With nodosum's own rules (`own`), a
+                // further accusation is not forwarded: it counts only if it comes directly from the accuser.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -472,8 +471,8 @@ impl Swim {
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
-        // If the suspicion's deadline has passed, the timer is set to `again` instead. Otherwise, the timer would fire
-        // right after each answer, and this node would probe the suspect without a pause.
+        // If the suspicion's deadline has passed, the timer is set to `again`. A timer in the past would fire right
+        // after each answer, and this node would probe the suspect without a pause.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
         if deadline.is_none() && self.config.rules.own {
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
@@ -531,8 +530,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node repeats its own statement less often if it has already forwarded the news that
-        // `node` is dead. `sent` is the number of repetitions that it skips.
+        // In a large cluster, this node may already have forwarded the news that `node` is dead, `sent` times. It then
+        // repeats its own statement that many times less.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

@@ -14,12 +14,12 @@
 //!   connections, the older connection wins. But if the peer has moved, the connection to the new
 //!   address wins.
 //!
-//! **Late frames.** USE frames on two connections can arrive in the wrong order. The node with the higher id must
-//! ignore the frame that was sent first. For example, A has the lower id, and A and B dial each other. A sends USE on
-//! B's connection, then changes its choice and sends USE on its own. B receives the second USE first.
+//! **Late frames.** USE frames on two connections can arrive in the wrong order. For example, A and B dial each other,
+//! and A has the lower id. A first sends USE on the connection that B dialled, and then on the one that A dialled. If
+//! the first frame arrives last, B must not follow it.
 //!
-//! B can tell that the other USE is out of date, because A's own connection wins for [`DIAL_GRACE`] (the third rule
-//! above). So during that time, B ignores USE on any older connection that B dialled.
+//! So after USE on a connection that A dialled, B ignores USE on the connections that B has dialled up to then. B does
+//! so for [`DIAL_GRACE`], because the third rule above keeps A from choosing those connections during that time.
 
 use std::time::Instant;
 
@@ -176,12 +176,11 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // The peer has a new process. A slow handshake with its old process must not replace `connection`. So `met`
-            // stores the id of the newest connection that could lead to the old process, for use in `check`.
+            // The peer has a new process, but connections that began earlier may still reach the old one. So `check`
+            // requires the new boot id on all connections with ids up to `met`.
             //
-            // - If the peer dialled, the new process was already running when `connection` began.
-            // - If this node dialled, the peer may have restarted during the handshake. So the old process could be
-            //   on any connection up to `begun`, the newest one so far.
+            // If this node dialled, `met` is the newest connection id, because the peer may have restarted at any time
+            // during the dial.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {
@@ -280,8 +279,8 @@ impl Mesh {
     /// Asks the caller to end a connection if this node is connected to more peers than
     /// `max_connections` allows. A peer with two connections counts only once.
     ///
-    /// The caller may end a connection only if it is the only one to its peer. So `drain` calls this function again,
-    /// because draining can leave a peer with just one connection.
+    /// Call this function again when a peer goes from two connections to one, because `spare` skips peers that have
+    /// several connections.
     pub(super) fn make_room(&mut self) {
         if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);
@@ -390,9 +389,7 @@ impl Mesh {
         }
         self.seeds_lost(now, &node, lasted, reason);
         let pace = match reason.kind() {
-            // One node has refused the certificate of the other node, which may soon have a new
-            // certificate. So this node dials again after a short pause, not after the long pause
-            // of `Pace::Slow`.
+            // Dials again after only a short pause, because the refused certificate may soon be replaced.
             "denied" => Pace::Backoff,
             _ => Pace::after(reason),
         };

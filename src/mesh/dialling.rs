@@ -57,8 +57,8 @@ const GONE_PAUSE: Duration = Duration::from_secs(1);
 /// again soon after a network failure ends.
 pub const DEAD_RETRY: Duration = Duration::from_secs(30);
 
-/// The maximum pause between dials of a member that left. Such a member may never come back, and a
-/// cluster that shrinks can have thousands of them.
+/// The maximum pause between dials of a member that has left. The pause is long, because thousands of members may have
+/// left for good.
 const LEFT_RETRY: Duration = Duration::from_secs(60 * 60);
 
 /// Dials use exponential backoff with full jitter: after a failed dial, this node waits for a
@@ -192,10 +192,10 @@ impl Mesh {
         }
     }
 
-    /// Bypasses `node`, which has stopped answering, by dialling its near members.
+    /// Dials the near members of `node`, because `node` has stopped answering.
     ///
-    /// This happens only in a large cluster in which this node has at most two near members. The connections then form
-    /// a single ring, and two silent members would cut the ring in two.
+    /// Does nothing unless the cluster is large and this node has at most two near members. The cluster's connections
+    /// then form a single ring, and the dials close the gap that `node` leaves in the ring.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {

@@ -204,8 +204,8 @@ pub enum Event {
         /// the list.
         failed: Vec<String>,
     },
-    /// This node has had no peers for at least 15 s, and could not reach any seed. While this does
-    /// not change, the event comes again every ten minutes.
+    /// This node has had no peers for at least 15 s, and could not reach any seed. The event repeats
+    /// every ten minutes while this node stays alone.
     Alone {
         /// The failed seeds, each with its reason.
         failed: Vec<String>,
@@ -272,7 +272,7 @@ pub struct Mesh {
     living: usize,
     near: Near,
     /// The peers that run an old version of nodosum, which wants a connection to every member. Their connections do not
-    /// count towards `max_connections`. This node does not end them to make room, because these peers would dial again.
+    /// count towards `max_connections` and are not closed to make room, because these peers would just dial again.
     /// Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
     clingy: BTreeSet<NodeId>,
     connections: BTreeMap<ConnectionId, Phase>,

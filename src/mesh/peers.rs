@@ -88,8 +88,8 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// The newest connection that may still lead to an earlier process of the peer. This node accepts that connection
-    /// and older ones only if their handshake shows the boot id in `boot`.
+    /// This node refuses a connection with an id up to `met` if its handshake shows a boot id other than `boot`.
+    /// The connection may have reached the peer's old process, just before a restart.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -100,8 +100,8 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// When the peer last sent USE for a connection that it had dialled, and which connection was then the newest on
-    /// this node. `Mesh::handle_used` needs both to recognise a USE frame that arrives out of order.
+    /// The time of the last USE frame on a connection that the peer dialled, and this node's highest connection id at
+    /// that time. With these, `Mesh::handle_used` recognises an older USE frame that arrives late.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
@@ -164,8 +164,8 @@ impl Mesh {
         if *node == self.me {
             return;
         }
-        // Adds the member regardless of `max_peers`, so that peers that are gone cannot keep out a
-        // living one. The list of members has a limit of its own.
+        // Ignores the limit `max_peers`. Otherwise, entries of dead peers could leave no room for a living member.
+        // The number of members has its own limit.
         self.peers.entry(node.clone()).or_default();
         let grace = self.draw_grace(now, node);
         let mut links = self.links(node).iter();

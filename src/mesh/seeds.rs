@@ -5,9 +5,9 @@
 //! closes the duplicate connection. While this node has any connection, it skips the addresses of living members.
 //! Attempts for different seeds do not wait for each other.
 //!
-//! **Pauses.** This node tries every seed again and again, for as long as it runs. A seed can lead
-//! to another node each time, for example through a load balancer. So the attempts can unite parts
-//! of a cluster that have lost contact or have never met.
+//! **Pauses.** This node tries every seed again and again, for as long as it runs. Each attempt can reach a different
+//! node, for example through a load balancer. So the attempts can unite parts of a cluster that have lost contact or
+//! have never met.
 //!
 //! The larger the cluster, the longer each node pauses between two attempts. So all nodes together try a seed about
 //! once in each [`SEED_INTERVAL`]. A node without peers follows another rule: its pause starts short, and grows with
@@ -39,8 +39,7 @@ pub const SEED_INTERVAL: Duration = Duration::from_secs(3);
 /// seed has failed.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// If the look-up of a seed's host name finds no address, a node without peers repeats it after at
-/// most this time.
+/// The maximum pause before a node without peers tries a seed again, if the seed's host name had no address.
 const UNKNOWN_RETRY: Duration = Duration::from_secs(2);
 
 /// The maximum number of addresses that this node considers in one attempt to reach a seed. Some
@@ -248,8 +247,8 @@ impl Mesh {
             error = Some("the member there is not connected".to_owned());
         }
         if self.up > 0 {
-            // Skips the addresses of this node and of living members. The module `dialling` decides
-            // when to dial a member.
+            // Skips this node's own address. Also skips the addresses of living members, because the module `dialling`
+            // is responsible for dialling members.
             addrs.retain(|addr| *addr != self.addr && !is_member(addr));
         }
         let seed = self.seeds.seed_mut(name);
@@ -383,9 +382,8 @@ impl Mesh {
         self.end_rounds(0, |_| true);
     }
 
-    /// Handles a successful dial of the seed `name`. `node` is the node that answered. `is_new` is true if `node` was
-    /// not connected before. This node then skips the seed's remaining addresses, because it will learn of the other
-    /// nodes by gossip.
+    /// Handles a successful dial of the seed `name`, at which `node` answered. If `node` was not connected before
+    /// (`is_new`), this node skips the seed's remaining addresses: gossip will tell it about the other nodes.
     pub(super) fn seed_answered(&mut self, now: Instant, name: &str, node: &NodeId, is_new: bool) {
         let seed = self.seeds.seed_mut(name);
         if is_new {
@@ -458,8 +456,7 @@ impl Mesh {
         (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
-            // A `join` call that began after this attempt reached the seed is still waiting. Reports success to that
-            // call too.
+            // Reports success to any `join` call that began too late to hear that the seed answered.
             return self.end_rounds(1, |round| round.waiting.contains(name));
         }
         seed.failures = seed.failures.saturating_add(1);

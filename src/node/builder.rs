@@ -397,8 +397,8 @@ impl Builder {
         let guess = || SocketAddr::new(address::guess(bound.ip(), &self.seeds), bound.port());
         let given = self.advertise.or_else(|| is_open.then(guess));
         let quic_addr = reachable(advertised(given, bound))?;
-        // If the QUIC address is advertised explicitly, or the gossip socket listens on all addresses, the node
-        // advertises the same IP address for gossip as for QUIC. `gossip_advertise` overrides this.
+        // Advertises the same IP address for gossip as for QUIC, if `advertise` is set or the gossip socket listens on
+        // all addresses. `gossip_advertise` overrides this choice.
         let gossip_is_open = gossip.addr.ip().is_unspecified();
         let is_same_host = self.advertise.is_some() || gossip_is_open;
         let host = is_same_host.then(|| with_port(quic_addr, 0));

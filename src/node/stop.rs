@@ -53,12 +53,11 @@ impl Node {
 
     /// Leaves the cluster, waits until open requests are finished, closes all connections and ends all threads.
     ///
-    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. But if a handler of
-    /// this node makes the second call, it returns immediately, because the first call is waiting for that handler to
-    /// end.
+    /// A second call waits for the first one, up to its own `timeout`, and returns the same report. But a second call
+    /// from a handler of this node returns immediately, because the first call is waiting for that handler to end.
     ///
-    /// Messages that are still in flight get about a second to reach the inboxes of the peers. If you have finished
-    /// sending on a stream and the peer reads slowly, the node waits longer, up to nearly the whole `timeout`.
+    /// Messages that are still in flight get about a second to reach the inboxes of the peers. Streams that you have
+    /// finished writing get more time: up to nearly the whole `timeout`, if the peer reads slowly.
     ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
     /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that

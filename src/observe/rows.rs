@@ -350,8 +350,8 @@ pub struct RefusedCounts {
     /// version number of the member's record. Usually, the network has delayed the message, and this node already has a
     /// newer record.
     pub stale: u64,
-    /// Probes check whether a member is alive. This number counts answers that match none of this node's probes. It
-    /// also counts probes that were meant for another node.
+    /// Probes that were meant for another node, and answers that match none of this node's probes. A probe checks
+    /// whether a member is alive.
     pub stray: u64,
 }
 

@@ -76,8 +76,8 @@ impl Reactor {
         }
     }
 
-    /// Updates the advertised address with the result of a DNS look-up. `found` is the name that was looked up. The
-    /// results for seeds arrive here too, so this function ignores every name except the one that this node advertises.
+    /// Updates the advertised address after a DNS look-up of the host name `found`. Does nothing unless `found` is the
+    /// name that this node advertises.
     pub(super) fn on_own_name(
         &mut self,
         now: Instant,

@@ -117,8 +117,8 @@ impl Reactor {
         self.tell(connection, vec![self.keys_held()]);
     }
 
-    /// Marks or unmarks all connections with `node`, according to `is_dead`. A marked connection closes as soon as
-    /// `node` stops answering on it. Otherwise, applications would wait for replies until the idle time-out.
+    /// If `is_dead` is true, makes each connection with `node` close as soon as `node` stops answering on it. So
+    /// applications need not wait for replies until the idle time-out. A call with `false` undoes that.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);

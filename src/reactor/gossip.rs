@@ -160,8 +160,8 @@ impl Reactor {
         Ok((sender, message))
     }
 
-    /// Stores a member's certificate that did not come from a handshake with that member. Then verifies the records
-    /// that arrived before this certificate and need it, and returns the valid ones.
+    /// Stores a certificate that another node has passed on. Then verifies the records that were waiting for this
+    /// certificate, and returns the valid ones.
     pub(super) fn learn(&mut self, certificate: &[u8]) -> Vec<Arc<VerifiedRecord>> {
         let certificates = &mut self.verifier.certificates;
         match certificates.insert_claimed(certificate, SystemTime::now()) {

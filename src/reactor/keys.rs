@@ -57,8 +57,8 @@ pub(super) struct Rekey {
     /// The newest key that a denied node may know. If this node has received a newer key by the time `at`, it does not
     /// make one itself.
     known: Option<KeyId>,
-    /// True if a second rotation must follow, because this node denied another certificate while this rotation was
-    /// waiting. The first new key may come before all nodes have denied that certificate, and so reach its owner.
+    /// True if a second rotation must follow, because this node denied one more certificate while this rotation was
+    /// pending. Other nodes may still accept that certificate during this rotation, and send its owner the new key.
     is_repeated: bool,
 }
 
@@ -226,8 +226,7 @@ impl Reactor {
 
     fn plan_rekey(&mut self, now: Instant) {
         let mut chance = [0];
-        // Ignores a failure of the random generator. `rekey_if_due` needs the same generator for the new key, and logs
-        // the error if it fails there.
+        // If the random generator fails, the rotation only loses its random delay. So this code ignores the error.
         let _ = SystemRandom::new().fill(&mut chance);
         self.rekey = Some(Rekey {
             at: now + REKEY_AFTER + REKEY_AFTER * u32::from(chance[0]) / 256,

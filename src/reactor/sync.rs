@@ -130,8 +130,8 @@ impl Reactor {
             released = self.learn(&entry.certificate);
         }
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
-        // `released` holds the records that were waiting for this entry's certificate. If one of them is about the same
-        // node as the entry, it stays only if it is newer than the entry's record.
+        // `released` holds the records that were waiting for this entry's certificate. Drops those that describe the
+        // same node as the entry, unless they are newer than the entry's record.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
             released.retain(|it| {
                 it.record.node != record.node || it.record.incarnation > record.incarnation
@@ -209,8 +209,8 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // If the peer has started the sync, it gets an answer even if this node had no room for the question and
-        // ignored its content (`is_untaken`).
+        // `is_untaken` means that this node ignored the peer's list, because too many syncs arrived at once. If the
+        // peer began the sync, this node still answers. If this node began it, the sync counts as broken off.
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -85,8 +85,7 @@ impl Last {
 struct Gone {
     last: Last,
     left: bool,
-    /// How long the member had already been gone (dead or left) at the time `since`, when the
-    /// roster created this entry.
+    /// How long the member had already been gone when the roster created this entry. `since` is the time of creation.
     before: Duration,
     since: Instant,
 }

@@ -257,8 +257,9 @@ pub(crate) fn accept(
     let socket = at(listener)?;
     // The peer accepts answers only from the address `asked`. If `connect` has chosen another source address, replace
     // the socket with one that is bound to `asked`.
-    // Until the replacement is connected, it can receive datagrams from other senders, because the listener's BPF
-    // program does not apply to it. The connection passes those datagrams to the reactor.
+    //
+    // The listener's BPF program does not apply to the new socket. So datagrams from other senders can arrive there
+    // before its `connect`. The connection passes those datagrams to the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),

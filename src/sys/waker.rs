@@ -3,8 +3,8 @@
 //! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
 //! [`PollSet`], which is an epoll set. A [`Poller`] adds one socket and one waker to a `PollSet`.
 //!
-//! While a worker sleeps, another thread may read the worker's socket. That reader first calls [`Poller::watch`], so
-//! that arriving data does not wake the worker. The call itself does not wake the worker either.
+//! While a worker sleeps, another thread may read the worker's socket. That thread first switches off the socket's
+//! events with [`Poller::watch`], so that the worker stays asleep when data arrives.
 
 use std::{
     cell::Cell,

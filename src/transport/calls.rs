@@ -154,9 +154,8 @@ impl Connection {
     /// If `deadline` passes first, returns the error that `late` creates.
     ///
     /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try
-    /// the next connection.
-    ///
-    /// An inline handler must not wait for the next connection. So it gets `Untaken::Failed` if this one has ended.
+    /// the next connection. There is one exception: on a connection that has ended, an inline handler gets
+    /// `Untaken::Failed`, because the handler must not wait for the next connection.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -195,8 +194,8 @@ impl Connection {
     /// - The peer has acknowledged the data of all raw streams that this node has finished writing.
     /// - The peer has acknowledged all messages. This wait ends at the earlier deadline `soon`, because the peer's
     ///   application may never read them.
-    /// - Both nodes have answered each other's requests. Requests that this node sends after this call begins do not
-    ///   count. This wait ends at `soon`, unless the peer has reported how many replies it still expects.
+    /// - All requests in both directions have their replies. Requests that this node sends during the wait do not
+    ///   count. This wait also ends at `soon`, unless the peer has reported that it expects replies from this node.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
         self.await_session(deadline, |Session { phase, outbox, .. }| {
@@ -270,9 +269,8 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // Sends this message although the peer has refused earlier ones: the peer may have the application by
-                // now. `untold` is the number of refused messages that no call has reported yet. Counting them as lost
-                // makes `flush` report them.
+                // A message with a confirmation (`slot`) is sent although the peer has refused earlier messages. The
+                // peer may have registered `app` since then. `flush` will report the earlier messages as lost.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -356,8 +354,8 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // Fails if the peer has refused messages because it does not have the application. A draining connection
-            // reports a refusal only once. Otherwise, every `flush` would fail until that connection ends.
+            // Fails if the peer does not have `app` and has refused messages for it. A draining connection reports each
+            // refused message only once, so that `flush` does not keep failing until the connection ends.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));

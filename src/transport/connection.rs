@@ -107,8 +107,8 @@ pub(crate) struct Connection {
     info: Mutex<Arc<ConnectionInfo>>,
     /// True if a thread wanted fresh statistics while `state` was locked. The next turn then updates `info`.
     pub(super) wants_info: AtomicBool,
-    /// Says where the node counts this connection's traffic, for example in the counters of the peer. A thread that
-    /// needs both this lock and the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
+    /// Says which of this node's counters include this connection's traffic. A thread that needs both this lock and
+    /// the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) past: Mutex<Past>,
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of

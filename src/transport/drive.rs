@@ -59,8 +59,8 @@ const MAX_SENDS: usize = 64;
 /// After this many turns, one turn reads again anyway, to check whether more data is waiting.
 const LOOK_FOR_MORE: u32 = 16;
 
-/// A peer counts as quiet if it has sent no message, request or datagram for this long. If the peer is quiet and a
-/// local caller sends requests in a loop, no thread reads the socket between two requests ([`Reader::Vacant`]).
+/// A peer counts as quiet if it has sent no message, request or application datagram for this long. Only if the peer is
+/// quiet may the socket stay unread between two requests of a caller ([`Reader::Vacant`]).
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
@@ -314,8 +314,8 @@ impl Connection {
     /// Sends the waiting data. Then waits until `slot` is filled or `deadline` is reached. If no
     /// other thread is waiting, this thread reads the socket while it waits.
     ///
-    /// If this thread finds `slot` filled before it stops reading the socket, it calls `then` and sends what `then` has
-    /// added. The caller must not rely on `then` being called.
+    /// The callback `then` can queue more data to send once `slot` is filled. The caller must not rely on the callback:
+    /// it does not run if, for example, another thread reads the socket.
     pub(super) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
@@ -353,8 +353,8 @@ impl Connection {
     /// Sends the waiting data. Then reads the socket until `is_done` returns `true`. Returns earlier, and leaves the
     /// socket to the worker, if a receive times out or this thread may no longer block (`may_block`).
     ///
-    /// `is_alone` is false if another thread already waits for the peer. This thread then does not read at all, because
-    /// passing the socket from one caller to the next would be slower than leaving it to the worker.
+    /// Reads only if no other thread waits for the peer (`is_alone`). With several waiting threads, letting the worker
+    /// read is faster than passing the socket from thread to thread.
     fn send_and_read(
         &self,
         mut state: Guard<'_>,
@@ -381,8 +381,8 @@ impl Connection {
         });
     }
 
-    /// Makes room in the outbox by moving its data to QUIC, if a thread waits to write to a stream. That thread may be
-    /// the current one, which would otherwise block on the socket instead of writing.
+    /// Moves data from the outbox to QUIC if a thread waits for room in the outbox. Otherwise, the waiting thread could
+    /// sleep until the peer sends something, although QUIC can take more data now.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -556,9 +556,9 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
         self.finish_turn(&mut state, buffer, now);
-        // If applications use the connection, it must move off the `nd-idle` thread (`is_guest`), which must not run
-        // application code. This holds even for a closed connection, because ending it runs the callbacks of unanswered
-        // requests.
+        // `is_guest` means that this is an `nd-idle` thread, where no application code may run. So a connection that
+        // applications use must move to another thread. Even a closed connection must move, because `end` runs the
+        // callbacks of unanswered requests.
         let must_move = is_guest && (state.delivery.is_used() || state.session.is_used());
         // While another thread has the sender, the connection must not end. That thread sends the closing datagram, and
         // then wakes the worker again.

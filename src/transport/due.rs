@@ -21,9 +21,8 @@ use super::sync::AtomicU64;
 /// A time in milliseconds after the start of the timer.
 pub(super) type Time = u64;
 
-/// The value of `Due::look_at` (the time of the timer's next check) while a check is running. No time is earlier than
-/// 0, so [`Due::set`] never asks its caller to wake the timer during a check. No wake-up is needed then, because the
-/// timer reads `Due::at` again after the check.
+/// The value of `Due::look_at` while the timer is checking the connection. With this value, [`Due::set`] never asks to
+/// wake the timer. That is safe, because the timer reads `Due::at` again after the check.
 const LOOKING: Time = 0;
 
 #[derive(Debug, Default)]

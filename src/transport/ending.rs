@@ -2,7 +2,8 @@
 //!
 //! 1. The worker reports the end to the waiting callers, and then to the reactor ([`Notice::Down`]).
 //! 2. If this node has sent CONNECTION_CLOSE, the timer thread sends it again, in case it was lost.
-//! 3. That thread drops its reference to the connection, and the reactor forgets the connection ([`Notice::Gone`]).
+//! 3. The timer thread drops its reference to the connection, and the reactor forgets the connection
+//!    ([`Notice::Gone`]).
 
 use std::{
     os::fd::AsFd,

@@ -9,9 +9,9 @@
 //!    unknown, the listener answers with the supported version.
 //! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
 //!    host, both limits are lower.
-//! 3. If 32 handshakes from unproven source addresses are in progress, a new sender must first prove its address. For
-//!    one address, the limit is 16 (lower on a busy host). The listener answers with a Retry packet and stores nothing.
-//!    The sender proves its address by sending back the token from that packet.
+//! 3. If 32 handshakes from unproven addresses are in progress, or 16 from the sender's address (fewer on a busy host),
+//!    the sender must first prove its address. The listener answers with a Retry packet and stores nothing. The sender
+//!    proves its address by sending back the token from that packet.
 //!
 //! After the handshake, QUIC packets have a short header. After a restart of this node, such a
 //! packet may belong to no known connection. The listener then answers with a *stateless reset*.
@@ -282,8 +282,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Handles a datagram that arrived at the listener, or at the socket of the wrong connection.
-    /// `allocate` returns the id for a new connection.
+    /// Handles a datagram that arrived at the listener. Also handles a datagram that a connection received on its own
+    /// socket, but that was not meant for that connection. `allocate` returns the id for a new connection.
     pub(crate) fn handle_datagram(
         &mut self,
         now: Instant,
@@ -310,12 +310,12 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The peer's address may have changed (NAT rebinding), but this connection keeps sending to the old
-                // one. So the listener warns the peer with a stateless reset that has a wrong token. The peer then
-                // closes the connection unless it soon gets a valid packet (`Session::note_refused`).
+                // The peer's address may have changed (NAT rebinding), and a connection cannot move to a new address.
+                // So this node sends a stateless reset with a wrong token. The wrong token makes the peer test the
+                // connection instead of closing it at once (`Session::note_refused`).
                 //
-                // The token must be wrong. Otherwise, an attacker could replay a datagram, receive the real token, and
-                // use it to end the connection.
+                // With the right token, an attacker could end the connection by replaying a datagram from another
+                // address.
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);
@@ -331,8 +331,8 @@ impl Endpoint {
             quiche::Type::Initial => self.admit(now, datagram, &header, allocate),
             // This packet gets no answer, because two nodes could otherwise answer each other forever (RFC 9000 §6.1).
             quiche::Type::VersionNegotiation => None,
-            // In an unknown QUIC version, the packet type can have another meaning. So the listener
-            // answers with the supported version, as for an Initial packet.
+            // If the QUIC version is unknown, this packet may really be an Initial packet: versions can number the
+            // packet types differently. So the listener tells the sender which version this node supports.
             quiche::Type::ZeroRTT | quiche::Type::Handshake | quiche::Type::Retry => {
                 if length >= MIN_INITIAL_BYTES && !quiche::version_is_supported(header.version) {
                     return self.answer_by_version(now, &datagram, &header);

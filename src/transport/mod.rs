@@ -460,8 +460,8 @@ pub(crate) enum Command {
     StartSync(Vec<Vec<u8>>),
     /// The peer has started a sync on this stream. Answer with these frames.
     AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
-    /// Apply this change to the session. A thread sends this command if it cannot lock the session itself, because it
-    /// already holds the lock of a connection.
+    /// Apply this change to the session. A thread that already holds the lock of any connection must not take a second
+    /// one, so it sends this command instead.
     Change(Change),
     /// End the connection without informing the peer, like a killed process.
     Abandon,

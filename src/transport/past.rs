@@ -41,8 +41,8 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum number of earlier connections in `Past::replaced`. Beyond this number, the oldest are forgotten.
-/// Forgetting is safe, because a connection that old rarely has messages left that newer messages could overtake.
+/// The maximum number of earlier connections in `Past::replaced`. Beyond this number, the oldest are forgotten. New
+/// messages could overtake the messages of a forgotten connection, but so old a connection rarely has any left.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

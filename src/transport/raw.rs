@@ -122,8 +122,8 @@ impl Pipe for RawPipe {
             if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
-            // The callback below reads new bytes before this thread sends their ACK. Reading lets the peer send more,
-            // so the ACK and the new flow-control limit can share one datagram.
+            // Reads new bytes in the callback, which runs before their ACK is sent. One datagram can then carry both
+            // the ACK and the higher flow-control limit that results from the read.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 read = Some(session.read_raw(self.id, buffer));
             });

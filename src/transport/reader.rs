@@ -13,13 +13,12 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! While the peer sends requests in a loop, the worker waits for the next request in a blocking receive. During this
-//! wait, the worker counts as a [`Reader::Caller`], and does not notice commands or other wake-ups.
+//! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives,
+//! and notices no commands or other wake-ups. During this wait, the worker counts as a [`Reader::Caller`].
 
 use std::time::{Duration, Instant};
 
-/// A caller counts as sending requests in a loop if its next request follows a reply within this time. In a real loop,
-/// the pauses are normally much shorter.
+/// If a caller sends its next request within this time after a reply, the caller counts as sending requests in a loop.
 const LOOP_PAUSE: Duration = Duration::from_millis(1);
 
 /// If no thread reads the socket for this long between two requests of a loop, the timer gives the socket to the worker
@@ -80,10 +79,10 @@ impl Reading {
         }
     }
 
-    /// Returns when the timer must check whether the socket has been without a reader for too long.
+    /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
     ///
-    /// For a caller that sends requests in a loop, the check is planned in advance. Otherwise, that caller would have
-    /// to wake the timer when it stops reading.
+    /// A caller that sends requests in a loop gets a deadline in advance, while it is still reading. Otherwise, the
+    /// caller would have to wake the timer after each reply.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

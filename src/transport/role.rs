@@ -45,8 +45,8 @@ pub(crate) fn must_not_wait() -> bool {
     Role::current() != Role::Free
 }
 
-/// Returns true if this thread holds the lock of a connection. In a call from application code, this means that the
-/// caller is a logger that quiche has called.
+/// Returns true if this thread holds the lock of a connection. Application code can run in this state, for example a
+/// logger that quiche has called.
 pub(crate) fn holds_lock() -> bool {
     Role::current() == Role::Locked
 }

@@ -141,8 +141,8 @@ impl Sender {
     /// GSO stays off for good if the refused send had several datagrams. The cause can be a network device without
     /// checksum offload, or datagrams above the path MTU.
     ///
-    /// If the send had only one datagram (`is_single`), GSO is off only until the next send of several. Some systems
-    /// refuse single datagrams while GSO is on.
+    /// Some systems refuse a single datagram while GSO is on. So if the refused send had only one datagram
+    /// (`is_single`), the sender turns GSO on again when it next has several datagrams to send.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

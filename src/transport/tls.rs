@@ -131,8 +131,7 @@ fn tls_context(
     let own = identity.clone();
     tls.set_cert_verify_callback(move |context| own.verify(context, SystemTime::now()));
     let [leaf, intermediates @ ..] = identity.chain() else {
-        // This code never runs, because an `Identity` always contains a certificate. Without a
-        // certificate, the TLS handshake would fail.
+        // This branch never runs, because an `Identity` always contains a certificate.
         return Ok(tls);
     };
     tls.set_certificate(leaf)?;

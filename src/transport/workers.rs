@@ -137,7 +137,7 @@ impl Shared {
                 }
                 let mut connections = self.connections.lock();
                 connections.remove(&key);
-                // The thread ends with its last connection. `Workers::give` starts a new thread when it adds the next
+                // This thread ends when it has no connections left. `Workers::give` starts a new thread for the next
                 // connection.
                 if connections.is_empty() {
                     return;

@@ -154,9 +154,8 @@ impl Certificates {
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps
     /// this node's own certificate.
     ///
-    /// Returns the new deny-list: `denied`, plus the fingerprints under which the table had stored the denied
-    /// certificates. Those fingerprints may be missing from `denied`, because a certificate with an ECDSA signature can
-    /// have two fingerprints (see `leaf::is_denied`).
+    /// Returns `denied` plus the fingerprints of the denied certificates that were in the table. A certificate can have
+    /// two fingerprints, and `denied` may contain only one of them (see `leaf::is_denied`).
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));

@@ -160,10 +160,8 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// Limits how fast a peer can raise the generation: a merge accepts only keys whose generation is at most
-    /// `seen_generation + 1`. If the peer offers any generation above `seen_generation`, the merge raises
-    /// `seen_generation` by one. An empty keyring is an exception: it accepts generations up to
-    /// [`MAX_FIRST_GENERATION`].
+    /// Limits how fast peers can raise the generation of keys. A merge accepts keys up to `seen_generation + 1`, and
+    /// raises this field by at most one. The exception is an empty keyring: it accepts up to [`MAX_FIRST_GENERATION`].
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -288,8 +286,8 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // If the keyring was empty, only accepted keys raise `seen_generation`. Otherwise, a peer could offer one key
-        // above `limit`, and `seen_generation` would jump to `limit`, which is very high for an empty keyring.
+        // An offered key above `limit` is refused, but normally still raises `seen_generation` to `limit`. An empty
+        // keyring counts only accepted keys, because its `limit` is very high.
         let seen = if was_empty {
             self.highest_generation()
         } else {

@@ -34,8 +34,8 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the node and sends `command` with `payload`.
     ///
-    /// `timeout` limits how long the node waits for other nodes. The client waits `PATIENCE` longer for each reply.
-    /// Only for `nodosum events --follow` does it wait without a limit, because the next event can arrive days later.
+    /// The node waits at most `timeout` for other nodes. The client waits at most `timeout` plus `PATIENCE` for each
+    /// reply. For `nodosum events --follow`, the client has no time limit, because the next event can take days.
     pub(crate) fn ask(
         admin: &Admin,
         command: Command,

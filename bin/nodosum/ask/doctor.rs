@@ -489,8 +489,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // An unreachable seed is a failure if the node has no connection and has a seed other than itself. Otherwise, it is
-    // a warning. The first node of a cluster normally has only itself as a seed.
+    // An unreachable seed is a failure if the node has no connection, and a warning if it has one. A node whose only
+    // seed is itself never gets the failure, because it is normally the first node of its cluster.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());
@@ -656,8 +656,8 @@ fn clocks(admin: &Admin, here: &str) -> Result<Finding, Failure> {
         };
         answers += 1;
         let (off, unsure) = apart(asked, came, told);
-        // `off` is the estimated clock offset, and `unsure` its largest possible error. So the clocks differ by at
-        // least `least`.
+        // `off` is the estimated clock offset, and `unsure` is the largest error of that estimate. So `least` is the
+        // smallest possible offset.
         let least = off.saturating_sub(unsure);
         worst = worst.max(Some((least, off, unsure, node.to_owned())));
     }

@@ -117,8 +117,8 @@ fn evidence(out: &mut String, evidence: &Json) {
 }
 
 /// Appends the history of the suspicion `case` to `out`, in chronological order. The history lists the accusations and
-/// the running node's probes. It also shows the state of the connection at two moments: when the member became a
-/// suspect, and when the member was declared dead.
+/// this node's probes of the member. It also shows the state of the connection when the member became a suspect, and
+/// when the member was declared dead.
 fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     let confirmations = match case.number("confirmations_wanted") {
         0 => "so few need no confirmation",

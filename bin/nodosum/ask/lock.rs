@@ -47,8 +47,8 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
             // This process is the guard, which runs the user's command. The parent process watches the lease, so the
             // guard kills the command if the parent is dead or suspended.
             //
-            // The parent must be suspended in two checks in a row. When a shell resumes both processes, the guard can
-            // wake up first.
+            // The parent counts as suspended only after two checks in a row. Otherwise, when a shell resumes both
+            // processes, the guard could wake up first and kill the command.
             still = if stands_still(parent) { still + 1 } else { 0 };
             let is_guarded = getppid() == Pid::from_raw(parent) && still < 2;
             (!is_guarded).then_some(Signal::KILL)

@@ -85,8 +85,7 @@ impl Screen {
         write(&format!("\x1b[H{}\x1b[J", lines.join("\r\n"))).map_err(Failure::output)
     }
 
-    /// Returns the keys that the user presses within `patience`. If the user types fast or pastes text, these are
-    /// several keys.
+    /// Waits up to `patience` for input, and returns the pressed keys. Fast typing or pasting can give several at once.
     pub(crate) fn keys(&self, patience: Duration) -> Result<Vec<Key>, Failure> {
         let limit = Timespec::try_from(patience).ok();
         let stdin = io::stdin();

@@ -209,8 +209,8 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.in_force = parse(self.text());
-        // Never sets the maximum level lower than the configured filter `base` needs. The logger notices that a
-        // temporary filter has expired only when it gets a record. With the level `off`, it would never get one.
+        // Every record that the configured filter `base` allows must reach the logger. Otherwise, a temporary
+        // filter `off` would never end: the logger checks the filter's expiry time only when a record arrives.
         let base = parse(&self.base).filter();
         log::set_max_level(base.max(self.in_force.filter()));
     }

@@ -146,8 +146,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
 /// only command lines of `run` and `config show`.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // If a path comes from an environment variable, reads that variable again (`entry.origin` is its name). The
-        // copy in `entry.values` is damaged if the path is not valid UTF-8.
+        // If the value is a path from an environment variable, reads that variable again. The copy in `entry.values`
+        // is inexact if the path is not valid UTF-8.
         Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
             Some(exact) => arg.default_value(exact),
             None => arg.default_values(entry.values.clone()),

@@ -65,8 +65,8 @@ const RELOADED: [&str; 6] = [
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-/// The state of the regular work. Between two calls of [`turn`](Self::turn), the main thread waits at most for the time
-/// that [`pause`](Self::pause) returns.
+/// The state for the periodic tasks of `nodosum run`, such as loading a renewed certificate. The main thread calls
+/// [`turn`](Self::turn) in a loop, and waits at most [`pause`](Self::pause) between two calls.
 pub(crate) struct Upkeep {
     settings: Settings,
     /// The seeds that the node uses now. They come from the settings and from the seeds file.

@@ -5,9 +5,9 @@
 //! - An ICMP message says that the peer's port is closed, or a stateless reset says that the peer does not know the
 //!   connection.
 //!
-//! The two nodes take turns to ping, because one ping and its answer show both that the other is alive. So each node
-//! pings about once in two intervals ([`Config::ping_interval`](crate::transport::Config::ping_interval)). A node pings
-//! sooner if the peer has been silent for about one interval.
+//! The two nodes take turns to ping, because one ping and its answer tell each node that the other is alive. So each
+//! node pings about once in two intervals ([`Config::ping_interval`](crate::transport::Config::ping_interval)). A node
+//! pings sooner if the peer has been silent for about one interval.
 
 use std::{
     collections::BTreeMap,
@@ -69,8 +69,8 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. The second value is
-    /// `usize::MAX` once this node has reported the silence.
+    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. A second count of
+    /// `usize::MAX` means that the reactor has already been told about this silence.
     silence: (usize, usize),
 }
 
@@ -134,8 +134,8 @@ impl Session {
         self.phase == Phase::Draining || self.health.is_doubtful
     }
 
-    /// Returns the time between two health pings on this connection. `stretched` is the node's interval, which grows
-    /// with the number of members. If this node must find out quickly whether the peer is gone, it does not stretch.
+    /// Returns the time between two health pings. It is usually near `stretched`, which grows with the cluster.
+    /// Returns the configured interval if this node must find out quickly whether the peer is gone.
     fn ping_interval(&self, stretched: Duration) -> Duration {
         let stretched = stretched.min(self.health.peer_interval);
         if self.is_watched() {
@@ -165,8 +165,8 @@ impl Session {
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // The next ping is due `own` after the last ping, or sooner once the peer has been silent for `quiet`. The two
-        // sides use different values, so that they do not ping at the same moment.
+        // `own` is the longest time between two pings of this node. `quiet` is how long the peer must be silent to get
+        // a ping sooner. Dialler and acceptor use different values, so that they do not ping at the same moment.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),

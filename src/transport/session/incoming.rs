@@ -477,8 +477,8 @@ impl Session {
     /// Returns true if the peer may open another stream of this kind. Refused streams do not count, because
     /// they need no memory.
     ///
-    /// The peer may use `MAX_APP_STREAMS` streams in total for messages, requests and replies. This node tolerates
-    /// twice as many, because a new stream can arrive before the end of an old one.
+    /// The peer limits itself to `MAX_APP_STREAMS` streams for messages, requests and replies together. This node
+    /// accepts twice as many, because the start of a new stream can arrive before the end of an old one.
     fn may_open(&self, kind: StreamKind) -> bool {
         use StreamKind::{LargeReply, LargeRequest, Messages, Raw, Replies, Requests};
         let (same, max): (&[StreamKind], _) = match kind {

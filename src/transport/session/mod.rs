@@ -180,8 +180,8 @@ pub(super) struct Session {
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The streams for which the peer's frame `Refused` has arrived before the stream itself. The frame says that the
-    /// peer wants no data from this node on that stream.
+    /// Streams for which the peer's frame `Refused` has arrived before the stream itself. When the stream arrives,
+    /// this node applies the refusal and sends no data on the stream.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
@@ -198,8 +198,8 @@ pub(super) struct Session {
     closing: Option<Refusal>,
     /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
     drained: bool,
-    /// True if the peer has said with the frame `Drained` that its work is finished too. The frame counts only if
-    /// `drained` was already true. Otherwise, the peer may have sent it before it knew of this node's last streams.
+    /// True if the peer has sent `Drained` too. This node ignores that frame while `drained` is false, because the peer
+    /// may not have seen this node's newest streams yet.
     peer_drained: bool,
     /// When [`wear_of`] reaches this value, this node checks whether it needs a new connection with new keys. The
     /// reason is that a key may encrypt only a limited number of packets (the AEAD confidentiality limit).
@@ -304,8 +304,9 @@ impl Session {
         if !is_reset {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
-            // The datagram looks like a stateless reset with a wrong token. That is only a hint that the connection is
-            // gone. The datagram may be forged, or it may come from a peer that has restarted with a new private key.
+            // The datagram looks like a stateless reset, but QUIC has not accepted it as one. The peer may have
+            // restarted with a new private key, or the datagram may be forged. So it is only a hint that the connection
+            // is gone.
             self.note_refused(now, CloseReason::Reset);
         }
     }
@@ -351,8 +352,8 @@ impl Session {
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
                 self.deadline = Some(turn.now + self.config.drain_timeout);
                 self.enter(Phase::Draining);
-                // Restarts the health pings, which are more frequent while draining. Messages for the new connection
-                // wait for this old one, so this node must notice quickly if the peer is gone.
+                // Restarts the health pings, which are more frequent while draining. A dead peer must be noticed soon,
+                // because new messages to the peer wait until this connection has sent the old ones or has closed.
                 self.health.begin_anew(turn.now);
             }
             Command::Use | Command::Drain => {}
@@ -366,12 +367,12 @@ impl Session {
             Command::StartSync(frames) => {
                 if self.syncs() < MAX_SYNCS {
                     let stream = self.outbox.start_sync(&frames);
-                    // Only the node that opens a stream sends the preamble, which names the stream's kind. The peer's
-                    // answer has none, so `expect` notes the kind in advance.
+                    // Registers the stream as a sync stream now, because the peer's answer does not say what kind of
+                    // stream it is.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Too many syncs are unfinished, so the new sync fails. The notice tells the reactor not to wait
-                    // for it. No stream was opened, so the stream id is made up. As in a real id, the lowest bit says
+                    // Too many syncs are running, so this node tells the reactor that the new sync has failed. The
+                    // notice needs a stream id, but no stream was opened. So `stream` contains only the bit that says
                     // which side started the sync.
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
@@ -524,8 +525,8 @@ impl Session {
             let limit = now + self.config.drain_timeout;
             self.deadline.get_or_insert(limit);
         }
-        // Applications can send on the new connection only after this connection has sent its remaining messages or
-        // has closed. So if the peer is silent, this node soon closes this connection.
+        // Closes this connection early if the peer is silent. Otherwise, the unsent messages here would keep
+        // applications from sending on the new connection.
         let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
         let is_late = self.is_late(now);
         if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {
@@ -543,8 +544,8 @@ impl Session {
     /// Enforces the limit `max_packets` for a key that has encrypted `wear` packets so far. At the limit, closes this
     /// connection. Long before that, asks the reactor for a new connection, which has new keys.
     ///
-    /// Normally, the function asks as soon as `wear` reaches `worn_at`. While applications have byte streams open, it
-    /// waits until half of the limit. Otherwise, old connections would pile up, because these streams keep them open.
+    /// While applications have byte streams open, the request for a new connection waits until `wear` reaches half of
+    /// the limit. These streams keep the old connection open, so frequent replacements would pile up connections.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -699,9 +700,10 @@ impl Session {
     }
 }
 
-/// Returns how much the keys have been used: the packets sent or the packets received, whichever is more. The unit is
-/// that of [`Config::max_packets`]. Received packets use up the peer's key. This node watches that key too, because the
-/// peer may be unable to dial a new connection. Forged packets do not count.
+/// Returns how much data the more heavily used key has encrypted, in packets of `FULL_PACKET_BYTES`.
+///
+/// A connection has one key for sending and one for receiving. This node watches both keys, because the peer may be
+/// unable to dial a new connection when its own key is used up.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
     // each packet.

@@ -158,7 +158,7 @@ pub(crate) struct Outbox {
     pub(crate) answering: usize,
     /// The ids of the peer's unanswered requests. The requests in `answering` are not included.
     pub(crate) asked: BTreeSet<u64>,
-    /// The number that this node last reported to a leaving peer: how many replies this node still expects from it.
+    /// The number of replies that this node still expects from the peer, as last reported to the peer.
     /// `None` unless the peer is leaving the cluster. This node sends no more requests to a leaving peer.
     pub(crate) told_unanswered: Option<usize>,
     /// The number of replies that the peer still expects from this node. The peer reports this number while this node
@@ -232,8 +232,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. The limit is enough for all registered
-            // applications, but a removed application can still have busy streams.
+            // Opens the stream even if `make_place` finds no room. That can happen while a removed application still
+            // has busy streams.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -342,8 +342,8 @@ impl Outbox {
         }
     }
 
-    /// Notes that the peer wants no more data on a stream. Removes the stream if this node has nothing more to add.
-    /// Otherwise, the next write returns an error.
+    /// Notes that the peer wants no more data on a stream. If this node has finished writing, removes the stream. If
+    /// not, keeps the stream, so that the next write returns an error.
     #[cold]
     fn stop(&mut self, id: u64, code: u64) {
         let Some(stream) = self.streams.get_mut(&id) else {

@@ -77,15 +77,14 @@ pub(crate) struct Pace {
     talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// How many times `fill` retries if quiche's `send` returns no packet: once per stream, but only if QUIC has ever
-    /// lost or retransmitted a packet. A spurious loss can leave empty streams in quiche's send queue. Each of them can
-    /// make one `send` return no packet, although other streams have data.
+    /// How many times `fill` retries if quiche's `send` returns no packet: 0 until the first loss or retransmission,
+    /// then the number of streams. After a loss, `send` can return no packet once for each empty stream.
     idle_streams: usize,
     /// The size of QUIC's unsent data, if that data is just one datagram or one chunk of a stream. `fill` compares
     /// this size with the size of a packet to tell whether QUIC has sent everything.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. From then on, `lone_bytes` stays `None`. Otherwise, `fill` could
-    /// mistake a long ACK-only packet for the packet with the data, because `fill` only compares sizes.
+    /// True if QUIC has ever declared a packet lost. After a loss, `lone_bytes` stays `None`, because an ACK-only
+    /// packet can then be so long that `fill` would mistake it for the packet with the data.
     has_lost: bool,
 }
 
@@ -205,10 +204,10 @@ impl Session {
         {
             self.close_quic(code);
         }
-        // An unused connection needs no path MTU discovery. So until this node sends application data, QUIC gets
-        // buffers that are too small for MTU probes.
+        // `size` is the size of a full datagram. It is `None` while QUIC probes the path MTU. Datagrams then differ in
+        // size, so each needs its own system call.
         //
-        // During the discovery, `size` is `None`: datagrams differ in size, so each needs its own system call.
+        // A connection that has sent no application data yet uses the minimum size, so that QUIC sends no MTU probes.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -225,8 +224,8 @@ impl Session {
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // Saves a call of `send` by recognising the last packet. `lone_bytes`, if set, is the size of all data that
-        // QUIC had to send. A packet that is large enough for this data and still has room must be the last one.
+        // `lone_bytes` is the size of all data that was waiting in QUIC. If the packet is large enough to contain that
+        // data and still has room, QUIC has sent everything. Knowing this saves one call of `send`.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max

@@ -186,8 +186,8 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // A stream with at most `little` queued bytes counts as empty, and takes data of any size. The allowance is
-        // needed because even a new stream has its header in the queue.
+        // The stream accepts data of any size while at most `little` bytes are queued. `little` is never 0, because
+        // even a new stream has its header in the queue.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),
@@ -229,7 +229,7 @@ impl SendStream {
         }
     }
 
-    /// Removes a waiting request. Returns `false` if the request does not wait here, or if QUIC has already
+    /// Removes a request from the queue. Returns `false` if the request is not in the queue, or if QUIC has already
     /// taken a part of the request.
     #[cold]
     pub(super) fn withdraw(&mut self, request: u64) -> bool {

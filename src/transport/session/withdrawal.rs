@@ -61,8 +61,8 @@ impl Outbox {
     }
 }
 
-/// The requests that wait on one stream, in the order of sending. If a caller no longer waits for a reply,
-/// this list shows which bytes to remove.
+/// The requests that wait to be sent on one stream, oldest first. When a caller withdraws a request, this list tells
+/// where that request lies among the stream's unsent bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
     /// The id and the size of each request. The size is in bytes and includes all headers.

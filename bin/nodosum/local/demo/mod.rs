@@ -59,8 +59,8 @@ const VALID_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// handshakes of 50 nodes.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The demo stops one node as in a crash. This is the time limit for all other nodes to declare it dead. They suspect
-/// it first, and with 50 nodes on one machine, the suspicion lasts at most 31 seconds.
+/// The time limit for all other nodes to declare a node dead after the demo has simulated its crash. With 50 nodes on
+/// one machine, the crashed node stays a suspect for at most 31 seconds.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The time limit for one request. A request over loopback normally takes about a millisecond. A request can take much
