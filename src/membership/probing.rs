@@ -390,8 +390,7 @@ impl Swim {
         let Some(member) = self.members.get(&target) else {
             return;
         };
-        let incarnation = member.incarnation();
-        let seq = self.probes.next_seq();
+        let (incarnation, seq) = (member.incarnation(), self.probes.next_seq());
         let longest = match self.probed_by_all(&target) {
             // Another member has already accused the target, so this node's own health does not matter. The probe
             // lasts as long as the shortest suspicion.
@@ -409,7 +408,9 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        let timeout = now + self.config.probe_timeout + self.slack();
+        // The ping over the connection must start early enough to be answered before the probe ends.
+        let spare = longest.saturating_sub(self.config.probe_interval);
+        let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
         self.timers.set(Timer::ProbeEnd(seq), now + longest);
         self.ping(seq, target);

@@ -2065,3 +2065,26 @@ fn a_short_pause_delays_a_verdict_in_a_large_cluster_by_one_more_probe() {
     }
     assert_eq!(bench.now - resumed, Duration::from_millis(1_200));
 }
+
+#[test]
+fn a_node_that_has_become_busy_still_pings_a_suspect_over_the_connection() {
+    let config = Config {
+        max_connections: 3,
+        ..Config::lan()
+    };
+    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
+    bench.core.timers.cancel(&Timer::Probe);
+    let accusation = Statement::Suspect(Accusation {
+        node: id("a"),
+        incarnation: 1,
+        accuser: id("b"),
+    });
+    bench.tell("b", Body::Gossip, vec![accusation]);
+    while bench.core.counters().deaths == 0 {
+        let late = Duration::from_millis(400);
+        bench.core.strain.note(bench.now, late);
+        bench.tick();
+    }
+    let is_ping = |action: &Action| matches!(action, Action::PingOverConnection { .. });
+    assert!(bench.actions().iter().any(is_ping));
+}

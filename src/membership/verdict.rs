@@ -94,8 +94,8 @@
 //! called a *report* below. The detection then has four steps:
 //!
 //! - Some member receives the first report. `H` is the time until then. A member sends one ping on each connection in
-//!   every ping interval. This interval is 1 s with up to 10 peers, and 5 s with 50 or more. With 10 peers, `H` is
-//!   usually 0.1 s, and at most about 1.25 s. With more peers, `H` is usually shorter, because more members send pings.
+//!   every ping interval. This interval is 1 s with up to 10 members, and about 5 s with 50 or more. In a large
+//!   cluster, it is 3.2 s for a member with only 8 connections. `H` is usually 0.1 s, or 0.3 s in a large cluster.
 //! - The member that has received the report accuses the crashed member. Every other member then sends a ping over its
 //!   own connection at once. So every member soon receives a report, even if its next regular ping is seconds away.
 //! - Each member immediately probes the crashed member, by datagram and over the connection. It does not ask other

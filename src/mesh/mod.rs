@@ -57,10 +57,8 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 /// each failure makes the pause before the next dial longer.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// The time between two health pings on one connection is this value, multiplied by the number of
-/// living members. For example, with 30 other members, a node pings each connection every 3 s. If
-/// it is connected to all 30, it sends ten pings per second in total. In a large cluster, the total
-/// is lower, because a node is connected to only a few of the members.
+/// Each living member makes the time between two health pings on a connection this much longer. For example, with 30
+/// other members, a node pings each of them every 3 s. That is ten pings per second in total.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -550,9 +548,9 @@ impl Mesh {
         self.dialing.iter().sum()
     }
 
-    /// Returns the time between two health pings on each connection. The time grows with the number
-    /// of living members, and when this node is short of processor time. It is never shorter than
-    /// `least` or longer than `most`.
+    /// Returns the time that this node wants between two health pings on a connection. The time grows with the number
+    /// of living members, and when this node is short of processor time. It is never shorter than `least` or longer
+    /// than `most`.
     pub fn ping_interval(&self, least: Duration, most: Duration) -> Duration {
         // Counts at most four members for each connection, so a node with few connections gets a short interval. Only
         // its few peers can notice its crash, and they adopt this interval.

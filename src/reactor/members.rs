@@ -188,8 +188,8 @@ impl Reactor {
         }
     }
 
-    /// Adapts pings and handshakes to the load. On a busy host, this node pings its peers less often and accepts fewer
-    /// handshakes at the same time. It also pings less often if the cluster has many live members.
+    /// Adapts pings and handshakes to the load. On a busy host, this node chooses a longer ping interval and accepts
+    /// fewer handshakes at the same time. The interval is also longer if the cluster has many live members.
     pub(super) fn pass_on_strain(&mut self) {
         let context = &self.shared.context;
         // Pings keep an idle connection open. So the time between two pings must be shorter than the idle time-out.

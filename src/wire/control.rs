@@ -78,7 +78,7 @@ pub struct Pong {
     /// only this value shows whether the reactor is running.
     #[prost(uint64, tag = "2")]
     pub reactor_age_ms: u64,
-    /// The ping interval of the answering node in milliseconds, or 0 if the node does not say.
+    /// The ping interval of the answering node in milliseconds. Nodes of older versions leave it out, which reads as 0.
     #[prost(uint64, tag = "3")]
     pub interval_ms: u64,
 }

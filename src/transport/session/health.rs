@@ -140,7 +140,7 @@ impl Session {
         let stretched = stretched.min(self.health.peer_interval);
         if self.is_watched() {
             return self.config.ping_interval;
-        } else if stretched <= self.config.ping_interval {
+        } else if stretched * 4 / 5 <= self.config.ping_interval {
             return stretched;
         }
         // Each connection uses its own 80 to 120 % of a long interval, so that the pings of a node's peers drift apart.

@@ -271,12 +271,12 @@ mod of_two {
         let waits = [0, 64, 127].map(|id| {
             let mut ends = pair_with(Config::default(), id, now);
             settle(&mut ends, now);
-            [1, 5].map(|seconds| {
-                let at = ends[0].session.next_ping_at(Duration::from_secs(seconds));
+            [1_010, 5_000].map(|millis| {
+                let at = ends[0].session.next_ping_at(Duration::from_millis(millis));
                 (at.unwrap() - now).as_millis()
             })
         });
-        assert_eq!(waits, [[1_000, 4_000], [1_000, 5_000], [1_000, 5_984]]);
+        assert_eq!(waits, [[1_010, 4_000], [1_010, 5_000], [1_010, 5_984]]);
     }
 
     #[test]
