@@ -310,10 +310,12 @@ impl Swim {
 
     // ---- gossip
 
-    /// Starts the rounds of gossip. Does nothing if they are already running.
+    /// Starts the rounds of gossip, unless they are already running. If a busy node has planned its next round late,
+    /// urgent news brings that round forward.
     pub(super) fn wake_gossip(&mut self, now: Instant) {
-        if self.timers.due(&Timer::Gossip).is_none() {
-            let interval = self.config.gossip_interval;
+        let interval = self.config.gossip_interval;
+        let is_too_late = |at| at > now + interval && self.news.is_urgent();
+        if self.timers.due(&Timer::Gossip).is_none_or(is_too_late) {
             let wait = self.rng.between(Duration::ZERO, interval);
             self.timers.set(Timer::Gossip, now + wait);
         }
@@ -329,8 +331,7 @@ impl Swim {
             return;
         }
         self.gossiped_at = Some(now);
-        let to_dead = self.config.gossip_to_dead;
-        let count = self.config.gossip_nodes;
+        let (count, to_dead) = (self.config.gossip_nodes, self.config.gossip_to_dead);
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;

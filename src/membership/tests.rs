@@ -2039,6 +2039,15 @@ fn a_busy_node_of_a_large_cluster_slows_down_only_the_late_repeats_of_a_verdict(
     });
     let pauses = [rounds[1] - rounds[0], rounds[2] - rounds[1]];
     assert_eq!(pauses, [200, 400].map(Duration::from_millis));
+
+    let verdict = Statement::Dead(Accusation {
+        node: id("c"),
+        incarnation: 1,
+        accuser: id("b"),
+    });
+    bench.tell("b", Body::Gossip, vec![verdict]);
+    bench.tick_until(|body| *body == Body::Gossip);
+    assert!(bench.now <= rounds[2] + Duration::from_millis(200));
 }
 
 #[test]
