@@ -277,6 +277,11 @@ impl World {
                 if let Some(why) = self.missing_connection(a, &core) {
                     return Some(why);
                 }
+                // As in a small cluster, the nodes are at rest only when their links to gone nodes have ended.
+                let mut gone = self.nodes.iter().filter(|node| node.process.is_none());
+                if let Some(gone) = gone.find(|node| !cluster.mesh.links(&node.name).is_empty()) {
+                    return Some(format!("{} has a link to {}", name_of(a), gone.name));
+                }
                 continue;
             }
             let peers = core
