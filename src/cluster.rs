@@ -69,9 +69,8 @@ use crate::{
 /// time, the node reports [`Event::Started`] anyway.
 const JOIN_SYNC_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long this node waits until a connected peer becomes a member. After this time, this node
-/// reports [`Event::Met`] anyway. For example, a peer cannot become a member while the list of
-/// members is full.
+/// How long this node waits for a connected peer to become a member, before it reports [`Event::Met`] anyway. Without a
+/// limit, the event might never come, for example if the list of members is full.
 const MEET_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How long this node waits for the complete answer to a sync before it may start another sync on
@@ -132,9 +131,8 @@ pub enum Event {
     Member(membership::Event),
     /// An event about a peer or a seed.
     Peer(mesh::Event),
-    /// A connected peer is now also a member. If the peer has not become a member within 2 s of
-    /// connecting, the event comes anyway. The event always comes after `Connected` and before
-    /// `Disconnected`.
+    /// A connected peer has become a member, or has been connected for 2 s without becoming one. This event always
+    /// comes after `Connected` and before `Disconnected`.
     Met {
         /// The peer.
         node: NodeId,
@@ -395,9 +393,8 @@ impl Cluster {
         let mut records = entries.iter().map(|entry| &entry.record);
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
-        // If the entries contain the peer's own record, that record comes straight from its author.
-        // So if it is newer than the stored record, this node accepts it directly and does not
-        // treat it like gossip.
+        // The entries may contain a newer record of the peer itself. That record is first-hand, so it adds the peer as
+        // a member even if this node has forgotten the peer.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -407,9 +404,9 @@ impl Cluster {
         self.swim.handle_sync(now, &peer, entries);
     }
 
-    /// Handles the end of a sync message from the peer, which is either a question or an answer.
-    /// For a question, `stream` is the stream on which this node must answer, and `known` says
-    /// which records the peer already has. For an answer, `stream` is `None`.
+    /// Handles a sync question or answer from the peer, once all of it has arrived.
+    /// For a question, `stream` is the stream on which this node must answer, and `known` says which records the peer
+    /// already has. For an answer, `stream` is `None`.
     pub fn handle_sync(
         &mut self,
         now: Instant,

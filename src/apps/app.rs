@@ -59,9 +59,8 @@ impl Delivery {
 /// Received messages wait in an inbox of 1 MiB. If the inbox is full, the node reads no more messages for this
 /// application, so the senders must wait. A full inbox does not delay requests or other applications.
 ///
-/// **Missing connections.** If a member is alive but not connected, the node dials it again and again. A call with a
-/// time-out waits for the next connection, within its time-out. So the loss of an earlier connection does not make the
-/// call fail. But if the member is dead, has left or is unknown, the call fails at once. In a large cluster, the node
+/// **Missing connections.** If a member is alive but not connected, a call with a time-out waits while the node dials
+/// that member. If the member is dead, has left or is unknown, the call fails at once. In a large cluster, the node
 /// connects to most members only when you send something to them; see
 /// [`max_connections`](crate::Builder::max_connections).
 ///
@@ -266,8 +265,8 @@ impl App {
     /// takes at most `timeout`, so one slow node can use up the time of the next ones. To reach all nodes that run this
     /// application, including this one, pass [`members`](Self::members).
     ///
-    /// If a member is not connected, sending to it fails at once, unless this node dials that member
-    /// [on demand](MemberInfo::on_demand). The call waits for on-demand members to connect, and sends to them last.
+    /// If a member is not connected, sending to it fails at once. The exception is a member that this node dials
+    /// [on demand](MemberInfo::on_demand): the call sends to the other members first, then waits for the connection.
     pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
@@ -520,9 +519,8 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Sends a request like [`request_then`](Self::request_then), but always from the calling thread. (`request_then`
-    /// may hand a request to a background thread, which waits for an on-demand connection.) If the request cannot be
-    /// sent to a peer, `then` remains `Some`, so the caller can try again with the same callback.
+    /// Sends a request like [`request_then`](Self::request_then), but never hands it to a background thread. If sending
+    /// to a peer fails, the callback stays in `then`, so the caller can try again.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,
@@ -765,8 +763,8 @@ impl App {
 
     /// Starts the threads that handle messages or requests. If one thread cannot start, this function stops the others.
     ///
-    /// `kind` selects messages or requests: it returns the inbox's flag and channel for that kind. The flag is true if
-    /// the application already has a handler for the kind. The threads read from the channel.
+    /// `kind` picks two fields of the inbox, either for messages or for requests: the flag that says whether a handler
+    /// is already set, and the channel that the threads read.
     fn serve<T: 'static>(
         &self,
         workers: usize,

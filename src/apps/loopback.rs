@@ -294,8 +294,8 @@ impl Home {
     }
 }
 
-/// Sends a job to the thread that runs inline handlers. If that thread has ended because the node has stopped, refuses
-/// the job, so that its request still gets an outcome.
+/// Sends a job to the thread that runs inline handlers. If the node has stopped, that thread is gone. This function
+/// then calls `Job::refuse`, so that no requester keeps waiting.
 fn send(jobs: &Sender<Job>, job: Job) {
     if let Err(SendError(job)) = jobs.send(job) {
         job.refuse();

@@ -44,7 +44,7 @@ impl Rtts {
         Self(app)
     }
 
-    /// Returns the round-trip times of this node, and asks all `peers` for theirs at the same time.
+    /// Returns the round-trip times that this node and its `peers` have measured. Asks all peers at once.
     /// Peers that do not answer within `budget` are missing from the result.
     pub(crate) fn ask(&self, peers: &[NodeId], budget: Duration) -> BTreeMap<NodeId, Row> {
         let (home, deadline) = (&self.0.0.home, deadline_after(now(), budget));

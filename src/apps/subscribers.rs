@@ -34,8 +34,8 @@ struct Subscriber {
     /// sends the next event.
     subscription: Weak<()>,
     seq: u64,
-    /// `Some` while the last event sent to this subscriber is a `Lagged`. Contains the number of
-    /// events that the node has dropped since that `Lagged`.
+    /// How many more events the node has dropped since it warned this subscriber of a loss with the event `Lagged`.
+    /// `None` while the subscriber keeps up.
     missed: Option<u64>,
 }
 

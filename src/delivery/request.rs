@@ -41,8 +41,8 @@ impl fmt::Debug for WayBack {
 }
 
 impl Request {
-    /// Creates a request without a `way_back`. An inline handler needs none, because the connection itself sends the
-    /// handler's reply. For other handlers, [`PendingRequest::new`] sets `way_back` later.
+    /// Creates a request without a `way_back`. An inline handler needs none, because the code that calls it sends the
+    /// reply. For other handlers, [`PendingRequest::new`] sets `way_back` later.
     pub(crate) fn inline(from: NodeId, payload: Vec<u8>, expires_at: Instant) -> Self {
         Self {
             from,

@@ -2,8 +2,8 @@
 //! does any work for them.
 //!
 //! The server answers only GET and HEAD. It also refuses a request unless the host is an IP address, `localhost`, or a
-//! name from the configuration. This prevents DNS rebinding, in which an attacker points the name of a web site to this
-//! server. The visitor's browser then sends that unknown name as the host, so the server refuses the request.
+//! name from the configuration. Otherwise, an attacker could point the name of a web site to this server, and read the
+//! server's answers through a visitor's browser (DNS rebinding).
 
 use std::net::SocketAddr;
 

@@ -68,9 +68,8 @@ pub(crate) fn count(count: u64) -> String {
     groups.join("\u{202f}")
 }
 
-/// Returns a sort key that puts `n2` before `n10`. Each element of the key stands for a run of digits or a run of other
-/// characters. Text sorts after every number, so names that begin with a letter come after all names that begin with a
-/// digit.
+/// Returns a sort key that puts `n2` before `n10`. Digits in a row are compared as one number. Numbers sort before
+/// text, so `9z` comes before `a1`.
 pub(crate) fn natural(name: &str) -> Vec<(u64, &[u8])> {
     let parts = name.as_bytes();
     let parts = parts.chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());

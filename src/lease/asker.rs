@@ -107,8 +107,9 @@ impl Core {
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // If the voter demands a higher fence, this node gives up the claim, which cannot win. Fences are wall
-                // clock times, so a demand far in the future comes from a wrong clock and is ignored.
+                // Gives up the claim if the voter demands a higher fence, because the claim then cannot win. But a
+                // fence is a wall clock time: if the demanded fence is far in the future, a clock is wrong, and this
+                // node keeps the claim.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);

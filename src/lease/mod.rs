@@ -142,8 +142,8 @@ impl Core {
     pub fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
         Self {
             silent_until: now.uptime + time,
-            // A restarted voter has forgotten which fences it voted for. Fences come from the wall clock, so it assumes
-            // that they were all below `now.wall + time`.
+            // A restarted voter has forgotten which fences it voted for. Fences come from the wall clock, so the voter
+            // assumes that every old fence is below `now.wall + time`.
             forgotten_fence: now.wall + time,
             process,
             voters,
@@ -152,8 +152,8 @@ impl Core {
         }
     }
 
-    /// Handles a message from another node. The caller must read the clocks for `now` after the message has arrived.
-    /// Ignores bytes that cannot be decoded.
+    /// Handles a message from another node, or ignores it if it cannot be decoded. The argument `now` must be a time
+    /// that the caller measured after the message arrived.
     pub fn handle_message(&mut self, now: Now, from: &NodeId, bytes: &[u8]) {
         match Message::decode(bytes) {
             Ok(question) if !question.voters.is_empty() => {

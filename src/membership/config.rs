@@ -62,9 +62,8 @@ pub struct Config {
 /// extension of SWIM. In the descriptions of the fields, "Off:" introduces what happens if the field is false.
 ///
 /// In production, nodes follow all rules. Only experiments switch rules off, to model other systems or to measure the
-/// effect of one rule. All nodes of an experiment use the same rules. Signatures cannot be switched off, because
-/// unsigned messages would need a different format. Pings over connections cannot be switched off either, because
-/// HashiCorp's memberlist, which the experiments model, also pings silent members over TCP.
+/// effect of one rule. All nodes of an experiment use the same rules. Even with all rules off, a node still uses
+/// signatures, and still pings silent members over its connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
     /// While this node itself seems to be slow, its probes wait longer for answers (Lifeguard, LHA-Probe).

@@ -483,8 +483,8 @@ impl Swim {
         let new = Window::new(event.boot, 0, events.forgotten);
         let window = events.window_or(&event.origin, new);
         window.mark(event.number);
-        // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, a false time could later
-        // end up in `forgotten`, and this node would refuse valid events as too old.
+        // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, one false time could
+        // later make this node refuse valid events as too old.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }
@@ -510,7 +510,7 @@ impl Swim {
         events.recent.iter().map(|(_, event)| event)
     }
 
-    /// Returns the event clock for `peer`, which tells the peer which events this node created before the peer joined.
+    /// Returns the event clock to send to `peer`. It says which events this node created before the peer joined.
     ///
     /// `boot` is the peer's boot id. If the peer is not a live member with this boot id, all events so far count as
     /// created before it joined.

@@ -134,8 +134,8 @@ pub struct ProbeReport {
     pub helpers: usize,
     /// The number of helpers that sent a negative answer (a nack), because the suspect did not answer them.
     pub nacks: usize,
-    /// True if the probe also requested a ping over the connection to the suspect. Without a connection, no such ping
-    /// is sent.
+    /// True if the probe reached the step that pings the suspect over a connection. If there is no connection, that
+    /// step sends nothing.
     pub over_connection: bool,
     /// True if the suspect answered in any way: by datagram, through a helper or over the connection.
     pub answered: bool,

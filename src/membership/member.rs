@@ -23,9 +23,9 @@ use super::{Accusation, Doubt, Evidence, ForcedLeave, MemberView, suspicion::Sus
 /// about once an hour.
 const MAX_REFUTATIONS: u32 = 4;
 
-/// After this many recent false alarms by a member, this node distrusts the member's accusations in gossip, and probes
-/// the accused node itself first. A false alarm is an accusation of a node that was alive. One false alarm is normal,
-/// because the accused may have been paused for a moment.
+/// After this many recent false alarms by a member, this node checks the member's accusations with a probe before it
+/// believes them. A false alarm is an accusation of a node that was alive. One false alarm is normal, because the
+/// accused may have been paused for a moment.
 const MAX_FALSE_ALARMS: u32 = 2;
 
 /// This node's belief about a member.

@@ -171,8 +171,8 @@ pub struct Swim {
     gossiped_at: Option<Instant>,
     /// The time when this node last learnt of a record with a new certificate, such as that of a new member.
     ///
-    /// Gossip has little room for certificates. So in a large cluster, this node does not gossip a certificate that
-    /// arrives soon after the previous one. The other members get that certificate in a sync.
+    /// Gossip has little room for certificates. So in a large cluster, this node does not gossip such a record if it
+    /// arrives soon after the previous one. The other members get the record and its certificate in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
@@ -347,13 +347,13 @@ impl Swim {
     /// Handles a forced leave: a signed statement that removes a dead member from the cluster. The caller has verified
     /// the signature. The effect depends on the member's status in this node's table:
     ///
-    /// - Dead: the status changes to left immediately.
+    /// - Dead: the status changes to left.
     /// - Suspect: the status changes to left when this node declares the member dead.
     /// - Alive: this node drops the statement. Otherwise the statement could take effect much later, when the member
     ///   dies. If the member is really gone, a later sync delivers the statement again.
     ///
-    /// There is an exception for a dead member whose death this node knows only by hearsay. This node first probes the
-    /// member, and forces it out only if the probe fails. Otherwise one lying node could force out a live member.
+    /// If the member was already dead when this node first heard of it, this node probes the member first. The status
+    /// changes only if the probe fails. Otherwise one lying node could force out a live member.
     pub fn handle_forced_leave(&mut self, now: Instant, forced: ForcedLeave) {
         if !self.wants_forced_leave(&forced) {
             return;
@@ -406,8 +406,8 @@ impl Swim {
     /// Returns whether the forced leave in a sync entry is worth keeping. A forced leave is a signed statement that
     /// removes a dead member from the cluster.
     ///
-    /// The result can be `true` for a member that is still alive. The reason is that the caller asks before it passes
-    /// the entry to [`handle_sync`](Self::handle_sync), and the entry may report the member's death.
+    /// The result can be `true` even if this node still considers the member alive. The same entry may report the
+    /// member's death, and [`handle_sync`](Self::handle_sync) has not seen the entry yet.
     pub fn may_want_forced_leave(&self, forced: &ForcedLeave) -> bool {
         self.members.get(&forced.node).is_none_or(|member| {
             let is_over = matches!(member.belief, Belief::Left) || member.forced().is_some();
@@ -501,8 +501,8 @@ impl Swim {
         }
     }
 
-    /// Handles a doubt about `node`. A doubt is a sign on the connection that `node` may be dead. A doubt does not make
-    /// `node` suspect, but can start an immediate probe.
+    /// Handles a *doubt*: something on the connection to `node`, such as an unanswered ping, suggests that `node` is
+    /// dead. A doubt can start an immediate probe, but does not by itself make `node` a suspect.
     pub fn handle_peer_doubted(&mut self, now: Instant, node: &NodeId, doubt: Doubt) {
         let has_left = self.own.record.left;
         let is_heeded = self.config.rules.evidence && *node != self.id && !has_left;
@@ -823,8 +823,8 @@ impl Swim {
             let Some(member) = self.members.get_mut(&node) else {
                 continue;
             };
-            // Forgets that the member's host reported a closed port, because the member may have restarted during the
-            // pause. If the port is still closed, the next ping over the connection shows it.
+            // The member may have restarted while this process was paused. So an earlier report that the member's port
+            // is closed no longer counts.
             member.forget_refusal();
             if let Some(suspicion) = member.suspicion_mut() {
                 suspicion.give_back(now, late);

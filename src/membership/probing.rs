@@ -361,9 +361,8 @@ impl Swim {
         }
     }
 
-    /// Returns how long this node waits for an answer that normally takes at most `time`. An unhealthy node waits
-    /// longer. A node also waits longer if its host is short of processor time, because it then reads each answer
-    /// late. The other nodes probably have equally busy hosts, so they also answer late.
+    /// Returns how long this node waits for an answer that normally takes at most `time`. This node waits longer if it
+    /// is unhealthy, or if its host is short of processor time.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
         let score = self.health_score * u32::from(self.config.rules.lha_probe);
         time * (score + 1) + self.slack() * 2
@@ -392,8 +391,8 @@ impl Swim {
         };
         let (incarnation, seq) = (member.incarnation(), self.probes.next_seq());
         let longest = match self.probed_by_all(&target) {
-            // Another member has already accused the target, so this node's own health does not matter. The probe
-            // lasts as long as the shortest suspicion.
+            // Another member already suspects the target. So the probe gets a fixed time, even if this node is slow:
+            // the shortest time that a suspicion can last.
             Some(suspicion) => suspicion.waits.floor,
             None => self.scaled(self.config.probe_interval),
         };
@@ -408,7 +407,8 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        // The ping over the connection must start early enough to be answered before the probe ends.
+        // A busy node waits longer for the answer to its first ping. `spare` limits the extra wait, so that the probe
+        // still has time for a second ping, which goes over the QUIC connection.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -425,8 +425,8 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // A target with a closed port needs no helpers, because the other members notice the closed port and probe the
-        // target themselves. The exception is a cluster with too few members to confirm a suspicion.
+        // Asks no helpers if the other members probe the target anyway. They do so if the target's port is closed. But
+        // if the cluster is too small to confirm a suspicion, this node still asks helpers.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();

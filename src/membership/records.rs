@@ -154,8 +154,8 @@ impl Swim {
         }
         // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
         //
-        // Any other `claim` may need an answer, however high its incarnation is. This node may have signed it before
-        // a restart.
+        // This node does not ignore a `claim` with a very high incarnation, because it may have signed that record
+        // itself before a restart.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -254,8 +254,8 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // This node has removed the member, and an old record does not prove that the member is back. So this node
-            // lists the member as dead, and probes it to find out.
+            // This is an old record of a removed member, so it does not prove that the member is back. If the sender
+            // reports it as alive and it could still be running, this node adds it again as dead, and probes it.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -352,8 +352,8 @@ impl Swim {
             Source::Connection if doubted || !same => {
                 self.actions.push_back(Action::Sync { with: node.clone() });
             }
-            // Plans a probe of the member that the record describes. The sender believes that this member is alive.
-            // This node believes that the member is dead, but only because another node has said so.
+            // This node has only heard from others that the member is dead, and now the sender says that it is alive.
+            // So this node plans a probe to find out.
             Source::Member(_) | Source::Sync(_) if same && hearsay && !record.record.left => {
                 let check = Timer::Check(node.clone());
                 if self.timers.due(&check).is_none() && !self.probes.is_probing(node) {
@@ -553,16 +553,14 @@ impl Swim {
                 return;
             }
             self.suspect(now, &node, from.clone(), true);
-            // Marks the suspicion as hearsay, so that a false alarm does not count against the sender. A sync can
-            // contain an old accusation that the member has already refuted.
+            // Marks the suspicion as hearsay, so that this node does not blame the sender if the member is alive. The
+            // sender may only be repeating an old accusation.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
         }
-        // The sender says that the member is gone, so `condemn` shortens the member's time to refute.
-        //
-        // Experiments can switch `rules.own` off. `condemn` is then skipped, because it would declare the member dead
-        // on the sender's word alone.
+        // The sender says that the member is gone, so `condemn` gives the member less time to refute. If `rules.own` is
+        // off, this node skips the call, because `condemn` would then declare the member dead at once.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -48,8 +48,8 @@ const MAX_PIECES: usize = 4_096;
 /// members would hear fewer accusations against a suspect, and would wait longer before they declare the suspect dead.
 const MIN_TRANSMITS: u32 = 4;
 
-/// A busy node slows its gossip down, but only after it has sent a statement this many times. If every member sends a
-/// statement six times, it reaches all but one member in 400. Later transmissions mostly repeat what is known.
+/// A statement is *urgent* until this node has sent it this many times. Even a busy node gossips at full speed while
+/// its next piece of news is urgent. If every member sends a statement six times, only one member in 400 misses it.
 const URGENT_TRANSMITS: u32 = 6;
 
 /// The maximum number of datagrams that this node sends to one member in one round of gossip. After the first datagram,
@@ -244,8 +244,8 @@ impl Swim {
     /// with the record, if both fit into one datagram. Certificates are big, so they wait behind other news and are
     /// sent half as often.
     ///
-    /// This node does not gossip a certificate that arrives less than one probe interval after the previous one. Other
-    /// nodes get that certificate in a sync.
+    /// In a large cluster, this node does not gossip such a record at all if it arrives less than one probe interval
+    /// after the previous one. Other nodes get the record and its certificate in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -264,7 +264,7 @@ impl Swim {
     }
 
     /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node.
-    /// In a large cluster, a node cannot connect to all other members and still have room for a node that joins.
+    /// Connections to all other members would then leave no room for a connection from a joining node.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }

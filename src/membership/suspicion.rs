@@ -20,8 +20,8 @@
 //!   members have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe
 //!   replaces them.
 //! - In a large cluster, this node does not wait for confirmations, because few members are connected to the suspect.
-//!   If another member has declared the suspect dead and a probe by this node has failed, a suspicion in a large
-//!   cluster lasts only for the time `floor`.
+//!   There, the time `floor` also applies once another member has declared the suspect dead and a probe by this node
+//!   has failed.
 
 use std::{
     collections::BTreeSet,

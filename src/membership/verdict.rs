@@ -206,8 +206,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a "dead" statement if it has shortened the suspicion. With nodosum's own rules (`own`), a
-                // further accusation is not forwarded: it counts only if it comes directly from the accuser.
+                // Forwards a "dead" statement if it has shortened the suspicion. With `rules.own` on (the default),
+                // forwards nothing else, because members then count an accusation only if the accuser itself sends it.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -287,16 +287,17 @@ impl Swim {
             self.plan_verdict(now, node);
         }
         if is_shortened && self.is_large() {
-            // In a large cluster, this node probes the suspect only now, after another member has declared it dead. If
-            // all members probed after each accusation, a single slow member would get thousands of pings.
+            // In a large cluster, this node waits for a "dead" statement before it probes the suspect. If every
+            // accusation caused a probe, a slow member would get thousands of pings.
             self.ask_soon(now, node);
         }
         is_shortened
     }
 
-    /// Reduces how many times this node still sends its statement about `node`, because another member has just sent
-    /// the same statement. Does nothing in a large cluster. There, most members have no connection to `node` and learn
-    /// of its death only by gossip, so gossip must reach everybody.
+    /// Makes this node repeat its statement about `node` less often, because another member has just sent the same
+    /// statement.
+    ///
+    /// Does nothing in a large cluster, where most members learn of a death only by gossip.
     fn heard_as_well(&mut self, node: &NodeId) {
         if self.config.rules.own && !self.is_large() {
             let max_transmits = self.config.retransmits(self.members.live());
@@ -344,8 +345,8 @@ impl Swim {
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
             for piece in self.correction(node, *known).into_iter().flatten() {
-                // A member's record comes before the statement that the member is dead. If the record does not fit,
-                // `break` skips both, because the accuser would ignore the statement alone.
+                // If the record of `node` does not fit, `break` also skips the statement that `node` is dead. The
+                // receiver would ignore that statement without the record.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
                     break;
                 }
@@ -530,8 +531,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node may already have forwarded the news that `node` is dead, `sent` times. It then
-        // repeats its own statement that many times less.
+        // In a large cluster, this node may already have forwarded the news that `node` is dead. Each of those sends
+        // counts towards the limit on how often this node sends `verdict`.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

@@ -18,8 +18,8 @@
 //! and A has the lower id. A first sends USE on the connection that B dialled, and then on the one that A dialled. If
 //! the first frame arrives last, B must not follow it.
 //!
-//! So after USE on a connection that A dialled, B ignores USE on the connections that B has dialled up to then. B does
-//! so for [`DIAL_GRACE`], because the third rule above keeps A from choosing those connections during that time.
+//! So once B has got USE on a connection that A dialled, B ignores USE on the connections that B has already dialled.
+//! B ignores it only for [`DIAL_GRACE`]. After that time, A may really choose one of those connections.
 
 use std::time::Instant;
 
@@ -40,10 +40,8 @@ use crate::{
 /// refuses further connections to the peer.
 pub(super) const MAX_LINKS: usize = 4;
 
-/// The maximum number of drained connections to one peer: connections that have been replaced, but
-/// still finish their work. Above the limit, this node closes the oldest one, with any streams on
-/// it. In practice, a node does not reach this limit. It replaces a healthy connection with open streams only when the
-/// connection's key is half used up, after about 275 GB.
+/// The maximum number of drained connections to one peer: connections that have been replaced, but still finish their
+/// work. Above the limit, this node closes the oldest one, even if it has open streams.
 pub(super) const MAX_DRAINING: usize = 16;
 
 impl Mesh {
@@ -176,11 +174,11 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // The peer has a new process, but connections that began earlier may still reach the old one. So `check`
-            // requires the new boot id on all connections with ids up to `met`.
+            // Stores in `met` the last connection that may still lead to the peer's old process. Up to that connection,
+            // `check` accepts only the new boot id.
             //
-            // If this node dialled, `met` is the newest connection id, because the peer may have restarted at any time
-            // during the dial.
+            // If this node dialled, the peer may have restarted at any time during the dial. So every connection begun
+            // so far may lead to the old process.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {
@@ -241,9 +239,8 @@ impl Mesh {
         link.is_some_and(|link| link.side == Side::Dialed)
     }
 
-    /// Emits the event that `connection` is now in use. If the peer has left the cluster, the event
-    /// is held back until `member_up` finds the peer alive again. The reason is that such a peer
-    /// can still be running, but closes each new connection at once.
+    /// Emits the event that `connection` is now in use. A peer that has left the cluster closes each new connection at
+    /// once, so for that peer the event waits until `member_up` finds it alive again.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {

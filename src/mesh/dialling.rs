@@ -192,10 +192,10 @@ impl Mesh {
         }
     }
 
-    /// Dials the near members of `node`, because `node` has stopped answering.
+    /// Keeps the cluster connected when `node` stops answering: dials the near members of `node`.
     ///
-    /// Does nothing unless the cluster is large and this node has at most two near members. The cluster's connections
-    /// then form a single ring, and the dials close the gap that `node` leaves in the ring.
+    /// Does so only if the cluster is large and this node has at most two near members. The connections then form a
+    /// single ring, in which `node` leaves a gap.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {
@@ -274,8 +274,8 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Applications may cause at most `max_connections / 2` dials at a time. Otherwise, the new connections could
-        // exceed `max_connections`, and push each other out before the applications have used them.
+        // Applications may cause at most `max_connections / 2` dials at a time, but always two. Otherwise, the new
+        // connections could push each other out before the applications have used them.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,
@@ -294,8 +294,8 @@ impl Mesh {
         self.is_too_many(self.up) && self.spare().next().is_none()
     }
 
-    /// Returns true if `count` connections leave no room for another one. Peers that run an old
-    /// version (`clingy`) do not count towards the limit.
+    /// Returns true if `count` connections leave no room for another one. Connections to `clingy` peers do not count.
+    /// Those peers run an old version, which would just dial again if this node closed the connection.
     pub(super) fn is_too_many(&self, count: usize) -> bool {
         let clingy = || {
             let clingy = self.clingy.iter();

@@ -57,8 +57,8 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 /// each failure makes the pause before the next dial longer.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// Each living member makes the time between two health pings on a connection this much longer. For example, with 30
-/// other members, a node pings each of them every 3 s. That is ten pings per second in total.
+/// Each other living member adds this much to the time between two health pings on a connection. With 30 other members,
+/// a node pings each of them every 3 s. `Mesh::ping_interval` sets the limits.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -552,8 +552,8 @@ impl Mesh {
     /// of living members, and when this node is short of processor time. It is never shorter than `least` or longer
     /// than `most`.
     pub fn ping_interval(&self, least: Duration, most: Duration) -> Duration {
-        // Counts at most four members for each connection, so a node with few connections gets a short interval. Only
-        // its few peers can notice its crash, and they adopt this interval.
+        // A node with few connections needs a short interval, because only a few peers can notice its crash. So the
+        // interval counts at most four members per connection.
         let members = u32::try_from(self.living.min(4 * self.up)).unwrap_or(u32::MAX);
         let wanted = PING_SHARE.saturating_mul(members).max(least);
         self.strain.longer(wanted).min(most)

@@ -88,8 +88,8 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// This node refuses a connection with an id up to `met` if its handshake shows a boot id other than `boot`.
-    /// The connection may have reached the peer's old process, just before a restart.
+    /// The highest id of a connection that may lead to the peer's process from before a restart. If a connection's id
+    /// is at most `met`, this node refuses the connection unless its handshake shows the boot id `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -100,8 +100,8 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// The time of the last USE frame on a connection that the peer dialled, and this node's highest connection id at
-    /// that time. With these, `Mesh::handle_used` recognises an older USE frame that arrives late.
+    /// When this node last got a USE frame for a connection that the peer had dialled, and this node's highest
+    /// connection id at that time. `Mesh::handle_used` needs both to recognise an outdated USE frame.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for

@@ -53,8 +53,8 @@ const MAX_ROUNDS: usize = 64;
 /// can try every seed several times.
 const ALONE_AFTER: Duration = Duration::from_secs(15);
 
-/// A connection that ends within this time counts as refused. Otherwise, a node whose peers close every connection at
-/// once would never report [`Event::Alone`], because each connection would reset the timer for that event.
+/// A connection that ends within this time counts as refused, and does not restart the wait for [`Event::Alone`].
+/// Otherwise, a node whose peers close each new connection immediately would never report that event.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a node that stays without peers waits before it reports [`Event::Alone`] again.

@@ -293,9 +293,9 @@ impl Builder {
         self
     }
 
-    /// Adds a host name under which clients can reach the HTTP server. The server refuses a request unless its `Host`
-    /// header contains an added name, an IP address or `localhost`. This check protects against DNS rebinding, in which
-    /// a web site reaches the server through a visitor's browser.
+    /// Adds a host name under which clients can reach the HTTP server. The server refuses a request that names any host
+    /// other than an added name, an IP address or `localhost`. This check protects against DNS rebinding, in which a
+    /// web site reaches the server through a visitor's browser.
     #[cfg(feature = "http")]
     pub fn http_name(mut self, name: impl Into<String>) -> Self {
         self.http_names.push(name.into());

@@ -100,7 +100,7 @@ impl Node {
     ///   own view. It can also happen that no side has a majority.
     /// - A node that starts during a partition knows the members on the other side only from its
     ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them, and can be a
-    ///   majority all by itself. While a node still tries to join, the result is always false.
+    ///   majority all by itself once its attempt to join has ended. During that attempt, the result is always false.
     pub fn majority(&self) -> bool {
         self.handle.shared.snapshot.has_majority()
     }

@@ -400,7 +400,7 @@ pub struct LostCounts {
     /// Member records that this node dropped, because too many records were waiting for verification. A record waits
     /// until this node knows the member's certificate.
     pub waiting_records: u64,
-    /// Former members that this node dropped from its list of known members, because the list was full.
+    /// Former members that this node forgot, because its list of former members was full.
     pub remembered: u64,
 }
 

@@ -105,8 +105,8 @@ impl Reactor {
     fn on_up(&mut self, connection: ConnectionId, peer: &NodeId) {
         let member = self.cluster.swim.member(peer);
         if member.is_some_and(|member| member.status == MemberStatus::Dead) {
-            // This node still considers the member dead, so the new connection must close as soon as the member stops
-            // answering. The handshake does not prove that the member is healthy: some of its threads may hang.
+            // A handshake does not prove that a member marked as dead is healthy: some of its threads may hang. So the
+            // new connection must close as soon as the member stops answering.
             self.doubt(peer, true);
         }
         if self.cluster.mesh.links(peer) == [connection] {
@@ -117,8 +117,8 @@ impl Reactor {
         self.tell(connection, vec![self.keys_held()]);
     }
 
-    /// If `is_dead` is true, makes each connection with `node` close as soon as `node` stops answering on it. So
-    /// applications need not wait for replies until the idle time-out. A call with `false` undoes that.
+    /// Tells each connection to `node` whether `node` is considered dead. If so, the connection closes as soon as
+    /// `node` stops answering. Applications then do not wait for replies until the idle time-out.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);

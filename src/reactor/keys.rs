@@ -31,7 +31,7 @@ const REKEY_AFTER: Duration = Duration::from_secs(5);
 /// key may have been made before the denial, so the denied node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
-/// In one second, peers can change this node's set of gossip keys at most eight times.
+/// This node lets peers change its set of gossip keys at most eight times per second.
 ///
 /// Each key has a generation number, which each rotation raises by one. A malicious member could send one new key after
 /// another, until the generation reaches its maximum. No further rotation would then be possible. With this rate limit,

@@ -112,8 +112,8 @@ pub(crate) struct Reactor {
     /// The rate-limited actions that this node has done lately; see [`is_rare`](Self::is_rare). Maps the name of an
     /// action and its rate-limit key to the time from which the action may be repeated.
     lately: BTreeMap<(&'static str, String), Instant>,
-    /// The version of the list of applications that this node last copied into its record. Only nodes of a large
-    /// cluster do that. Setting this field to 0 forces a new copy.
+    /// In a large cluster, this node copies its list of applications into its record. This field holds the version of
+    /// the list at the last copy. Setting the field to 0 forces a new copy.
     told_apps: u64,
     /// Numbers the keyrings that peers send. Rate limits (`is_rare`) use this number to tell one keyring from the next.
     merges: u64,

@@ -209,8 +209,8 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // `is_untaken` means that this node ignored the peer's list, because too many syncs arrived at once. If the
-        // peer began the sync, this node still answers. If this node began it, the sync counts as broken off.
+        // `is_untaken` means that this node skipped the content of this sync, because too many syncs arrived at once.
+        // This node still answers a skipped question, but treats a skipped answer as a broken sync.
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -119,8 +119,8 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let rest = line.trim().strip_prefix("nameserver")?;
         let ip = rest.split_whitespace().next()?;
-        // Skips host names, so that `to_socket_addrs` makes no DNS look-up. `parse` cannot replace `to_socket_addrs`,
-        // because `parse` refuses an address with an interface name, such as `fe80::1%eth0`.
+        // `parse` only checks that `ip` is not a host name, which would cause a DNS look-up. `to_socket_addrs` then
+        // builds the address, because it also accepts an interface name, as in `fe80::1%eth0`.
         ip.split('%').next()?.parse::<IpAddr>().ok()?;
         (ip, 53).to_socket_addrs().ok()?.next()
     };

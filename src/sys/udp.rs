@@ -258,8 +258,8 @@ pub(crate) fn accept(
     // The peer accepts answers only from the address `asked`. If `connect` has chosen another source address, replace
     // the socket with one that is bound to `asked`.
     //
-    // The listener's BPF program does not apply to the new socket. So datagrams from other senders can arrive there
-    // before its `connect`. The connection passes those datagrams to the reactor.
+    // Between its `bind` and its `connect`, the new socket can receive datagrams that are meant for the listener. The
+    // connection passes those datagrams to the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),

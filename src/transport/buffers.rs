@@ -38,7 +38,7 @@ pub(super) fn take() -> Buffer {
 }
 
 /// Copies `bytes`. The copy uses a pooled buffer (64 KiB) only if `bytes` fill at least 7/8 of it. Otherwise, a 1 KiB
-/// message would occupy 64 KiB, but count as only 1 KiB against the connection's memory limit.
+/// message could occupy 64 KiB, but count as only 1 KiB against the connection's memory limit.
 pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < RECEIVE_BYTES / 8 * 7 || bytes.len() > RECEIVE_BYTES {
         return Bytes::copy_from_slice(bytes);

@@ -154,8 +154,8 @@ impl Connection {
     /// If `deadline` passes first, returns the error that `late` creates.
     ///
     /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try
-    /// the next connection. There is one exception: on a connection that has ended, an inline handler gets
-    /// `Untaken::Failed`, because the handler must not wait for the next connection.
+    /// the next connection. There is one exception for a thread that must not wait, such as an inline handler: on a
+    /// connection that has ended, it gets `Untaken::Failed`.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -269,8 +269,8 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // A message with a confirmation (`slot`) is sent although the peer has refused earlier messages. The
-                // peer may have registered `app` since then. `flush` will report the earlier messages as lost.
+                // The peer has refused earlier messages, but may have registered `app` since then. So `send_confirmed`
+                // tries anyway. `flush` will report the earlier messages as lost.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -354,8 +354,8 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // Fails if the peer does not have `app` and has refused messages for it. A draining connection reports each
-            // refused message only once, so that `flush` does not keep failing until the connection ends.
+            // Fails if the peer has refused messages because it does not have `app`. On a draining connection, only new
+            // refusals count. Otherwise, every `flush` would fail until that connection ends.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));

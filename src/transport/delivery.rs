@@ -115,9 +115,8 @@ impl Connection {
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
-            // Sends the data in the outbox before the next effect runs, in two cases. First, if other threads have left
-            // data there, because that data must not wait for a handler. Second, after every `EFFECTS_AT_ONCE` effects,
-            // so that the peer gets the first replies before a long queue is finished.
+            // If other threads have left data in the outbox, sends that data now, so that it does not wait for a
+            // handler. Also sends after every `EFFECTS_AT_ONCE` effects, so that the peer gets its first replies early.
             if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
                 self.finish_turn(&mut state, buffer, now);
             }

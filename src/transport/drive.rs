@@ -381,8 +381,8 @@ impl Connection {
         });
     }
 
-    /// Moves data from the outbox to QUIC if a thread waits for room in the outbox. Otherwise, the waiting thread could
-    /// sleep until the peer sends something, although QUIC can take more data now.
+    /// Moves data from the outbox to QUIC if a thread waits for room in the outbox. Without this call, that thread
+    /// could sleep until the peer sends something.
     fn make_room(&self, session: &mut Session, now: Instant) {
         if !session.outbox.writers.is_empty() {
             session.write(now);
@@ -419,8 +419,8 @@ impl Connection {
             let asked_at = state.delivery.asked_at;
             let is_quiet = asked_at.is_none_or(|at| now > at + QUIET_AFTER);
             let is_alone = self.waiting.load(SeqCst) == 1;
-            // Passes `clock()` and not the older `now`, because `leave` starts to measure the pause until the caller's
-            // next request. With `now`, the time spent on handling the data would count as part of the pause.
+            // Reads the clock again, because `leave` records when the caller stops reading. `now` is too early: it is
+            // from before this thread handled the data.
             state.reading.leave(clock(), is_quiet && is_alone);
         } else if !has_received || !self.may_block(&state, now, deadline) {
             state.reading.give_back();

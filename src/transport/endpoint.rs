@@ -9,7 +9,7 @@
 //!    unknown, the listener answers with the supported version.
 //! 2. If 512 handshakes are in progress, or 64 from the same source address, the listener drops the datagram. On a busy
 //!    host, both limits are lower.
-//! 3. If 32 handshakes from unproven addresses are in progress, or 16 from the sender's address (fewer on a busy host),
+//! 3. If 32 handshakes from unproven addresses are in progress, or 16 of them from the sender (fewer on a busy host),
 //!    the sender must first prove its address. The listener answers with a Retry packet and stores nothing. The sender
 //!    proves its address by sending back the token from that packet.
 //!
@@ -310,12 +310,12 @@ impl Endpoint {
                 if header.ty != quiche::Type::Short {
                     return None;
                 }
-                // The peer's address may have changed (NAT rebinding), and a connection cannot move to a new address.
-                // So this node sends a stateless reset with a wrong token. The wrong token makes the peer test the
-                // connection instead of closing it at once (`Session::note_refused`).
+                // The datagram comes from a new address, perhaps because of a NAT, but a connection cannot move. So
+                // this node sends a stateless reset with a deliberately wrong token. The peer then tests whether the
+                // connection still works (`Session::note_refused`).
                 //
-                // With the right token, an attacker could end the connection by replaying a datagram from another
-                // address.
+                // With the right token, the peer would close the connection at once. An attacker could then end the
+                // connection by replaying a datagram from another address.
                 self.answer_by_reset(now, &datagram, &[]);
             }
             self.inject(id, datagram);

@@ -105,14 +105,14 @@ pub struct Config {
     /// The time between two health pings on a connection. With a health ping, a node tests whether
     /// its peer still answers. Default: 1 s.
     ///
-    /// With more than ten other members, the node uses a longer interval: 100 ms for each of those members, but at most
-    /// 400 ms for each of its connections. With 30 members, for example, the interval is 3 s. The cluster still detects
-    /// a crash early, because many peers ping the crashed node. The interval also grows while the host is short of
-    /// processor time.
+    /// With more than ten other members, the interval grows to 100 ms × the number of other members. It grows to at
+    /// most 400 ms × the number of connections. The cluster still detects a crash early, because many peers ping the
+    /// crashed node. The interval also grows while the host is short of processor time.
     ///
     /// The interval grows to at most a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do not
-    /// time out between two pings. If the two nodes of a connection have different intervals, both use the shorter one.
-    /// Each connection varies a long interval by up to a fifth.
+    /// time out between two pings. A node adopts a shorter interval from its peer, but never goes below this setting.
+    /// If the interval has grown by more than a quarter, each connection uses 80 to 120 % of it, so that peers do not
+    /// all ping together.
     pub ping_interval: Duration,
     /// A new connection to a peer can replace an older one. The older connection then has this much
     /// time to finish its requests and messages. Default: 10 s. If both nodes have finished earlier,

@@ -122,8 +122,8 @@ impl Pipe for RawPipe {
             if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
-            // Reads new bytes in the callback, which runs before their ACK is sent. One datagram can then carry both
-            // the ACK and the higher flow-control limit that results from the read.
+            // The closure reads the new bytes before this node acknowledges them. Reading raises the flow-control
+            // limit, so one datagram can carry both the ACK and the new limit.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 read = Some(session.read_raw(self.id, buffer));
             });

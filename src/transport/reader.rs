@@ -41,8 +41,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// A countdown of turns. While it is above 0, a turn that has received only a few bytes assumes that the socket is
-    /// now empty, and stops reading. This saves one system call.
+    /// The number of remaining turns that may stop reading early, to save a system call. If such a turn receives only a
+    /// few bytes, it assumes that the socket is now empty.
     pub(super) trusted_turns: u32,
 }
 
@@ -69,8 +69,8 @@ impl Reading {
         self.by = Reader::Worker;
     }
 
-    /// Gives the socket to the worker thread if no thread has read it for [`VACANT`]. If a request still needs its
-    /// reply (`is_awaited`), the worker gets a vacant socket at once.
+    /// If no thread is reading the socket, gives it to the worker thread in two cases: the last read was at least
+    /// [`VACANT`] ago, or a request is waiting for its reply (`is_awaited`).
     pub(super) fn look(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
@@ -81,8 +81,8 @@ impl Reading {
 
     /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
     ///
-    /// A caller that sends requests in a loop gets a deadline in advance, while it is still reading. Otherwise, the
-    /// caller would have to wake the timer after each reply.
+    /// While a caller sends requests in a loop, the timer keeps checking, although the socket has a reader. Otherwise,
+    /// the caller would have to wake the timer after each reply.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

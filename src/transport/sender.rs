@@ -138,11 +138,11 @@ impl Sender {
 
     /// Turns GSO off on the socket, because the kernel has refused a send. Returns `true` if the sender must try again.
     ///
-    /// GSO stays off for good if the refused send had several datagrams. The cause can be a network device without
-    /// checksum offload, or datagrams above the path MTU.
+    /// If the refused send had several datagrams, GSO stays off. The network device may lack checksum offload, or the
+    /// datagrams may exceed the path MTU.
     ///
-    /// Some systems refuse a single datagram while GSO is on. So if the refused send had only one datagram
-    /// (`is_single`), the sender turns GSO on again when it next has several datagrams to send.
+    /// If the refused send had one datagram (`is_single`), GSO is off only until the sender next has several datagrams.
+    /// Some systems refuse a single datagram while GSO is on.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
         self.gso &= is_single;

@@ -59,8 +59,8 @@ struct Shared {
 }
 
 impl Workers {
-    /// Prepares `threads` shared worker threads, but does not start them. 0 has a special meaning: `IDLE_THREADS`
-    /// threads serve the unused connections, and each connection that applications use gets a thread of its own.
+    /// Prepares `threads` shared worker threads, but does not start them. If `threads` is 0, each connection that
+    /// applications use gets a thread of its own, and the unused connections share `IDLE_THREADS` threads.
     pub(super) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
         let member = |_| {

@@ -286,8 +286,8 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // An offered key above `limit` is refused, but normally still raises `seen_generation` to `limit`. An empty
-        // keyring counts only accepted keys, because its `limit` is very high.
+        // Raises `seen_generation` to the offered generation, but at most to `limit`. For an empty keyring, `limit` is
+        // very high, so the generation of the newest accepted key is used instead.
         let seen = if was_empty {
             self.highest_generation()
         } else {

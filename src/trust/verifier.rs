@@ -249,8 +249,7 @@ impl Verifier {
 
     fn remember(&mut self, verified: &Arc<VerifiedRecord>) {
         let node = verified.record.node.clone();
-        // The number of nodes in `remembered` is limited. The verifier does not remember the records of
-        // further nodes, and checks their signatures each time.
+        // If `remembered` is full, the verifier adds no new node. It then checks that node's signatures every time.
         if self.remembered.len() < MAX_MEMBERS || self.remembered.contains_key(&node) {
             let remembered = self.remembered.entry(node).or_default();
             if remembered.len() >= MAX_REMEMBERED_PER_NODE {

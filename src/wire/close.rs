@@ -90,8 +90,8 @@ pub enum CloseReason {
     /// The peer's host reported that the port is closed (ICMP port unreachable), and the peer has sent nothing after
     /// that.
     Refused,
-    /// The peer does not know the connection any more, so it has sent a stateless reset. Usually, the peer has
-    /// restarted. Otherwise, a NAT between the nodes has given this node another address (NAT rebinding).
+    /// The peer has sent a stateless reset, because it does not recognise the connection. Usually, the peer has
+    /// restarted. Another cause is that a NAT has given this node a new address (NAT rebinding).
     Reset,
     /// A node refused the connection during the TLS handshake.
     Tls {

@@ -23,7 +23,7 @@ use crate::{
 /// The maximum size of a HELLO, in bytes.
 pub const MAX_HELLO_BYTES: usize = 1_024;
 
-/// The maximum size of a control frame or sync frame, in bytes. The largest frame contains a member's record
+/// The maximum size of a control frame or sync frame, in bytes. A frame must have room for a member's record
 /// and certificate, which together need about 3 KiB.
 pub const MAX_CONTROL_BYTES: usize = 8_192;
 

@@ -119,8 +119,8 @@ pub enum FramingError {
     Reserved,
     /// A frame or a message is larger than its limit.
     TooLarge,
-    /// An empty frame announces that more frames follow. A peer could send such frames forever
-    /// without completing the message.
+    /// A frame is empty, but says that more frames follow. This is forbidden, because a peer could send such frames
+    /// forever.
     Empty,
     /// A request is shorter than its header of [`REQUEST_HEAD_BYTES`], or a reply is shorter than its header of
     /// [`REPLY_HEAD_BYTES`].
@@ -360,8 +360,8 @@ pub fn reply_head(id: u64, status: ReplyStatus) -> [u8; REPLY_HEAD_BYTES] {
     head
 }
 
-/// Splits a reply into the id of the request, the status and the payload. A peer with a newer
-/// version may send an unknown status. This function then returns [`ReplyStatus::Error`].
+/// Splits a reply into the id of the request, the status and the payload. An unknown status, which a peer with a newer
+/// version may send, becomes [`ReplyStatus::Error`].
 ///
 /// # Errors
 ///

@@ -67,8 +67,8 @@ pub struct Record {
     pub version: String,
     /// The SHA-256 hash of the node's own certificate in DER.
     pub certificate: [u8; 32],
-    /// The names of the node's applications, for members that have no connection to the node. `None` if the names do
-    /// not fit into the record (see [`fitting_apps`]), or if the node runs a version without this field.
+    /// The names of the node's applications. A member with no connection to the node learns them here. `None` if the
+    /// names do not fit into the record (see [`fitting_apps`]), or if the node runs a version without this field.
     pub apps: Option<Vec<String>>,
 }
 

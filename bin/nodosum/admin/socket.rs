@@ -111,8 +111,8 @@ pub(crate) fn default_dir() -> PathBuf {
     }
 }
 
-/// Returns the path for the admin socket of `node`. That is `asked` if the user has given a path. Otherwise it is a
-/// path in the default directory, which this function creates if necessary.
+/// Returns the path for the admin socket of `node`. If the user has given no path in `asked`, chooses a path in the
+/// default directory, and creates that directory if necessary.
 pub(crate) fn place(asked: Option<&Path>, node: &NodeId) -> Result<PathBuf, Failure> {
     if let Some(path) = asked {
         return Ok(path.to_owned());

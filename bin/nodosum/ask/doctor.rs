@@ -489,8 +489,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // An unreachable seed is a failure if the node has no connection, and a warning if it has one. A node whose only
-    // seed is itself never gets the failure, because it is normally the first node of its cluster.
+    // An unreachable seed is a failure if the node has no connection, and otherwise a warning. If all seeds point to
+    // the node itself, a warning is enough: the node is normally the first of its cluster.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());

@@ -116,9 +116,9 @@ fn evidence(out: &mut String, evidence: &Json) {
     }
 }
 
-/// Appends the history of the suspicion `case` to `out`, in chronological order. The history lists the accusations and
-/// this node's probes of the member. It also shows the state of the connection when the member became a suspect, and
-/// when the member was declared dead.
+/// Appends the history of the suspicion `case` to `out`, oldest first. The history lists the accusations, this node's
+/// probes of the member, and the state of the connection at two moments: when the member became a suspect, and when it
+/// was declared dead.
 fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     let confirmations = match case.number("confirmations_wanted") {
         0 => "so few need no confirmation",
@@ -175,8 +175,8 @@ fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     };
     let ending = format!("{ending}; own health {}", verdict.number("health_score"));
     line(out, &clock(verdict.text("at")), &ending);
-    // Evidence is what connections show about the member: its last answer, and signs of failure. The output begins with
-    // the current evidence. If the evidence was different when the suspicion ended, it is shown here too.
+    // Also prints the evidence from the end of the suspicion, if it differs from the current evidence. Evidence is the
+    // member's last answer, and any signs that its connection has failed.
     if verdict["evidence"] != view["evidence"] {
         out.push_str("  What was known then:\n");
         evidence(out, &verdict["evidence"]);

@@ -116,8 +116,8 @@ pub(crate) fn format() -> LogFormat {
     known.or_else(early).unwrap_or_default()
 }
 
-/// Parses a log filter. Targets for which the filter sets no level are logged at WARN, instead of being off. Otherwise
-/// a `RUST_LOG` that is meant for another program, and names only that program's targets, would silence the node.
+/// Parses a log filter. If the filter sets no level for a target, that target still logs warnings and errors.
+/// Otherwise, a `RUST_LOG` that names only another program's targets would silence the node.
 fn parse(filter: &str) -> Logger {
     let (directives, rest) = filter.split_at(filter.find('/').unwrap_or(filter.len()));
     let directives = directives.split(',').map(|directive| {
@@ -209,8 +209,8 @@ impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.in_force = parse(self.text());
-        // Every record that the configured filter `base` allows must reach the logger. Otherwise, a temporary
-        // filter `off` would never end: the logger checks the filter's expiry time only when a record arrives.
+        // Keeps the `log` crate's maximum level at least as verbose as the configured filter `base`. Otherwise, a
+        // temporary filter `off` would never expire: the logger checks the expiry only when it gets a record.
         let base = parse(&self.base).filter();
         log::set_max_level(base.max(self.in_force.filter()));
     }

@@ -66,8 +66,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     keep_memory_private();
     check_combination(args)?;
     let identity = load_identity(args.tls_dir.as_deref())?;
-    // Skips invalid seeds from the seeds file; `Upkeep` logs them later. Only an invalid seed in the settings
-    // themselves keeps the node from starting.
+    // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not start if the file is
+    // unreadable, or if a seed in the settings is invalid.
     let (seeds, _) = seeds_of(args).map_err(Failure::configuration)?;
     let builder = configure(Node::builder(identity.clone()), args, &seeds)?;
     // Creates the admin socket before the node starts. The default path of the socket contains the name of the node. So

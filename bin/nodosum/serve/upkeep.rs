@@ -43,8 +43,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// How many times the upkeep checks the expiry date during the lifetime of a certificate. Each check in the last third
 /// of the lifetime warns that renewal is due. So there are about ten warnings, however long the lifetime is.
 ///
-/// Tools renew a certificate exactly when the last third begins. A check at that moment would warn about a certificate
-/// that is just being renewed. To avoid this, the number is not a multiple of three.
+/// 32 is not a multiple of three, so that no check falls exactly on the start of the last third. Tools renew the
+/// certificate at that moment, and a warning would be needless.
 const EXPIRY_CHECKS: u32 = 32;
 
 /// The minimum time between two checks of the certificate's expiry date.
@@ -237,8 +237,8 @@ impl Upkeep {
         // Makes the next call of `turn` check the expiry date of the new certificate.
         self.expiry_at = clock::now();
         if kept.contains(&"tags") {
-            // The node has kept its old tags, so the settings must keep them too. The next reload compares the new tags
-            // with the tags in the settings.
+            // The node has refused the new tags, so the settings keep the old ones. Otherwise, the next reload would
+            // see no change and would not try the new tags again.
             new.run.tags.clone_from(&self.settings.run.tags);
         }
         new.keep(&self.settings, |key| kept.contains(&key));

@@ -61,16 +61,16 @@ pub(super) struct Health {
     next_ping: u64,
     /// The time from which this node counts the interval until its next regular ping.
     asked_at: Instant,
-    /// The peer's ping interval. This node uses it if it is shorter than its own, because a peer with few connections
-    /// needs frequent pings on each of them. Otherwise its crash would be noticed late.
+    /// The ping interval that the peer has reported, but at least `Config::ping_interval`. This node uses it if its own
+    /// interval is longer.
     peer_interval: Duration,
     last_ping: Option<Duration>,
     missed: u64,
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. A second count of
-    /// `usize::MAX` means that the reactor has already been told about this silence.
+    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. Once the reactor has been
+    /// told about this silence, the count of timeouts is set to `usize::MAX`.
     silence: (usize, usize),
 }
 
@@ -134,8 +134,8 @@ impl Session {
         self.phase == Phase::Draining || self.health.is_doubtful
     }
 
-    /// Returns the time between two health pings. It is usually near `stretched`, which grows with the cluster.
-    /// Returns the configured interval if this node must find out quickly whether the peer is gone.
+    /// Returns the time between two health pings on this connection. `stretched` is the configured interval, made
+    /// longer to suit the size of the cluster.
     fn ping_interval(&self, stretched: Duration) -> Duration {
         let stretched = stretched.min(self.health.peer_interval);
         if self.is_watched() {
@@ -143,9 +143,9 @@ impl Session {
         } else if stretched * 4 / 5 <= self.config.ping_interval {
             return stretched;
         }
-        // Each connection uses its own 80 to 120 % of a long interval, so that the pings of a node's peers drift apart.
-        // Otherwise peers that connected at the same moment would always ping together, and a crash right after their
-        // pings would go unnoticed for a whole interval. Both ends get the same share from the random connection ids.
+        // Scales the interval by a random factor from 0.8 to 1.2. Otherwise, peers that connected together would always
+        // ping together, and a crash right after their pings would go unnoticed for a whole interval. The factor comes
+        // from the connection ids, so both ends get the same one.
         let ids = [self.quic.source_id(), self.quic.destination_id()];
         let [a, b] = ids.map(|id| id.last().copied().unwrap_or(0));
         stretched * (512 + u32::from(a.wrapping_add(b))) / 640
@@ -223,8 +223,8 @@ impl Session {
     /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
     pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
-        // An application can ping before the reactor's command `Accept` has arrived here, and so before this node has
-        // sent READY. The peer would close the connection if a ping came before READY, so `accept` sends READY first.
+        // Sends READY if this node still has to send it. The peer would close the connection if a ping came before
+        // READY.
         self.accept(now);
         let id = self.health.next_ping;
         self.health.next_ping += 1;

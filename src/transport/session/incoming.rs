@@ -212,8 +212,8 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Only the control stream and syncs may deliver data in this phase, and both are bidirectional. An
-            // application's bidirectional stream passes this check too, but `open` then makes it wait.
+            // Lets syncs through, which use bidirectional streams. An application's stream can be bidirectional too,
+            // but `open` makes that stream wait until this phase is over.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -463,8 +463,8 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // If too many streams with a large request or reply are open, this stream waits. The peer may have done
-            // nothing wrong: a new stream can arrive before the end of an old one.
+            // If too many streams with a large request or reply are open, this stream waits. That is not a protocol
+            // error, because a new stream can arrive before the end of an old one.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));

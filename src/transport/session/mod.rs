@@ -525,8 +525,8 @@ impl Session {
             let limit = now + self.config.drain_timeout;
             self.deadline.get_or_insert(limit);
         }
-        // Closes this connection early if the peer is silent. Otherwise, the unsent messages here would keep
-        // applications from sending on the new connection.
+        // Closes this connection early if the peer is silent, because applications cannot send on the new connection
+        // while unsent messages wait on this one.
         let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
         let is_late = self.is_late(now);
         if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {

@@ -130,8 +130,8 @@ pub(crate) struct Outbox {
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
     /// The number of messages that the peer has refused because it does not have the application. A refused message
-    /// first stays in its stream's count, [`SendStream::unacknowledged`]. It moves to this count when the sending
-    /// application is told of the refusal, or when the stream is removed.
+    /// first counts in [`SendStream::unacknowledged`]. It moves to this count when the sending application is told, or
+    /// when the stream is removed.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -232,8 +232,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // Opens the stream even if `make_place` finds no room. That can happen while a removed application still
-            // has busy streams.
+            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. The limit can be exceeded while an unregistered
+            // application still has busy streams.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -435,8 +435,8 @@ impl Outbox {
     /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
     /// handler for `app`.
     ///
-    /// When the process is at its memory limit, these replies get a sixteenth of the usual room, rather than none. So
-    /// this peer still gets its answer when other peers have used up the memory.
+    /// Even when the process is at its memory limit, these replies may fill a sixteenth of the queue. Otherwise, this
+    /// peer would get no answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -662,10 +662,9 @@ impl Outbox {
     pub(crate) fn write(&mut self, quic: &mut Quic) -> Written {
         let mut written = Written::default();
         self.resets.retain(|(id, code)| {
-            // The reset is necessary even if this node has sent nothing on the stream. When this node opens a
-            // later stream, the peer also opens all streams of the same type with lower ids (RFC 9000 §3.2).
-            // Without the reset, the peer would keep this stream open. QUIC can reset only an open stream, so
-            // `stream_priority` opens the stream first.
+            // Resets the stream even if this node has sent nothing on it. Otherwise, the stream could stay open at the
+            // peer, because using a higher stream id also opens the lower ones (RFC 9000 §3.2). QUIC can reset only an
+            // open stream, so `stream_priority` opens the stream first.
             match quic.stream_priority(*id, PRIORITY, true) {
                 Err(quiche::Error::StreamLimit) => true,
                 Ok(()) | Err(_) => {

@@ -77,8 +77,8 @@ pub(crate) struct Pace {
     talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// How many times `fill` retries if quiche's `send` returns no packet: 0 until the first loss or retransmission,
-    /// then the number of streams. After a loss, `send` can return no packet once for each empty stream.
+    /// How many times `fill` retries if quiche's `send` returns no packet. After a packet loss, each stream with
+    /// nothing to send can make one call of `send` fail, although other streams have data.
     idle_streams: usize,
     /// The size of QUIC's unsent data, if that data is just one datagram or one chunk of a stream. `fill` compares
     /// this size with the size of a packet to tell whether QUIC has sent everything.
@@ -186,8 +186,8 @@ impl Session {
         }
     }
 
-    /// Returns `true` if the caller must now send the packets that QUIC makes, and clears `Pace::must_send`. These
-    /// packets also carry any delayed acknowledgement.
+    /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must now send QUIC's
+    /// packets, which also carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
         let must_send = std::mem::take(&mut self.pace.must_send);
         if must_send {

@@ -186,8 +186,8 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // The stream accepts data of any size while at most `little` bytes are queued. `little` is never 0, because
-        // even a new stream has its header in the queue.
+        // A stream with at most `little` queued bytes accepts data of any size. `little` must be large enough for the
+        // header that every new stream has in its queue.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),
@@ -295,8 +295,7 @@ impl<'a> Unit<'a> {
         Self::Frames(frames)
     }
 
-    /// Returns the number of bytes that the unit adds to a stream. The frame headers count too, unless the unit is
-    /// `Small`.
+    /// Returns the size of the unit in bytes. A `Small` unit has no frame header yet, so its size includes none.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Small { head, payload } => head.len() + payload.len(),
