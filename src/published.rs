@@ -201,7 +201,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    // ---- for the reactor
+    // ---- methods that only the reactor calls
 
     pub(crate) fn set_stage(&self, stage: Stage) {
         let mut current = self.stage.lock();
@@ -309,7 +309,7 @@ impl Snapshot {
         self.changed.notify_all();
     }
 
-    // ---- for all threads
+    // ---- methods that any thread may call
 
     /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false` if it still does at
     /// `deadline`.

@@ -54,8 +54,8 @@ struct Waiting {
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
-    /// Returns true if a request to `to` should go into the list of requests that wait for a connection. Returns false if
-    /// that list is full, or if this thread must not wait.
+    /// Returns true if a request to `to` should go into the list of requests that wait for a connection. Returns false
+    /// if that list is full, or if this thread must not wait.
     ///
     /// If `to` is a far member without a connection, this function also asks the reactor to dial that member.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {

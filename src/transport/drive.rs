@@ -571,7 +571,7 @@ impl Connection {
         Some(must_move || was_asked && state.delivery.asked_at == Some(now))
     }
 
-    /// Makes the events of this connection wake the thread that sleeps in `set`. `key` is the connection's key there.
+    /// Moves the connection's socket and waker to the epoll set `set`, which reports them under the number `key`.
     pub(super) fn move_to(&self, set: PollSet, key: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let socket = self.path.own().map(AsFd::as_fd);

@@ -36,7 +36,7 @@ fn key_of(orders: &[Order], name: &str) -> &'static str {
 
 /// Compares two rows by the values under `keys`. The first key with different values decides. Smaller numbers come
 /// first, or larger numbers if the key begins with `-`. Values that are not numbers come after all numbers, and are
-/// compared as text.
+/// compared as text, except that a member's status has a fixed order.
 fn order(a: &Json, b: &Json, keys: &[&str]) -> Ordering {
     let compare = |key: &&str| {
         let largest = key.strip_prefix('-');
