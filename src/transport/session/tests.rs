@@ -58,7 +58,7 @@ mod of_two {
         transport::{calls::Waiter, session::send_stream::Unit, tls::quic_config},
         trust::testing::Authority,
         wire::{
-            control::{Hello, SyncFrame},
+            control::{Hello, Pong, SyncFrame},
             framing::Preamble,
             record::PROTOCOL_VERSIONS,
         },
@@ -285,14 +285,21 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair_with(Config::default(), 64, now);
         settle(&mut ends, now);
-        let waits = [3_200, 0, 1, 9_000].map(|of_peer| {
+        let waits = [3_200, 1, 9_000].map(|of_peer| {
             ends[1].node.ping_interval = Duration::from_millis(of_peer);
             ends[0].session.ping_now(now);
             exchange(&mut ends, now);
             let at = ends[0].session.next_ping_at(Duration::from_secs(5));
             (at.unwrap() - now).as_millis()
         });
-        assert_eq!(waits, [3_200, 3_200, 1_000, 5_000]);
+        assert_eq!(waits, [3_200, 1_000, 5_000]);
+
+        // An older node leaves the interval out.
+        let session = &mut ends[0].session;
+        session.health.pings.insert(0, (now, None));
+        session.on_pong(now, &Pong::default());
+        let interval = Duration::from_secs(5);
+        assert_eq!(session.next_ping_at(interval), Some(now + interval));
     }
 
     #[test]
