@@ -1,6 +1,7 @@
 //! Starts the threads of the library, and waits for their end.
 
 use std::{
+    ffi::CString,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
@@ -46,6 +47,12 @@ fn start(
         .name(name.to_owned())
         .stack_size(stack_bytes)
         .spawn(body)
+}
+
+/// Changes the name that the operating system shows for this thread. Panic messages still use the first name.
+pub(crate) fn show_as(name: String) {
+    // Ignores an error, because the thread works under any name.
+    let _ = CString::new(name).map(|name| rustix::thread::set_name(&name));
 }
 
 /// Waits until `deadline` for a thread to end. If the thread is still running then, returns the name of the thread.

@@ -163,13 +163,13 @@ impl State {
     }
 }
 
-/// Creates a connection, and registers its socket and its waker under `key` in `set`, the epoll set of its worker.
+/// Creates a connection, and registers its socket and its waker in `set`, the epoll set of its worker.
 /// `commands` are the first commands that the worker handles.
 pub(super) fn new(
     context: Arc<Context>,
     start: Start,
     path: Path,
-    (set, key): (PollSet, u64),
+    set: PollSet,
     commands: Vec<Command>,
 ) -> io::Result<Arc<Connection>> {
     let now = clock();
@@ -186,7 +186,7 @@ pub(super) fn new(
         }
     }
     let waker = Arc::new(Waker::new()?);
-    let poller = Poller::new(set, key, &waker, path.own().map(AsFd::as_fd))?;
+    let poller = Poller::new(set, start.id.0, &waker, path.own().map(AsFd::as_fd))?;
     let (id, side, addr) = (start.id, start.side, start.addr);
     let info = ConnectionInfo {
         peer: start.expected.clone(),
@@ -224,7 +224,7 @@ pub(super) fn new(
         past: Mutex::default(),
         apps: Mutex::default(),
         unused_for: AtomicU64::new(0),
-        due: Due::default(),
+        due: Due::never(),
         context,
     }))
 }

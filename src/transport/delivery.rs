@@ -29,7 +29,6 @@ use crate::{
         stream::Stream,
     },
     observe::counts::DropReason,
-    sys::udp::RECEIVE_PATIENCE,
     trust,
     wire::{
         close::CloseCode,
@@ -94,10 +93,9 @@ impl Delivery {
         self.asked_at.is_some() || !self.effects.is_empty()
     }
 
-    /// Returns whether the peer has sent a message, a request or a datagram to an application within the last
-    /// `RECEIVE_PATIENCE`. If so, the worker expects more data and keeps reading the socket.
-    pub(super) fn is_asked(&self, now: Instant) -> bool {
-        self.asked_at.is_some_and(|at| now < at + RECEIVE_PATIENCE)
+    /// Returns whether the peer has sent a message, a request or a datagram to an application within the last `span`.
+    pub(super) fn is_asked(&self, span: Duration, now: Instant) -> bool {
+        self.asked_at.is_some_and(|at| now < at + span)
     }
 }
 

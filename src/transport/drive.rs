@@ -37,7 +37,7 @@ use super::{
 use crate::{
     sys::{
         threads::catch,
-        udp::{self, Received},
+        udp::{self, RECEIVE_PATIENCE, Received},
         waker::{Interest, PollSet, Poller, Woken, rest_after},
     },
     wire::close::{CloseCode, CloseReason},
@@ -113,6 +113,22 @@ impl Connection {
             return self.waker.wake();
         }
         self.send_now(state, now);
+    }
+
+    /// Sends what the caller has just written to a stream. If the socket is vacant, first reads the peer's
+    /// acknowledgements. Otherwise, each of them would wake the worker, which slows a bulk transfer by a tenth.
+    pub(super) fn receive_and_send(&self, mut state: Guard<'_>) {
+        let now = clock();
+        if state.delivery.is_asked(QUIET_AFTER, now) || !state.reading.touch(now) {
+            return self.send_queued(state);
+        }
+        self.note_use();
+        self.contain(move || {
+            let buffer = &mut buffers::take().0;
+            self.receive(&mut state, None, buffer, now);
+            self.react(&mut state, buffer, now, Vec::new());
+            self.finish_turn(&mut state, buffer, now);
+        });
     }
 
     /// Makes this thread send what waits in the outbox. In contrast, `send_queued` may leave the sending to the worker
@@ -256,7 +272,9 @@ impl Connection {
         state.reading.look(now, is_awaited);
         self.watch(state);
         let session = &state.session;
-        if session.is_over() {
+        // The worker ends the connection, and runs the application code that still waits. On the timer's thread, for
+        // example, that code would delay all other connections.
+        if session.is_over() || state.delivery.has_work() {
             self.waker.wake();
         }
         if self.wants_info.load(Relaxed) {
@@ -340,12 +358,13 @@ impl Connection {
     /// a system call for each request.
     ///
     /// Other threads cannot wake the worker from the receive call. So a command may wait for up to
-    /// [`udp::RECEIVE_PATIENCE`]. The worker's other work may wait for up to two times `RECEIVE_PATIENCE`.
+    /// [`RECEIVE_PATIENCE`]. The worker's other work may wait for up to two times `RECEIVE_PATIENCE`.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
-        let deadline = clock() + 2 * udp::RECEIVE_PATIENCE;
+        let deadline = clock() + 2 * RECEIVE_PATIENCE;
         self.send_and_read(self.state.lock(), is_alone, deadline, |state, now| {
-            !state.delivery.is_asked(now) || state.session.is_stalled() || self.has_commands()
+            let is_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
+            !is_asked || state.session.is_stalled() || self.has_commands()
         });
         self.waiting.fetch_sub(1, SeqCst);
     }
@@ -391,11 +410,11 @@ impl Connection {
     }
 
     /// Returns whether a thread may block in a receive until data arrives. Such a receive can last for
-    /// [`udp::RECEIVE_PATIENCE`], so at least that much time must be left before `deadline`.
+    /// [`RECEIVE_PATIENCE`], so at least that much time must be left before `deadline`.
     fn may_block(&self, state: &State, now: Instant, deadline: Instant) -> bool {
         let is_possible = self.path.own().is_some() && !state.is_socket_full();
         let is_over = state.is_over() || state.session.is_over();
-        is_possible && !is_over && now + udp::RECEIVE_PATIENCE <= deadline
+        is_possible && !is_over && now + RECEIVE_PATIENCE <= deadline
     }
 
     /// Waits in a receive until data arrives, and handles the data. Returns `true` if this thread must
@@ -411,13 +430,12 @@ impl Connection {
         let received = udp::receive(socket, buffer, true);
         let now = clock();
         let mut state = self.state.lock();
-        let has_received = self.take_received(&mut state, socket, received, buffer, now);
+        let has_received = self.receive(&mut state, Some(received), buffer, now);
         self.react(&mut state, buffer, now, Vec::new());
         let mut state = self.run_effects(state, buffer, now);
         self.make_room(&mut state.session, now);
         if is_done(&mut state, now) {
-            let asked_at = state.delivery.asked_at;
-            let is_quiet = asked_at.is_none_or(|at| now > at + QUIET_AFTER);
+            let is_quiet = !state.delivery.is_asked(QUIET_AFTER, now);
             let is_alone = self.waiting.load(SeqCst) == 1;
             // Reads the clock again, because `leave` records when the caller stops reading. `now` is too early: it is
             // from before this thread handled the data.
@@ -441,20 +459,26 @@ impl Connection {
         }
     }
 
-    /// Handles the received data. Then reads more data until the socket is probably empty or a
-    /// limit is reached. Returns `true` if data has arrived.
-    fn take_received(
+    /// Reads the socket until it is probably empty or a limit is reached. If the caller has already read once, `first`
+    /// is the result of that read. Returns `true` if data has arrived.
+    fn receive(
         &self,
         state: &mut State,
-        socket: &UdpSocket,
-        mut received: io::Result<Received>,
+        mut first: Option<io::Result<Received>>,
         buffer: &mut [u8],
         now: Instant,
     ) -> bool {
         let is_curious = state.reading.trusted_turns == 0;
         let (mut bytes, mut count) = (0, 0);
-        while count < MAX_RECEIVES && !state.is_over() {
-            match received {
+        while let Some(socket) = self
+            .path
+            .own()
+            .filter(|_| count < MAX_RECEIVES && !state.is_over())
+        {
+            match first
+                .take()
+                .unwrap_or_else(|| udp::receive(socket, buffer, false))
+            {
                 Ok(it) => {
                     count += 1;
                     bytes += it.bytes;
@@ -481,7 +505,6 @@ impl Connection {
                     }
                 },
             }
-            received = udp::receive(socket, buffer, false);
         }
         // If `is_curious` is true, this turn has made an extra read to check whether the socket was really empty. If
         // the extra read found data, the next turn checks too. If not, the next `LOOK_FOR_MORE` turns skip the check.
@@ -515,7 +538,7 @@ impl Connection {
     ///
     /// Returns `None` if the connection has ended. The meaning of `Some(true)` depends on the thread:
     ///
-    /// - On an `nd-idle` thread: applications use the connection, so it must move to a thread of its own.
+    /// - On an `nd-idle` thread: applications use the connection, so it needs a thread of its own.
     /// - On any other thread: the peer seems to send requests in a loop.
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
@@ -533,16 +556,11 @@ impl Connection {
         if state.is_over() {
             return None;
         }
-        let was_asked = state.delivery.is_asked(now);
+        let was_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
         let buffer = &mut buffers::take().0;
-        if woken.by_socket {
-            if let Reader::Vacant(_) = state.reading.by {
-                state.reading.give_back();
-            }
-            if let (Reader::Worker, Some(socket)) = (state.reading.by, self.path.own()) {
-                let received = udp::receive(socket, buffer, false);
-                self.take_received(&mut state, socket, received, buffer, now);
-            }
+        if woken.by_socket && !matches!(state.reading.by, Reader::Caller { .. }) {
+            state.reading.give_back();
+            self.receive(&mut state, None, buffer, now);
         }
         let commands = match woken.by_waker {
             true => self.take_commands(),
@@ -557,26 +575,26 @@ impl Connection {
         }
         self.finish_turn(&mut state, buffer, now);
         // `is_guest` means that this is an `nd-idle` thread, where no application code may run. So a connection that
-        // applications use must move to another thread. Even a closed connection must move, because `end` runs the
+        // applications use needs a thread of its own. That holds even for a closed connection, because `end` runs the
         // callbacks of unanswered requests.
-        let must_move = is_guest && (state.delivery.is_used() || state.session.is_used());
+        let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
         // While another thread has the sender, the connection must not end. That thread sends the closing datagram, and
         // then wakes the worker again.
-        if state.session.is_over() && state.sender.is_some() && !must_move {
+        if state.session.is_over() && state.sender.is_some() && !needs_thread {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
             self.end(reason);
             return None;
         }
-        Some(must_move || was_asked && state.delivery.asked_at == Some(now))
+        Some(needs_thread || was_asked && state.delivery.asked_at == Some(now))
     }
 
     /// Moves the connection's socket and waker to the epoll set `set`, which reports them under the number `key`.
     pub(super) fn move_to(&self, set: PollSet, key: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let socket = self.path.own().map(AsFd::as_fd);
-        // Leaves the old set before joining the new one, because both can be the same set. This happens when a move to
-        // another thread has failed, and the connection returns to its old thread.
+        // Leaves the old set before joining the new one, because both can be the same set. This happens when the
+        // connection returns to its old set after an error.
         state.poller.leave(&self.waker, socket);
         state.poller = Poller::new(set, key, &self.waker, socket)?;
         self.watch(&mut state);
@@ -604,11 +622,6 @@ impl Connection {
             state.session.on_quic_time(now);
             self.begin_turn(&mut state, buffer, now, Session::on_time);
             self.finish_turn(&mut state, buffer, now);
-            if state.delivery.has_work() {
-                // The worker must run the waiting application code. On the timer's thread, that code could delay all
-                // other connections.
-                self.waker.wake();
-            }
         });
         true
     }

@@ -25,13 +25,19 @@ pub(super) type Time = u64;
 /// wake the timer. That is safe, because the timer reads `Due::at` again after the check.
 const LOOKING: Time = 0;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Due {
     at: AtomicU64,
     look_at: AtomicU64,
 }
 
 impl Due {
+    /// Returns the value for a new connection. Its worker takes the first turn, so the timer has no work yet.
+    pub(super) fn never() -> Self {
+        let [at, look_at] = [Time::MAX, LOOKING].map(AtomicU64::new);
+        Self { at, look_at }
+    }
+
     /// Sets the time at which the connection next needs work. Returns `true` if the caller must
     /// wake the timer.
     ///

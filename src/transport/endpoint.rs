@@ -264,10 +264,9 @@ impl Endpoint {
     ) -> io::Result<()> {
         let id = start.id;
         let context = Arc::clone(&self.context);
-        let place = self.workers.place();
-        let set = self.workers.set(place);
-        let connection = connection::new(context, start, path, (set, id.0), first)?;
-        self.workers.give(place, Arc::clone(&connection))?;
+        let worker = self.workers.least_busy();
+        let connection = connection::new(context, start, path, worker.set.clone(), first)?;
+        worker.give(Arc::clone(&connection))?;
         self.context.timer.add(&connection);
         for route in &ids {
             self.routes.insert(route.clone(), id);
@@ -595,7 +594,7 @@ impl Endpoint {
 
     /// Waits briefly for the shared worker threads to end. Returns the names of all connection threads that have not
     /// ended. The shutdown report contains these names.
-    pub(crate) fn end(&mut self) -> Vec<String> {
+    pub(crate) fn end(&self) -> Vec<String> {
         let name = |thread: &threads::Handle| thread.thread().name().map(str::to_owned);
         let alone = self.connections();
         let mut stuck: Vec<String> = alone

@@ -139,7 +139,7 @@ impl Pipe for RawPipe {
         loop {
             self.check(&state.session)?;
             if let Some(count) = state.session.outbox.write_raw(self.id, bytes)? {
-                connection.send_queued(state);
+                connection.receive_and_send(state);
                 return Ok(count);
             }
             let now = clock();

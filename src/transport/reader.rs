@@ -64,6 +64,16 @@ impl Reading {
         };
     }
 
+    /// Notes that a thread writes to a stream, which counts as a step of its loop. Returns `true` if the socket is
+    /// vacant. The thread must then read the socket, which stays vacant.
+    pub(super) fn touch(&mut self, now: Instant) -> bool {
+        self.left_at = Some(now);
+        if let Reader::Vacant(since) = &mut self.by {
+            *since = now;
+        }
+        self.by == Reader::Vacant(now)
+    }
+
     /// Gives the socket back to the connection's worker thread.
     pub(super) fn give_back(&mut self) {
         self.by = Reader::Worker;

@@ -5,9 +5,8 @@
 //! a *turn* ([`drive`](super::drive)).
 //!
 //! Each connection begins on a thread that serves many connections. When an application of either node first uses the
-//! connection, the connection moves to a thread of its own. So an unused connection costs no thread, and application
-//! code delays no other connection. In a large cluster, most connections are unused. `Connection::serve` in `drive.rs`
-//! decides when a connection moves.
+//! connection, the thread stays with that connection, and a new thread takes over the others. So an unused connection
+//! costs no thread, and application code delays no other connection. In a large cluster, most connections are unused.
 //!
 //! With [`Builder::workers`](crate::Builder::workers), all connections stay on a fixed number of threads. If a node has
 //! dozens of busy peers, this saves context switches. But a worker also runs *inline* handlers, which are functions of
@@ -18,7 +17,10 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -40,22 +42,25 @@ const END_PATIENCE: Duration = Duration::from_millis(250);
 /// threads, a slow signature check delays only half of the handshakes.
 pub(crate) const IDLE_THREADS: usize = 2;
 
+/// Numbers the worker threads of this process, for their names.
+static STARTED: AtomicUsize = AtomicUsize::new(0);
+
 /// A node's shared worker threads. Each of them serves several connections.
-pub(super) struct Workers {
-    members: Vec<Member>,
-}
+pub(super) struct Workers(Vec<Arc<Shared>>);
 
-struct Member {
-    shared: Arc<Shared>,
-    thread: Option<threads::Handle>,
-}
-
-/// The connections of one worker thread. The thread runs while `connections` is not empty.
-struct Shared {
-    set: PollSet,
-    connections: Mutex<BTreeMap<u64, Arc<Connection>>>,
-    /// True if a connection moves to a thread of its own when applications use it.
+/// A worker that serves several connections. It has a thread only while it has connections.
+pub(super) struct Shared {
+    /// The keys in this set are the ids of the connections.
+    pub(super) set: PollSet,
+    served: Mutex<Served>,
+    /// True if this worker serves only connections that no application has used.
     is_for_idle: bool,
+}
+
+#[derive(Default)]
+struct Served {
+    connections: BTreeMap<u64, Arc<Connection>>,
+    thread: Option<threads::Handle>,
 }
 
 impl Workers {
@@ -63,52 +68,31 @@ impl Workers {
     /// applications use gets a thread of its own, and the unused connections share `IDLE_THREADS` threads.
     pub(super) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
-        let member = |_| {
-            let shared = Arc::new(Shared {
+        let worker = |_| {
+            Ok(Arc::new(Shared {
                 set: PollSet::new()?,
-                connections: Mutex::default(),
+                served: Mutex::default(),
                 is_for_idle,
-            });
-            let thread = None;
-            Ok(Member { shared, thread })
+            }))
         };
         let threads = if is_for_idle { IDLE_THREADS } else { threads };
-        let members = (0..threads).map(member).collect::<io::Result<_>>()?;
-        Ok(Self { members })
+        Ok(Self((0..threads).map(worker).collect::<io::Result<_>>()?))
     }
 
-    /// Returns the index of the worker thread that has the fewest connections.
-    pub(super) fn place(&self) -> usize {
-        let load = |place: &usize| self.members[*place].shared.connections.lock().len();
-        (0..self.members.len()).min_by_key(load).unwrap_or_default()
-    }
-
-    /// Returns the poll set of the worker thread at index `place`. The keys in the set are the ids of connections.
-    pub(super) fn set(&self, place: usize) -> PollSet {
-        self.members[place].shared.set.clone()
-    }
-
-    /// Gives a connection to the worker thread at index `place`. Starts the thread if it has no other connection.
-    pub(super) fn give(&mut self, place: usize, connection: Arc<Connection>) -> io::Result<()> {
-        let member = &mut self.members[place];
-        let mut connections = member.shared.connections.lock();
-        if connections.is_empty() {
-            let body = Arc::clone(&member.shared);
-            let kind = if body.is_for_idle { "idle" } else { "peers" };
-            let name = format!("nd-{kind}-{}", place % 100_000);
-            member.thread = Some(threads::spawn(&name, move || body.run())?);
-        }
-        // The connection may already have queued commands, so the worker must serve it at once.
-        connection.wake();
-        connections.insert(connection.id.0, connection);
-        Ok(())
+    /// Returns the worker that has the fewest connections.
+    pub(super) fn least_busy(&self) -> &Arc<Shared> {
+        let load = |worker: &&Arc<Shared>| worker.served.lock().connections.len();
+        self.0.iter().min_by_key(load).unwrap_or(&self.0[0])
     }
 
     /// Waits at most [`END_PATIENCE`] for the threads to end. Returns the names of the threads that still run. A thread
     /// ends by itself soon after it has no connections left.
-    pub(super) fn end(&mut self) -> Vec<String> {
+    pub(super) fn end(&self) -> Vec<String> {
         let deadline = Instant::now() + END_PATIENCE;
-        let threads = self.members.iter_mut().filter_map(|it| it.thread.take());
+        let threads = self
+            .0
+            .iter()
+            .filter_map(|it| it.served.lock().thread.take());
         threads
             .filter_map(|thread| threads::join_by(thread, deadline))
             .collect()
@@ -116,52 +100,86 @@ impl Workers {
 }
 
 impl Shared {
-    fn run(&self) {
+    /// Gives a connection to this worker. Starts the worker's thread if it has no other connection.
+    pub(super) fn give(self: &Arc<Self>, connection: Arc<Connection>) -> io::Result<()> {
+        let mut served = self.served.lock();
+        if served.connections.is_empty() {
+            served.thread = Some(self.spawn()?);
+        }
+        // The connection may already have queued commands, so the worker must serve it at once.
+        connection.wake();
+        served.connections.insert(connection.id.0, connection);
+        Ok(())
+    }
+
+    fn spawn(self: &Arc<Self>) -> io::Result<threads::Handle> {
+        // A thread's name can have only 15 bytes.
+        let number = STARTED.fetch_add(1, Relaxed) % 1_000_000;
+        let worker = Arc::clone(self);
+        if !self.is_for_idle {
+            return threads::spawn(&format!("nd-peers-{number}"), move || drop(worker.run()));
+        }
+        // Rust cannot rename a thread, so the thread starts with the name under which it will run application code.
+        // Only tools such as `top` see the name `nd-idle`.
+        threads::spawn(&format!("nd-peer-{number}"), move || {
+            threads::show_as(format!("nd-idle-{number}"));
+            if let Some((connection, set)) = worker.run() {
+                threads::show_as(format!("nd-peer-{number}"));
+                run_alone(&connection, &set);
+            }
+        })
+    }
+
+    /// Serves the connections, and returns `None` when none is left. Returns earlier if this thread becomes the worker
+    /// of a single connection. The result is then that connection and its poll set.
+    fn run(self: &Arc<Self>) -> Option<(Arc<Connection>, PollSet)> {
         // The connections that need work, and the events that woke them.
         let mut ready = Vec::<(u64, Woken)>::new();
         loop {
             if let Err(error) = self.set.sleep(|key, woken| ready.push((key, woken))) {
-                let connections = std::mem::take(&mut *self.connections.lock());
-                return connections.values().for_each(|it| fail(it, &error));
+                let connections = std::mem::take(&mut self.served.lock().connections);
+                connections.values().for_each(|it| fail(it, &error));
+                return None;
             }
             for (key, woken) in ready.drain(..) {
-                let connection = self.connections.lock().get(&key).cloned();
-                let Some(connection) = connection else {
+                let Some(connection) = self.served.lock().connections.get(&key).cloned() else {
                     continue;
                 };
                 if woken.by_waker {
                     connection.waker.clear();
                 }
-                if self.keeps(&connection, woken) {
-                    continue;
+                let mut outcome = connection.serve(woken, self.is_for_idle);
+                if self.is_for_idle && outcome == Some(true) {
+                    if let Ok(set) = self.stay_with(&connection) {
+                        return Some((connection, set));
+                    }
+                    // No new thread could be started. So this thread keeps all its connections, and runs the
+                    // application code anyway.
+                    let back = connection.move_to(self.set.clone(), key);
+                    let _ = back.inspect_err(|error| fail(&connection, error));
+                    outcome = connection.serve(Woken::BY_ALL, false);
                 }
-                let mut connections = self.connections.lock();
-                connections.remove(&key);
-                // This thread ends when it has no connections left. `Workers::give` starts a new thread for the next
-                // connection.
-                if connections.is_empty() {
-                    return;
+                if outcome.is_none() {
+                    let connections = &mut self.served.lock().connections;
+                    connections.remove(&key);
+                    if connections.is_empty() {
+                        return None;
+                    }
                 }
             }
         }
     }
 
-    /// Serves a connection. Returns `false` if the connection has ended or now has a thread of its own.
-    fn keeps(&self, connection: &Arc<Connection>, woken: Woken) -> bool {
-        match connection.serve(woken, self.is_for_idle) {
-            None => false,
-            Some(true) if self.is_for_idle => match start_alone(connection) {
-                Ok(()) => false,
-                // The new thread could not be started. So this shared thread keeps the connection and runs its
-                // application code.
-                Err(_) => {
-                    let back = connection.move_to(self.set.clone(), connection.id.0);
-                    let _ = back.inspect_err(|error| fail(connection, error));
-                    connection.serve(Woken::BY_ALL, false).is_some()
-                }
-            },
-            Some(_) => true,
-        }
+    /// Makes this thread the worker of `connection` alone, and starts a new thread for the other connections, if there
+    /// are any. So the application's first request does not wait until a new thread runs.
+    fn stay_with(self: &Arc<Self>, connection: &Connection) -> io::Result<PollSet> {
+        let set = PollSet::new()?;
+        connection.move_to(set.clone(), 0)?;
+        let mut served = self.served.lock();
+        let next = (served.connections.len() > 1).then(|| self.spawn());
+        *connection.worker.lock() = std::mem::replace(&mut served.thread, next.transpose()?);
+        served.connections.remove(&connection.id.0);
+        Ok(set)
     }
 }
 
@@ -169,21 +187,6 @@ impl Shared {
 /// connection's events.
 fn fail(connection: &Connection, error: &io::Error) {
     connection.end(CloseReason::Io(error.to_string()));
-}
-
-/// Moves a connection to a new worker thread, which serves only this connection.
-fn start_alone(connection: &Arc<Connection>) -> io::Result<()> {
-    let set = PollSet::new()?;
-    connection.move_to(set.clone(), 0)?;
-    // A thread's name can have 15 bytes: 8 for the prefix and 7 for the number. Only the last seven
-    // digits of a longer number fit.
-    let name = format!("nd-peer-{}", connection.id.0 % 10_000_000);
-    let body = Arc::clone(connection);
-    // The new thread may end the connection at once, and the reactor then takes the thread's handle from `worker` to
-    // join it. Locking `worker` before the spawn makes the reactor wait until the handle is stored.
-    let mut worker = connection.worker.lock();
-    *worker = Some(threads::spawn(&name, move || run_alone(&body, &set))?);
-    Ok(())
 }
 
 /// Runs a worker thread that serves a single connection.

@@ -144,8 +144,6 @@ impl Session {
     fn come_up(&mut self, now: Instant) {
         self.phase = Phase::Up;
         self.up_at = Some(now);
-        // QUIC may still have a few packets of the handshake to send.
-        self.pace.expect_more(now);
         if tls::wears_out(&mut self.quic) {
             self.worn_at = self.config.max_packets / 32;
         }

@@ -213,7 +213,7 @@ pub(crate) fn no_time_is_missed() {
         look: Mutex<u64>,
     }
     let shared = Arc::new(Shared {
-        due: Due::default(),
+        due: Due::never(),
         look: Mutex::new(0),
     });
     shared.due.set(9);
