@@ -355,10 +355,10 @@ impl Snapshot {
     }
 
     /// Asks the reactor to dial `to`, if `to` is an on-demand member without a connection. Returns true in that case.
-    pub(crate) fn ask(&self, to: &NodeId, deadline: Instant) -> bool {
+    pub(crate) fn ask(&self, to: &NodeId, timeout: Duration) -> bool {
         let is_missing = !self.peers.read().contains_key(to) && self.is_on_demand(to);
         if is_missing {
-            let until = deadline.max(now() + ASKED_FOR);
+            let until = deadline_after(now(), timeout.max(ASKED_FOR));
             let is_known = self.asked.lock().insert(to.clone(), until).is_some();
             if !is_known {
                 self.wake_reactor();
@@ -400,7 +400,7 @@ impl Snapshot {
         self.peer(to).ok_or_else(|| match self.stage() {
             Stage::Stopped | Stage::Failed(_) => SendErrorKind::Stopped,
             Stage::Joining | Stage::Started | Stage::Leaving => {
-                self.ask(to, now());
+                self.ask(to, Duration::ZERO);
                 SendErrorKind::NotConnected(to.clone())
             }
         })
@@ -432,7 +432,7 @@ impl Snapshot {
     pub(crate) fn may_come(&self, to: &NodeId, deadline: Instant, ask_at: &mut Instant) -> bool {
         let now = now();
         if now >= *ask_at && now < deadline {
-            self.ask(to, deadline);
+            self.ask(to, deadline - now);
             *ask_at = now + LOOK_AGAIN;
         }
         now < deadline && self.may_connect(to)

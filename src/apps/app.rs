@@ -273,7 +273,7 @@ impl App {
         let snapshot = &self.0.home.snapshot;
         // One member without a connection must not hold up the others, so no send waits for a connection.
         let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
-        let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, deadline)).collect();
+        let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, timeout)).collect();
         // First tries to send to every node. `far` collects the members that this node connects to only on demand and
         // that have no connection yet. They get the message when their connection is up.
         let mut far = Vec::new();

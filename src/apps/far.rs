@@ -59,9 +59,8 @@ impl App {
     ///
     /// If `to` is a far member without a connection, this function also asks the reactor to dial that member.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
-        let deadline = deadline_after(now(), timeout);
         let home = &self.0.home;
-        home.snapshot.ask(to, deadline) && !must_not_wait() && home.far.lock().bytes < MAX_BYTES
+        home.snapshot.ask(to, timeout) && !must_not_wait() && home.far.lock().bytes < MAX_BYTES
     }
 
     /// Sends a request as soon as there is a connection. Then calls `then` with the reply or an error.

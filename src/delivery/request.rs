@@ -15,11 +15,10 @@ pub struct Request {
     expires_at: Instant,
     /// Where to send the reply. `None` if an inline handler gets the request straight from the connection, because the
     /// connection then sends the handler's return value itself.
-    way_back: Option<WayBack>,
+    way_back: Option<Arc<WayBack>>,
 }
 
 /// Everything that is needed to send an answer to the requester.
-#[derive(Clone)]
 struct WayBack {
     replier: Arc<dyn Replier>,
     id: u64,
@@ -65,7 +64,7 @@ impl Request {
         let is_awaited = |way_back: &WayBack| {
             way_back.replier.is_awaited(way_back.id) && !way_back.replier.is_over()
         };
-        now() >= self.expires_at || !self.way_back.as_ref().is_none_or(is_awaited)
+        now() >= self.expires_at || !self.way_back.as_deref().is_none_or(is_awaited)
     }
 }
 
@@ -97,7 +96,7 @@ pub(crate) trait Replier: Send + Sync {
 /// A request that waits for a handler.
 pub(crate) struct PendingRequest {
     request: Request,
-    way_back: WayBack,
+    way_back: Arc<WayBack>,
     permit: Permit,
 }
 
@@ -110,13 +109,13 @@ impl PendingRequest {
         id: u64,
         permit: Permit,
     ) -> Self {
-        let way_back = WayBack {
+        let way_back = Arc::new(WayBack {
             replier,
             id,
             app: Arc::clone(app),
             expires_at: request.expires_at,
-        };
-        request.way_back = Some(way_back.clone());
+        });
+        request.way_back = Some(Arc::clone(&way_back));
         Self {
             request,
             way_back,
@@ -149,7 +148,7 @@ impl PendingRequest {
 ///
 /// If you drop this value without a reply, the requester gets an error at once.
 pub struct Responder {
-    way_back: WayBack,
+    way_back: Arc<WayBack>,
     /// The room that the request takes up in the inbox. `None` after the reply.
     permit: Option<Permit>,
 }

@@ -122,7 +122,7 @@ impl Connection {
             drop(state);
             let role = Role::Inline(Some(self.address()));
             state = match role.play(|| effect.run(now)) {
-                Some((app, id, answer)) => self.reply_at_once(&app, id, answer),
+                Some((inbox, id, answer)) => self.reply_at_once(&inbox.name, id, answer),
                 None => self.state.lock(),
             };
         }
@@ -138,8 +138,8 @@ impl Connection {
 }
 
 impl Effect {
-    /// Calls the application. For a request, returns the name of the application, the request's id and the answer.
-    fn run(self, now: Instant) -> Option<(Arc<str>, u64, Answer)> {
+    /// Calls the application. For a request, returns the application's inbox, the request's id and the answer.
+    fn run(self, now: Instant) -> Option<(Arc<Inbox>, u64, Answer)> {
         match self {
             Self::Reply { then, outcome } => then(outcome),
             Self::Request {
@@ -153,7 +153,7 @@ impl Effect {
                     true => Answer::Expired,
                     false => handler(&request),
                 };
-                return Some((Arc::clone(&inbox.name), id, answer));
+                return Some((inbox, id, answer));
             }
             Self::Message { handler, message } => handler(message),
             Self::Stream { inbox, stream } => {

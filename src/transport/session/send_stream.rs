@@ -196,8 +196,12 @@ impl SendStream {
     }
 
     pub(super) fn seal_tail(&mut self) {
-        if !self.tail.is_empty() {
+        if self.tail.len() > MAX_SMALL_BYTES {
             self.queue.push_back(std::mem::take(&mut self.tail).into());
+        } else if !self.tail.is_empty() {
+            // Copying a few bytes is faster than growing a new buffer step by step.
+            self.queue.push_back(Bytes::copy_from_slice(&self.tail));
+            self.tail.clear();
         }
     }
 
