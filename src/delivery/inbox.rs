@@ -472,7 +472,7 @@ impl Registry {
         all
     }
 
-    /// Returns an inbox that is not registered. Nobody can send anything there.
+    /// Creates an inbox, but does not register it. Nobody can send to the inbox until the caller registers it.
     #[expect(
         clippy::disallowed_methods,
         reason = "both are bounded in bytes by their budgets"

@@ -90,8 +90,8 @@ const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
 /// How many of the latest event numbers an anti-replay [`Window`] covers. This node refuses events with older numbers.
 ///
-/// Events can overtake each other while they wait in the queues of members. So the window is as large as two full
-/// queues: [`MAX_OWN_PENDING`] plus [`MAX_PENDING_PER_ORIGIN`].
+/// Events can overtake each other while they wait to be sent. The window has room for the events that can wait at their
+/// origin ([`MAX_OWN_PENDING`]) plus those that can wait at one forwarding member ([`MAX_PENDING_PER_ORIGIN`]).
 const WINDOW: u64 = 128;
 
 /// The maximum number of replay windows for each origin (a node that creates events). Each window detects the repeated
@@ -137,7 +137,8 @@ enum Class {
     New,
     /// This node has already received the event. Events from shortly before this node joined also count as received.
     Copy,
-    /// The event's number or Lamport time is too low, or its boot id differs from the one in the origin's record.
+    /// The event is too old: its number is below the range that the anti-replay window covers, or its Lamport time is
+    /// not above the window's `floor`. Or the event's boot id differs from the one in the origin's record.
     Stale,
     /// The origin of the event is not a live member.
     Stranger,
@@ -331,17 +332,18 @@ pub(super) struct UserEvents {
     /// The number of this node's last own event.
     number: u64,
     /// The Lamport time in the first [`EventClock`] that this node has received. Events up to this time may be from
-    /// before this node joined. So this node refuses them, unless `windows` has an entry for the process that created
-    /// them.
+    /// before this node joined, so this node refuses them. The rule applies only to processes without an entry in
+    /// `windows`, because an entry has its own record of which events to refuse.
     floor: Option<u64>,
-    /// The highest `delivered` time of all windows that this node has removed. Never higher than `lamport`.
-    /// Events up to this time may be duplicates. So this node refuses them, unless `windows` has an entry for the
-    /// process that created them.
+    /// The highest Lamport time of the delivered events whose duplicate filter this node has removed from `windows`.
+    /// Never higher than `lamport`. Events up to this time may be duplicates, so this node refuses them if the process
+    /// that created them has no filter in `windows`.
     forgotten: u64,
-    /// The windows of each origin, at most [`MAX_PROCESSES`]. The oldest window comes first.
+    /// The duplicate filters (*windows*) for each node that creates events. A window records which events have arrived
+    /// from one process of that node. Each list has at most [`MAX_PROCESSES`] windows, the oldest first.
     windows: BTreeMap<NodeId, Vec<Window>>,
-    /// For each member, the number of the last event that this node created before the member joined. If there was no
-    /// such event, the member has no entry.
+    /// For each member, the sequence number of the last event that this node created before the member joined. If there
+    /// was no such event, the member has no entry.
     came_after: BTreeMap<NodeId, u64>,
     pub(super) queue: EventQueue,
     /// The latest events and the times when they arrived. The oldest event comes first.
@@ -363,8 +365,9 @@ impl UserEvents {
         self.came_after.remove(node);
     }
 
-    /// Returns the window of the process `new.boot`. If the process has no window yet, adds the window `new`. If the
-    /// origin then has too many windows, removes the oldest one.
+    /// Returns the duplicate filter (*window*) for one process of the node `origin`. The argument `new` is a fresh
+    /// window with that process's boot id. If the process has no window yet, stores `new`. If `origin` then has too
+    /// many windows, removes the oldest one.
     fn window_or(&mut self, origin: &NodeId, new: Window) -> &mut Window {
         let windows = self.windows.entry(origin.clone()).or_default();
         let known = windows.iter().position(|window| window.boot == new.boot);

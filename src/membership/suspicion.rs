@@ -30,8 +30,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// The number of failed probes after which this node shortens the suspicion of a member whose port is closed. Applies
-/// if the cluster is too small for other members to confirm the suspicion.
+/// The number of probes that must fail before this node cuts short its wait for a suspect whose port is closed. The
+/// number applies only if this node expects no other member to confirm the suspicion, as in a very small cluster.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.
@@ -44,8 +44,9 @@ pub(super) struct Waits {
     /// The shortest duration, below even `min`. It applies only with strong evidence of a crash, such as a closed port.
     /// [`Suspicion::is_fast`] has the exact conditions.
     pub(super) floor: Duration,
-    /// The number of confirmations that shorten the suspicion to `min`. The value is 0 in very small and in large
-    /// clusters, where this node does not wait for confirmations.
+    /// The number of confirmations that shorten the suspicion to `min`. With 0, the suspicion lasts at most `min` from
+    /// the start. The value is 0 in a very small cluster, which has too few members to confirm. It is also 0 in a large
+    /// cluster, where few members are connected to the suspect.
     pub(super) wanted: usize,
     /// True if the cluster is so large that this node is connected to few members. This node then relies on other
     /// members to notice that the suspect's port is closed.
@@ -97,7 +98,8 @@ impl Suspicion {
         self.start + timeout
     }
 
-    /// Returns whether the suspicion has the duration `floor`, which is the shortest one.
+    /// Returns whether the evidence of a crash is so strong that the suspicion lasts only for the short time
+    /// `waits.floor`.
     pub(super) fn is_fast(&self) -> bool {
         let is_agreed = self.waits.is_large && self.is_condemned && self.failed_probes > 0;
         let wanted = self.waits.wanted;
@@ -106,7 +108,8 @@ impl Suspicion {
         is_agreed || (self.is_refused && is_confirmed)
     }
 
-    /// Returns whether one more failed probe by this node would shorten the suspicion to `floor`.
+    /// Returns whether one more failed probe by this node would cut the suspicion to its shortest possible duration,
+    /// `waits.floor`.
     pub(super) fn wants_second_probe(&self) -> bool {
         self.is_refused && self.waits.wanted == 0 && self.failed_probes == 1
     }

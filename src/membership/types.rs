@@ -149,7 +149,7 @@ pub struct MemberView<'a> {
 /// Counts of what this node has done and refused since it started. No count ever decreases.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Probes whose first answer was a datagram from the target.
+    /// Probes whose first answer came directly from the target, as a gossip datagram outside the connection.
     pub probes_direct: u64,
     /// Probes whose first answer came from a helper. A helper is a member that pings the target for this node.
     pub probes_indirect: u64,
@@ -163,8 +163,8 @@ pub struct Counters {
     pub probe_times: Durations,
     /// Probes that this node ended without a result, for example because the target left or this process was paused.
     pub probes_abandoned: u64,
-    /// Signs that a member may have died while this node still counts it as live. An example is a lost connection; see
-    /// [`Doubt`](super::Doubt).
+    /// Hints that a member may have died, such as a lost connection; see [`Doubt`](super::Doubt). Only hints about
+    /// members that this node considers live are counted.
     pub doubts: u64,
     /// Accusations that this node rejected, because the accused member had answered over the connection within the last
     /// probe interval.
@@ -221,8 +221,8 @@ pub struct Counters {
     pub events_stale: u64,
     /// Events that this node ignored, because their sender is not a live member.
     pub events_strangers: u64,
-    /// Events that this node dropped before it had passed them on often enough. They were too large, or the queue was
-    /// full.
+    /// Events that this node dropped because they were too large or the queue was full. This node gossips each event a
+    /// set number of times, and had not yet reached that number for these events.
     pub events_dropped: u64,
     /// Pauses of this process. This node notices a pause when a timer fires much too late.
     pub late_timeouts: u64,

@@ -88,8 +88,9 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// The highest id of a connection that may lead to the peer's process from before a restart. If a connection's id
-    /// is at most `met`, this node refuses the connection unless its handshake shows the boot id `boot`.
+    /// Guards against connections to the process that the peer ran before a restart. Connection ids rise with time, and
+    /// a connection with an id up to `met` may be old enough to have reached that process. This node refuses such a
+    /// connection unless its handshake shows the boot id `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -100,7 +101,7 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// When this node last got a USE frame for a connection that the peer had dialled, and this node's highest
+    /// The arrival time of the last USE frame for a connection that the peer had dialled, and this node's highest
     /// connection id at that time. `Mesh::handle_used` needs both to recognise an outdated USE frame.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,

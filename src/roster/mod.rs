@@ -55,9 +55,9 @@ pub use image::{Entry, Image, MAX_ENTRIES, MAX_FILE_BYTES};
 /// enough.
 const SAVE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The time between two saves while nothing changes, but at least one member is gone. The file
-/// stores how long each member has been gone, and these durations keep growing. After a crash, the
-/// stored durations are too short by at most this interval.
+/// The time between two saves if nothing changes. These saves happen only while a member is gone: the file stores how
+/// long each member has been gone, and these durations keep growing. After a crash, the stored durations are too short
+/// by at most this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// The last record of a member that is gone.

@@ -73,7 +73,8 @@ pub(crate) enum Counted {
     Not,
     /// This node's separate counters for the peer.
     Peer,
-    /// The counters that peers share if too many other peers already have counters of their own.
+    /// One common set of counters for all peers that have no separate counters. This node keeps separate counters only
+    /// for a limited number of peers.
     Others,
     /// The totals of all connections that have ended.
     Folded,
@@ -107,8 +108,9 @@ pub(crate) struct Connection {
     info: Mutex<Arc<ConnectionInfo>>,
     /// True if a thread wanted fresh statistics while `state` was locked. The next turn then updates `info`.
     pub(super) wants_info: AtomicBool,
-    /// Says which of this node's counters include this connection's traffic. A thread that needs both this lock and
-    /// the lock of [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
+    /// Says where this node counts the connection's traffic, for example in the counters for this peer or in the totals
+    /// of ended connections. A thread that needs both this lock and the lock of
+    /// [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) past: Mutex<Past>,
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of
@@ -147,8 +149,9 @@ pub(super) struct State {
 pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
 impl State {
-    /// Takes the lock on behalf of application code. Returns `None` if that code is a logger that quiche has called.
-    /// quiche runs under the lock of a connection, so locking again could deadlock.
+    /// Locks `state` for a call from the application. Returns `None` if this thread already holds the lock of a
+    /// connection, because locking again could deadlock. For example, quiche logs a line while the lock is held, and
+    /// the application's logger then calls this library.
     pub(super) fn enter(state: &Mutex<Self>) -> Option<Guard<'_>> {
         (!holds_lock()).then(|| state.lock())
     }

@@ -154,9 +154,9 @@ impl Certificates {
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps
     /// this node's own certificate.
     ///
-    /// Returns `denied` plus the fingerprints of the denied certificates that were in the table. These fingerprints may
-    /// be missing from `denied`: a signature has two valid forms, so one certificate can have two fingerprints (see
-    /// `leaf::is_denied`).
+    /// Returns the new deny-list, which can be longer than the argument. One certificate can have two fingerprints,
+    /// because a signature has two valid forms (see `leaf::is_denied`). If the argument lists one fingerprint and the
+    /// table held the certificate under the other, the new list has both.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));
@@ -205,8 +205,7 @@ impl Certificates {
         if held.len() >= MAX_PER_NODE {
             let held = held.iter().filter_map(|key| self.by_fingerprint.get(key));
             let least = held.min_by_key(|(held, origin)| (*origin, held.not_before));
-            // If a third node has passed on `leaf` (`Claimed`), then `leaf` must be newer than the certificate that it
-            // replaces.
+            // If `leaf` came from a third node (`Origin::Claimed`), it may replace only an older certificate.
             let is_newer = |(least, _): &&(Arc<Leaf>, _)| leaf.not_before > least.not_before;
             let least = least.filter(|least| origin > Origin::Claimed || is_newer(least));
             let Some(least) = least.map(|(least, _)| least.fingerprint) else {

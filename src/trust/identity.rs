@@ -400,8 +400,8 @@ pub(crate) fn verify_chain(
 /// chain names it as the issuer, but was not signed with its key.
 fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
-    // Only a bad signature or an expired certificate leads to a second try. BoringSSL checks names and purposes (TLS
-    // client or server) before it reports either error, so the second try need not check them again.
+    // Only a bad signature or an expired certificate leads to a second try. In both cases, BoringSSL has already
+    // checked the names and purposes (TLS client or server), so the second try need not check them again.
     use X509VerifyError as Error;
     let Err(Error::CERT_SIGNATURE_FAILURE | Error::CERT_HAS_EXPIRED) = context.verify_result()
     else {

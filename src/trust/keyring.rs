@@ -15,13 +15,13 @@
 //!
 //! **Limits.** Every member may offer keys, so an offer must not cause damage:
 //!
-//! - The generation of a new key may be at most one higher than the highest generation so far. Otherwise, a
-//!   single key with the maximum generation would prevent all later rotations. If a peer offers a higher
-//!   generation, the node refuses the key but raises the limit by one. So a node that has missed several
+//! - A node refuses keys whose generation is above a limit. Without the limit, a single key with the maximum
+//!   generation would prevent all later rotations. Normally, the limit is the generation of the node's newest key
+//!   plus one. But each offer with a refused key also raises the limit by one. So a node that has missed several
 //!   rotations gets the current key after several merges.
 //! - A merge ignores a floor that would remove all keys.
 //! - A new node has an empty keyring until it creates a key or merges the keyring of a peer. An empty keyring
-//!   accepts every generation that an honest cluster can reach.
+//!   accepts generations up to `MAX_FIRST_GENERATION` (about 16 million).
 //!
 //! **Sending.** A node can decrypt gossip with every key of its keyring. Members *confirm* the keys that they
 //! have: they send the ids of these keys to the node. The node encrypts gossip with the newest key that all
@@ -115,13 +115,14 @@ impl Drop for GroupKey {
     }
 }
 
-/// The result of merging an offered keyring.
+/// The result of merging a peer's keyring into this node's keyring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Merged {
     /// True if the keyring has changed. The node must then send its keyring to the other nodes.
     pub changed: bool,
-    /// True if the keyring refused an offered key because the key's generation was above the keyring's limit. Each
-    /// refused offer raises the limit by one, so the same offer may succeed later.
+    /// True if this node refused a key of the peer, because the key's generation (its rotation number) was too far
+    /// ahead. After each such merge, this node accepts one more generation, so that it can catch up on missed
+    /// rotations.
     pub ahead: bool,
 }
 
@@ -160,8 +161,9 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// Limits how fast peers can raise the generation of keys. A merge accepts keys up to `seen_generation + 1`, and
-    /// raises this field by at most one. The exception is an empty keyring: it accepts up to [`MAX_FIRST_GENERATION`].
+    /// The highest key generation that this node has seen, except that one merge raises the value by at most one. A
+    /// merge refuses keys whose generation is above `seen_generation + 1`. For an empty keyring, neither rule applies:
+    /// it accepts generations up to [`MAX_FIRST_GENERATION`].
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -255,11 +257,11 @@ impl Keyring {
         })
     }
 
-    /// Returns true if `ring` might change when `self` is merged into it. `self` is the keyring that a peer has
-    /// offered. A merge can change the keys, and it can raise the highest generation that `ring` accepts.
+    /// Returns true if `ring` might change when `self`, the keyring of a peer, is merged into it. Even a refused key
+    /// can change `ring`: a keyring refuses keys whose generation is above a limit, but then raises that limit by one.
     ///
-    /// If the result is true, the caller must rate-limit the merge. Otherwise, a member could keep all nodes busy with
-    /// new keyrings. The member could also raise the generation to its maximum, which would prevent all later
+    /// If the result is true, the caller must rate-limit the merge. Without a rate limit, a member could keep all nodes
+    /// busy with new keyrings. The member could also raise the generation to its maximum, which would prevent all later
     /// rotations.
     pub fn moves(&self, ring: &Self) -> bool {
         let is_new = |key: &GroupKey| Some(key.rank()) > ring.floor && !ring.keys.contains(key);
@@ -286,8 +288,9 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Raises `seen_generation` to the offered generation, but at most to `limit`. For an empty keyring, `limit` is
-        // very high, so the generation of the newest accepted key is used instead.
+        // Raises `seen_generation` to the offered generation, but at most to `limit`. If `self` was empty before the
+        // merge, uses the newest accepted key instead. In that case `limit` is very high, and one refused key would
+        // raise `seen_generation` all the way to `limit`.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -371,7 +374,7 @@ impl Keyring {
         &self.keys
     }
 
-    /// Returns the ids of all keys. This node sends these ids to other nodes to confirm the keys.
+    /// Returns the ids of all keys. This node sends the ids to tell other nodes which keys it has.
     pub fn ids(&self) -> Vec<KeyId> {
         self.keys.iter().map(GroupKey::id).collect()
     }
