@@ -57,8 +57,8 @@ const MAX_WAITING_BYTES: usize = 16 << 20;
 /// The estimated size in bytes of an unread answer without its payload.
 const ANSWER_OVERHEAD_BYTES: usize = 128;
 
-/// The maximum number of questions that wait for one handler. At this limit, the node drops new
-/// questions and counts them.
+/// The maximum number of incoming queries that wait for one handler. At this limit, the node drops further queries for
+/// that handler and counts them.
 const QUESTION_CAPACITY: usize = 64;
 
 /// The maximum number of query handlers. Each handler needs a thread.

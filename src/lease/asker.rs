@@ -13,7 +13,7 @@ const QUESTIONS: u64 = 5;
 /// notices this within a fortieth of the lease time. That is still before another node can get the lease.
 const TURNS: u64 = 40;
 
-/// The reason that this node reports for a voter that has not answered.
+/// The text that explains why a voter does not vote, if no answer has come from that voter.
 pub const NO_ANSWER: &str = "it does not answer";
 
 /// A claim of this node.
@@ -107,9 +107,10 @@ impl Core {
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // Gives up the claim if the voter demands a higher fence, because the claim then cannot win. But a
-                // fence is a wall clock time: if the demanded fence is far in the future, a clock is wrong, and this
-                // node keeps the claim.
+                // Gives up the claim if its fence is too low for the voter, because the claim then cannot win.
+                //
+                // There is one exception. Fences are derived from the wall clock, so a `vote.least` far in the future
+                // means that a clock is wrong. In that case, this node keeps the claim.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);

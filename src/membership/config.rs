@@ -69,9 +69,9 @@ pub struct Rules {
     /// While this node itself seems to be slow, its probes wait longer for answers (Lifeguard, LHA-Probe).
     ///
     /// If a probe gets no answer, this node asks *helpers* to ping the target too. A helper that also gets no answer
-    /// sends this node a *nack*, a negative answer. If a nack is missing, this node itself may have a problem. So after
-    /// a failed probe, each missing nack raises this node's health score by one. Off: helpers send no nacks, and each
-    /// failed probe raises the score by one.
+    /// sends this node a *nack*, a negative answer. If a nack is missing, this node itself may have a problem. This
+    /// node keeps a *health score*, where higher is worse. After a failed probe, each missing nack raises the score by
+    /// one. Off: helpers send no nacks, and each failed probe raises the score by one.
     pub lha_probe: bool,
     /// At first, a suspicion has the maximum duration. Each further member that accuses the suspect makes the suspicion
     /// shorter (Lifeguard, LHA-Suspicion). Off: every suspicion lasts for the minimum time.
@@ -82,12 +82,12 @@ pub struct Rules {
     /// The failure detector also uses what happens on QUIC connections. An answer on a connection counts as a
     /// successful probe. A sign of trouble on it, a [`Doubt`](super::Doubt), can start a probe.
     pub evidence: bool,
-    /// This node follows the rules that memberlist does not have:
+    /// This node follows nodosum's own rules, which HashiCorp's SWIM library `memberlist` does not have:
     ///
     /// - It declares a member dead only after its own probe of the member has failed. Off: this node needs no probe of
     ///   its own. It declares a member dead as soon as another member says so, or when the suspicion time is over.
-    /// - If further members accuse a suspect, they *confirm* the suspicion and make it shorter. An accusation counts
-    ///   only if it comes directly from the accuser. Off: accusations that other members pass on also count, and this
+    /// - If further members accuse a suspect, they *confirm* the suspicion and make it shorter. A confirmation counts
+    ///   only if it comes directly from the accuser. Off: confirmations that other members pass on also count, and this
     ///   node passes each confirmation on.
     /// - If this node hears of a suspicion, it probes the suspect soon. It does not wait for the suspect's turn in the
     ///   probe order.
@@ -241,9 +241,11 @@ impl Config {
         self.probe_timeout.max(others)
     }
 
-    /// Returns how long a *helper* waits for an answer before it sends a negative answer. A helper pings a target for
-    /// another member, the requester, whose own ping got no answer. The requester asks for help after `probe_timeout`,
-    /// and its probe ends after `probe_interval`. The negative answer must arrive before the probe ends.
+    /// Returns how long this node waits for the answer when it pings a target on behalf of another member. After that
+    /// time, this node tells the member that the target is silent. This message is called a *nack*.
+    ///
+    /// The nack must arrive before the member's probe ends. The member asks for help `probe_timeout` after the start of
+    /// its probe, and the whole probe lasts `probe_interval`.
     pub(super) fn nack_after(&self) -> Duration {
         let left = self.probe_interval.saturating_sub(self.probe_timeout);
         self.probe_timeout.min(left) * 4 / 5

@@ -26,7 +26,7 @@
 //!
 //! - An *answer* shows that the member's reactor thread is running. For one probe interval, the answer counts as a
 //!   successful probe. During this interval, accusations by other members begin no suspicion. This node still pings the
-//!   member by datagram, because gossip works only if datagrams arrive.
+//!   member by datagram, to test whether datagrams arrive. Gossip depends on them.
 //! - A *doubt* is a sign that the member may be dead. For example, the connection was lost, or the member did not
 //!   answer pings. A doubt cancels all earlier answers and can start an immediate probe. A doubt alone never makes the
 //!   member a suspect. But if the member's host reports a closed port, this doubt can shorten a suspicion. An attacker
@@ -132,10 +132,12 @@ const DOUBT_ASKERS: usize = 3;
 const WATCHERS: usize = 8;
 
 /// If this many consecutive probes get an answer only over QUIC, and none by gossip datagram,
-/// [`Swim::is_gossip_blocked`] returns `true`. A lower number would cause false reports for two reasons:
+/// [`Swim::is_gossip_blocked`] reports that gossip is blocked between this node and the rest of the cluster. A lower
+/// number would cause false reports for two reasons:
 ///
 /// - Datagrams can get lost by chance.
-/// - Perhaps only one member's host blocks gossip. In a small cluster, several probes in a row can go to that member.
+/// - Gossip may be blocked for only one other member. In a small cluster, several probes in a row can go to that
+///   member.
 const MIN_UNHEARD: u32 = 5;
 
 /// The maximum number of timers that fire in one `handle_timeout` call. The other due timers fire in the next call.
@@ -378,8 +380,9 @@ impl Swim {
 
     /// Returns whether this node can use the forced leave `forced`, which came by gossip. A forced leave is a signed
     /// statement that removes a dead member from the cluster. Call this function before you verify the signature,
-    /// because the verification is slow. If the statement is outdated, or if its member is alive or unknown, this
-    /// function also increases a counter.
+    /// because the verification is slow. The result is `false` if the member to remove is unknown, is alive, or has
+    /// another incarnation than the statement names. `counters` counts these three cases. The result is also `false` if
+    /// the member has left or already has a forced leave. A statement about this node always gives `true`.
     pub fn wants_forced_leave(&mut self, forced: &ForcedLeave) -> bool {
         if forced.node == self.id {
             return true;
@@ -542,8 +545,9 @@ impl Swim {
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // Only a few random peers of a slow member probe it immediately. If all its peers did, some probe would likely
-        // fail by chance and begin a suspicion. `others` estimates how many peers the slow member has.
+        // This node draws lots, so that only about `DOUBT_ASKERS` of the member's peers probe it immediately. The
+        // member may just be slow: if all its peers probed it, some probe would likely fail and begin a suspicion.
+        // `others` estimates how many peers the member has.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {

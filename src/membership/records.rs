@@ -14,11 +14,11 @@
 //! conflict once. A record that another member passes on does not always show which process is newer. So this node
 //! trusts its own handshake with a process more than such a record.
 //!
-//! **Limits.** A lying member can invent incarnations. Three limits keep incarnations so low that each member can
-//! always sign a higher one:
+//! **Limits.** A lying member could push another member's incarnation to the largest possible number. The victim could
+//! then never sign a newer record to show that it is alive. Three limits guard against this attack:
 //!
-//! - An accusation names an incarnation of the accused member. This node ignores an accusation against itself if that
-//!   incarnation is far above its own (`MAX_STATEMENT_STEP`).
+//! - An *accusation* says that a member is suspect or dead, and names an incarnation of that member. If this node is
+//!   accused, it ignores the accusation if the named incarnation is far above its current one (`MAX_STATEMENT_STEP`).
 //! - This node ignores a member's new record if its incarnation is extremely far above the stored one
 //!   (`MAX_RECORD_STEP`).
 //! - This node ignores every record with an incarnation above [`MAX_INCARNATION`].
@@ -130,14 +130,14 @@ impl Swim {
         self.want_above(incarnation);
     }
 
-    /// Asks the reactor to sign this node's next record, with a version number above `incarnation`. The caller must
-    /// pass at least the version number of the current record.
+    /// Asks the reactor to sign this node's next record, with a version number above `incarnation`. `incarnation` must
+    /// not be lower than the version number of the current record.
     pub(super) fn want_above(&mut self, incarnation: u64) {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
         } else if self.signing {
-            // The reactor may still be signing older content with the incarnation of `desired`. Two different records
-            // must not share an incarnation, so the new content gets the next one.
+            // `desired`, this node's next record, may have changed since the reactor began to sign a copy of it. Two
+            // different records must not share an incarnation, so `desired` gets a higher one than the copy.
             self.desired.incarnation = self.desired.incarnation.saturating_add(1);
         }
         if !self.signing {
@@ -154,8 +154,8 @@ impl Swim {
         }
         // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
         //
-        // This node does not ignore a `claim` with a very high incarnation, because it may have signed that record
-        // itself before a restart.
+        // Unlike `on_accused`, this function has no check for a very high incarnation. This node may really have signed
+        // such a record before a restart.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -172,11 +172,12 @@ impl Swim {
         self.refute(claim.incarnation);
     }
 
-    /// Counts the competing records of a *rival*, which is another process with this node's name. Returns whether this
-    /// node may now answer `claim` by signing a record with a higher incarnation.
+    /// Returns whether this node may now answer `claim` by signing a record with a higher incarnation. `claim` comes
+    /// from a *rival*: another process with this node's name.
     ///
-    /// The count shows whether the rival still runs. An ended process leaves at most one or two such records behind,
-    /// but a running process answers each new record of this node with a higher incarnation.
+    /// This node answers the first `OUTBIDS_OF_A_RIVAL` records of a rival at once. That many records show that the
+    /// rival still runs, so this function then reports a name conflict. From then on, this node answers at most once
+    /// per `RIVAL_PAUSE`.
     fn may_answer_rival(&mut self, now: Instant, claim: &Record) -> bool {
         let rival = match &mut self.rival {
             Some(rival) if rival.boot == claim.boot => rival,
@@ -254,8 +255,9 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // This is an old record of a removed member, so it does not prove that the member is back. If the sender
-            // reports it as alive and it could still be running, this node adds it again as dead, and probes it.
+            // An old record of a removed member does not prove that the member is back, even if the sender says so. If
+            // the member could still be running, this node probes it to find out. Until the member answers, this node
+            // lists it as dead.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -540,7 +542,7 @@ impl Swim {
             None | Some(_) => {}
         }
         self.on_record(now, record, Source::Sync(from));
-        // The accusation counts only for the stored version of the member's record.
+        // Ignores the sender's report unless it is about the same incarnation as the stored record.
         let member = self.members.get(&node);
         let Some(member) = member.filter(|member| member.incarnation() == incarnation) else {
             return;
@@ -553,14 +555,16 @@ impl Swim {
                 return;
             }
             self.suspect(now, &node, from.clone(), true);
-            // Marks the suspicion as hearsay, so that this node does not blame the sender if the member is alive. The
-            // sender may only be repeating an old accusation.
+            // The sender may only be repeating an old accusation. So if the suspicion later proves wrong, this node
+            // does not count it as a false alarm of the sender.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
         }
-        // The sender says that the member is gone, so `condemn` gives the member less time to refute. If `rules.own` is
-        // off, this node skips the call, because `condemn` would then declare the member dead at once.
+        // The sender says that the member is gone, so `condemn` gives the member less time to refute.
+        //
+        // `rules.own` turns on nodosum's own additions to SWIM. Without them, `condemn` would declare the member dead
+        // at once, so this node skips the call.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -18,8 +18,8 @@
 //! and A has the lower id. A first sends USE on the connection that B dialled, and then on the one that A dialled. If
 //! the first frame arrives last, B must not follow it.
 //!
-//! So once B has got USE on a connection that A dialled, B ignores USE on the connections that B has already dialled.
-//! B ignores it only for [`DIAL_GRACE`]. After that time, A may really choose one of those connections.
+//! So when B gets USE on a connection that A dialled, B notes which connections it has dialled up to that moment. For
+//! the next [`DIAL_GRACE`], B ignores USE on the noted connections. After that time, A may really choose one of them.
 
 use std::time::Instant;
 
@@ -174,8 +174,9 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // Stores in `met` the last connection that may still lead to the peer's old process. Up to that connection,
-            // `check` accepts only the new boot id.
+            // A connection that began earlier may still lead to the peer's old process, and must not look like another
+            // restart. Connection ids rise over time. So `check` refuses a connection with an id up to `met` unless its
+            // boot id is `boot`. On a later connection, an unknown boot id means a restart.
             //
             // If this node dialled, the peer may have restarted at any time during the dial. So every connection begun
             // so far may lead to the old process.
@@ -239,8 +240,10 @@ impl Mesh {
         link.is_some_and(|link| link.side == Side::Dialed)
     }
 
-    /// Emits the event that `connection` is now in use. A peer that has left the cluster closes each new connection at
-    /// once, so for that peer the event waits until `member_up` finds it alive again.
+    /// Emits the event that `connection` is now in use.
+    ///
+    /// If the peer has left the cluster, its process may still run and accept a connection, but closes it at once. So
+    /// this node delays the event until `member_up` reports that the peer is back.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
@@ -276,8 +279,8 @@ impl Mesh {
     /// Asks the caller to end a connection if this node is connected to more peers than
     /// `max_connections` allows. A peer with two connections counts only once.
     ///
-    /// Call this function again when a peer goes from two connections to one, because `spare` skips peers that have
-    /// several connections.
+    /// Call this function again when a peer goes from two connections to one. Only a peer's sole connection may be
+    /// ended to make room, so an earlier call may have found nothing to end.
     pub(super) fn make_room(&mut self) {
         if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);
@@ -386,7 +389,8 @@ impl Mesh {
         }
         self.seeds_lost(now, &node, lasted, reason);
         let pace = match reason.kind() {
-            // Dials again after only a short pause, because the refused certificate may soon be replaced.
+            // One of the two nodes has denied the other's certificate, which may soon be replaced. So the pause before
+            // the next dial starts short. `Pace::after` would choose the longest pause at once.
             "denied" => Pace::Backoff,
             _ => Pace::after(reason),
         };

@@ -274,8 +274,8 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Applications may cause at most `max_connections / 2` dials at a time, but always two. Otherwise, the new
-        // connections could push each other out before the applications have used them.
+        // Applications may cause at most `max_connections / 2` dials at a time. With more, the new connections could
+        // push each other out before the applications have used them. The limit is never lower than two.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,

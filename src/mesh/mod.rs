@@ -57,8 +57,8 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 /// each failure makes the pause before the next dial longer.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// Each other living member adds this much to the time between two health pings on a connection. With 30 other members,
-/// a node pings each of them every 3 s. `Mesh::ping_interval` sets the limits.
+/// The time between two health pings on a connection grows by this much per living member. With 30 other members, a
+/// node pings each of them every 3 s. `Mesh::ping_interval` keeps the time between a minimum and a maximum.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.
@@ -245,8 +245,8 @@ pub struct PeerView {
     pub dials: u64,
     /// Why the last connection or dial to the peer ended.
     pub last_error: Option<String>,
-    /// When this node will dial the peer. If this time is in the past, the dial waits until another
-    /// dial ends.
+    /// When this node will dial the peer. The time can be in the past, because a dial must wait while this node has too
+    /// many other dials or connections.
     pub next_dial: Option<Instant>,
 }
 
@@ -552,8 +552,8 @@ impl Mesh {
     /// of living members, and when this node is short of processor time. It is never shorter than `least` or longer
     /// than `most`.
     pub fn ping_interval(&self, least: Duration, most: Duration) -> Duration {
-        // A node with few connections needs a short interval, because only a few peers can notice its crash. So the
-        // interval counts at most four members per connection.
+        // A node with few connections needs a short interval, because only a few peers can notice its crash. So
+        // `members` is capped at four times the number of connections.
         let members = u32::try_from(self.living.min(4 * self.up)).unwrap_or(u32::MAX);
         let wanted = PING_SHARE.saturating_mul(members).max(least);
         self.strain.longer(wanted).min(most)

@@ -27,8 +27,9 @@ use crate::{
 /// this key while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// For this long after the denial of a certificate, a key from a peer does not cancel the scheduled key rotation. The
-/// key may have been made before the denial, so the denied node may know it.
+/// A new key from a peer normally cancels the key rotation that this node schedules when it denies a certificate. A key
+/// that arrives within this time after the denial does not. That key may have been made before the denial, so the
+/// denied node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// This node lets peers change its set of gossip keys at most eight times per second.

@@ -269,8 +269,9 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages, but may have registered `app` since then. So `send_confirmed`
-                // tries anyway. `flush` will report the earlier messages as lost.
+                // A message with a `slot` comes from `send_confirmed`, and is sent although the peer has refused
+                // earlier messages. The peer may have registered `app` since then. `flush` will report the earlier
+                // messages as lost.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -437,8 +438,9 @@ impl Connection {
         })
     }
 
-    /// Sends a request, and takes the callback out of `then`. The thread that reads the reply calls the callback. If
-    /// the connection does not accept the request, the callback stays in `then`.
+    /// Sends a request without waiting for the reply. The argument `then` holds a callback, which the thread that reads
+    /// the reply will call. This function takes the callback out of the `Option` only if the connection accepts the
+    /// request.
     pub(crate) fn request_then(
         &self,
         payload: &[u8],

@@ -108,7 +108,7 @@ impl Timer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a connection to the planned checks.
+    /// Makes the timer's thread watch the deadlines of `connection` from now on.
     pub(super) fn add(&self, connection: &Arc<Connection>) {
         self.plan(&mut self.lock(), Arc::clone(connection));
     }
