@@ -418,8 +418,9 @@ pub enum CommandError {
     /// This node has no key with this id. The keys encrypt the gossip between nodes.
     #[error("no gossip key {0}")]
     UnknownKey(KeyId),
-    /// [`Node::remove_key`](crate::Node::remove_key) failed, because the node still encrypts gossip with the given key
-    /// or an older one. Removing a key also removes all older keys. The error contains the id of the key in use.
+    /// [`Node::remove_key`](crate::Node::remove_key) failed, because it would have removed the key with which the node
+    /// still encrypts gossip. The call removes not only the given key, but also all older keys. The error contains the
+    /// id of the key in use.
     ///
     /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
     /// the new key. Then remove the old keys.

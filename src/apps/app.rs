@@ -113,11 +113,10 @@ impl App {
         &self.0.inbox.name
     }
 
-    /// Unregisters the application and stops its handlers. Dropping the last clone of this `App` has the same effect.
+    /// Unregisters the application and stops its handlers. Clones of this `App` can still send messages afterwards.
     ///
-    /// Call this function if a handler of the application contains a clone of this `App`. Such a clone keeps the
-    /// application registered until the node stops, even if you drop all other clones. Existing clones can send
-    /// messages even after this call.
+    /// Dropping the last clone also unregisters the application. But if one of its handlers contains a clone, you must
+    /// call `close`. Otherwise, that clone keeps the application registered until the node stops.
     pub fn close(&self) {
         self.0.end();
     }
@@ -271,7 +270,8 @@ impl App {
         let deadline = deadline_after(now(), timeout);
         let mut delivery = Delivery::default();
         let snapshot = &self.0.home.snapshot;
-        // One member without a connection must not hold up the others, so no send waits for a connection.
+        // The closure `send` fails at once if a member has no connection, so that this member does not hold up the
+        // others.
         let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
         let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, timeout)).collect();
         // First tries to send to every node. `far` collects the members that this node connects to only on demand and
@@ -324,8 +324,8 @@ impl App {
     /// A `flush` that is waiting when messages are lost reports the loss. If no `flush` is waiting, the first `flush`
     /// after the peer has reconnected reports it. Later calls do not report the same loss again.
     ///
-    /// The node may remove the peer from its list of members before the peer reconnects. Then `flush` does not report
-    /// the loss. Only the event [`Disconnected`](crate::EventKind::Disconnected) reports it.
+    /// The local node may remove the peer from its list of members before the peer reconnects. Then `flush` does not
+    /// report the loss. Only the event [`Disconnected`](crate::EventKind::Disconnected) reports it.
     pub fn flush(&self, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
         if *to == self.0.home.node {
             // Messages to this node itself are in the inbox at once.
@@ -519,8 +519,10 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Sends a request like [`request_then`](Self::request_then), but never hands it to a background thread. If sending
-    /// to a peer fails, the callback stays in `then`, so the caller can try again.
+    /// Sends a request from the calling thread. [`request_then`](Self::request_then) differs in one case: it uses a
+    /// background thread if it must first dial a far member.
+    ///
+    /// If sending to a peer fails, the callback stays in `then`, so the caller can try again.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,

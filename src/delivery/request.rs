@@ -101,7 +101,8 @@ pub(crate) struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// Prepares `request` to wait for a handler. The reply will go through `replier`, which knows the request by `id`.
+    /// Wraps `request`, so that it can be queued for a handler. The reply is later passed to `replier` together with
+    /// `id`, which identifies the request.
     pub(crate) fn new(
         mut request: Request,
         app: &Arc<str>,

@@ -2,9 +2,9 @@
 //! dead. No decision of this node depends on a case.
 //!
 //! Each suspicion has a case. The case contains the accusations against the suspect, and this node's own probes of the
-//! suspect. It also shows which accusations shortened the suspicion. And it counts the reports of the suspect's death
-//! that had no effect, because the suspect had just answered over its connection to this node. When the suspicion ends,
-//! the case also stores the outcome, this node's health score and the evidence from the connection.
+//! suspect. It also shows which accusations shortened the suspicion. This node ignores a report of the suspect's death
+//! if the suspect has just answered over its connection. The case counts these ignored reports. When the suspicion
+//! ends, the case also stores the outcome, this node's health score and the evidence from the connection.
 //!
 //! This node keeps the latest case of each member, even after the end of the suspicion. It also keeps one older case:
 //! the last one that ended in the member's death.
@@ -54,9 +54,11 @@ pub struct Explanation {
     pub evidence: Evidence,
     /// This node's own health score now. 0 is healthy, and a higher score is worse.
     pub health_score: u32,
-    /// The time when this node declares the suspect dead if the suspect stays silent. Accusations by other members make
-    /// this time earlier. This field has a value only if the member is suspect and this node's latest probe of the
-    /// member failed.
+    /// The time when this node will declare the suspect dead if the suspect stays silent. Accusations by other members
+    /// make this time earlier.
+    ///
+    /// `None` if the member is not a suspect. Also `None` unless this node's own latest probe of the suspect failed.
+    /// For example, only other members may have probed the suspect so far.
     pub dead_at: Option<Instant>,
     /// The history of the current suspicion. If the member is not suspect now, the history of its last suspicion.
     pub case: Option<Case>,
@@ -88,8 +90,9 @@ pub struct Case {
     pub shortest: Duration,
     /// The duration of the suspicion if no other member accuses the suspect.
     pub longest: Duration,
-    /// How many further accusers are necessary to shorten the suspicion to `shortest`. The number is 0 if the cluster
-    /// is so small or so large that this node does not wait for further accusers.
+    /// How many further accusers are necessary to shorten the suspicion to `shortest`. The number is 0 if this node
+    /// does not wait for further accusers. A very small cluster has too few members for that. In a large cluster, this
+    /// node does not wait either.
     pub wanted: usize,
     /// The first accusations, at most [`MAX_CASE_ACCUSATIONS`]. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
@@ -192,7 +195,8 @@ impl Case {
     }
 }
 
-/// Stores up to two cases for each member: the latest case, and the last earlier case that ended in the member's death.
+/// Stores the *cases* of each member. A case is the history of one suspicion. Each member has its latest case, and
+/// possibly one older case: the most recent one that ended in the member's death.
 #[derive(Debug, Default)]
 pub(super) struct Cases(BTreeMap<NodeId, (Case, Option<Case>)>);
 

@@ -20,9 +20,9 @@
 //! Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many hasty
 //! checks.
 //!
-//! If the member's port is closed, a hasty check ends sooner than a regular probe. Each ping still has enough time for
-//! its answer, because all pings start at once. The check then usually asks no helpers, because the other members
-//! notice the closed port on their own connections.
+//! A closed port is a special case. The hasty check usually leaves out the helpers, because the other members notice
+//! the closed port on their own connections. The check also ends sooner than a regular probe. Each ping still has
+//! enough time for its answer, because all pings start at once.
 //!
 //! **Patience.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
 //! a member one additional probe, up to four, before it becomes a suspect again. These probes follow each other
@@ -248,8 +248,8 @@ impl Swim {
     pub(super) fn on_probe_turn(&mut self, now: Instant) {
         let next = now + self.config.probe_interval;
         self.timers.set(Timer::Probe, next);
-        // Starts no second regular probe while the first one is running. A probe can take longer than one interval if
-        // this node itself seems to be slow.
+        // Starts no second regular probe while the first one is running. A probe can last longer than one interval,
+        // because this node extends its time-outs when it detects that it is slow itself.
         if self.probes.count(Purpose::Turn) > 0 {
             return;
         }
@@ -374,7 +374,8 @@ impl Swim {
         self.strain.delay() * 2
     }
 
-    /// Increases the health score by `signs`. Each sign suggests that this node itself has a problem.
+    /// Adds `signs` to the health score. A higher score means worse health. `signs` is the number of new indications
+    /// that this node itself has a problem.
     pub(super) fn worsen_health(&mut self, signs: u32) {
         let max = self.config.awareness_max.saturating_sub(1);
         self.health_score = self.health_score.saturating_add(signs).min(max);
@@ -391,8 +392,8 @@ impl Swim {
         };
         let (incarnation, seq) = (member.incarnation(), self.probes.next_seq());
         let longest = match self.probed_by_all(&target) {
-            // Another member already suspects the target. So the probe gets a fixed time, even if this node is slow:
-            // the shortest time that a suspicion can last.
+            // The target is already a suspect. The probe may last only as long as the shortest possible suspicion. This
+            // time-out does not grow with the health score.
             Some(suspicion) => suspicion.waits.floor,
             None => self.scaled(self.config.probe_interval),
         };
@@ -407,8 +408,9 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        // A busy node waits longer for the answer to its first ping. `spare` limits the extra wait, so that the probe
-        // still has time for a second ping, which goes over the QUIC connection.
+        // At `timeout`, this node stops waiting for the datagram ping alone, and also pings over the QUIC connection. A
+        // busy node delays that step, but only by as much as the whole probe is longer than usual (`spare`). So the
+        // ping over QUIC does not lose any of its time.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -425,8 +427,9 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // Asks no helpers if the other members probe the target anyway. They do so if the target's port is closed. But
-        // if the cluster is too small to confirm a suspicion, this node still asks helpers.
+        // Asks no helpers if the other members probe the target anyway. For example, they notice a closed port on their
+        // own connections to the target. A very small cluster has too few members to rely on that (`others_confirm` is
+        // false).
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();
@@ -445,9 +448,9 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns the suspicion of `node` if the cluster is large and another member began it. All members might then be
-    /// probing `node`, so this node does not ask others to help with its probe. If every member asked for help, one
-    /// suspect would cost thousands of datagrams.
+    /// Returns the suspicion against `node`, but only if the first accuser is another member and the cluster is large.
+    /// All members might then be probing `node`, so this node does not ask others to help with its probe. If every
+    /// member asked for help, one suspect would cost thousands of datagrams.
     fn probed_by_all(&self, node: &NodeId) -> Option<&Suspicion> {
         let suspicion = self.members.get(node)?.suspicion();
         suspicion.filter(|suspicion| self.is_large() && suspicion.accuser != self.id)

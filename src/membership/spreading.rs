@@ -44,12 +44,14 @@ pub(super) const MAX_PASSED_OVER: usize = 32;
 /// get dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
-/// This node sends a piece of news at least this many times, even if other members send the same news. Otherwise,
-/// members would hear fewer accusations against a suspect, and would wait longer before they declare the suspect dead.
+/// When this node hears its queued news from another member, it sends that news less often, but still at least this
+/// many times. Accusations need this minimum: if too few of them spread, members wait longer before they declare a
+/// suspect dead.
 const MIN_TRANSMITS: u32 = 4;
 
-/// A statement is *urgent* until this node has sent it this many times. Even a busy node gossips at full speed while
-/// its next piece of news is urgent. If every member sends a statement six times, only one member in 400 misses it.
+/// A statement is *urgent* until this node has sent it this many times. A busy node normally slows down its gossip, but
+/// not while the next news in its queue is an urgent statement. If every member sends a statement six times, only one
+/// member in 400 misses it.
 const URGENT_TRANSMITS: u32 = 6;
 
 /// The maximum number of datagrams that this node sends to one member in one round of gossip. After the first datagram,
@@ -244,8 +246,8 @@ impl Swim {
     /// with the record, if both fit into one datagram. Certificates are big, so they wait behind other news and are
     /// sent half as often.
     ///
-    /// In a large cluster, this node does not gossip such a record at all if it arrives less than one probe interval
-    /// after the previous one. Other nodes get the record and its certificate in a sync.
+    /// There is one exception in a large cluster: this node skips the gossip if this function handled a record of any
+    /// member less than one probe interval ago. Other nodes then get the record and its certificate in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -263,8 +265,8 @@ impl Swim {
         }
     }
 
-    /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node.
-    /// Connections to all other members would then leave no room for a connection from a joining node.
+    /// Returns true if the cluster is *large*: it has more than `max_connections` live members, including this node. In
+    /// a large cluster, this node cannot stay connected to every member and still accept a joining node.
     pub fn is_large(&self) -> bool {
         self.members.live() > self.config.max_connections
     }
@@ -274,8 +276,8 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already forwarded another member's statement that `node` is dead. This node
-    /// sends its own statement that many times less.
+    /// Returns how many times this node has already forwarded another member's statement that `node` is dead. The
+    /// caller subtracts the result from the number of times to send this node's own statement.
     ///
     /// The result is capped, so that this node still sends its own statement at least [`MIN_TRANSMITS`] times.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
@@ -310,8 +312,8 @@ impl Swim {
 
     // ---- gossip
 
-    /// Starts the rounds of gossip, unless they are already running. If a busy node has planned its next round late,
-    /// urgent news brings that round forward.
+    /// Starts the rounds of gossip, unless they are already running. If this node is busy, its next round can be more
+    /// than one gossip interval away. Urgent news then brings that round forward.
     pub(super) fn wake_gossip(&mut self, now: Instant) {
         let interval = self.config.gossip_interval;
         let is_too_late = |at| at > now + interval && self.news.is_urgent();
@@ -399,8 +401,8 @@ impl Swim {
                 payload.extend(statement);
             }
         }
-        // Adds no news if the receiver is probably gone, because this node sends each piece only a limited number of
-        // times. This transmission would be wasted.
+        // Adds no news if the receiver is probably gone. This node sends each piece of news only a limited number of
+        // times, and would waste one of those times.
         if !is_gone {
             let max_transmits = self.config.retransmits(self.members.live());
             let max_bytes = self.config.max_payload_bytes;

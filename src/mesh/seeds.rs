@@ -456,7 +456,8 @@ impl Mesh {
         (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
-            // Reports success to any `join` call that began too late to hear that the seed answered.
+            // The seed answered earlier in this attempt. A `join` call that began after that answer is still waiting,
+            // so this reports success to it.
             return self.end_rounds(1, |round| round.waiting.contains(name));
         }
         seed.failures = seed.failures.saturating_add(1);
@@ -505,8 +506,8 @@ impl Mesh {
         there.map(|(node, _)| node.clone())
     }
 
-    /// Returns true if the peer is connected. A living member to which this node connects only on
-    /// demand also counts, as long as this node has a link to any peer.
+    /// Returns true if the peer is connected, or if this node can expect to reach it on demand. This node expects that
+    /// of a far member that is alive. But a node without any link may be cut off, so it counts no peer as reached.
     fn is_reached(&self, node: &NodeId, peer: &Peer) -> bool {
         let is_free = || peer.kind == PeerKind::Alive && self.up > 0 && !self.keeps(node, peer);
         !peer.links.is_empty() || is_free()

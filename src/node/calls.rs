@@ -82,8 +82,8 @@ impl Node {
     /// Adds seeds, which are addresses of other nodes, and dials them. Waits until one seed has answered, or until
     /// every seed has failed once.
     ///
-    /// Returns 1 if a seed has answered. Returns 0 if there is nobody to dial, for example because every seed leads to
-    /// this node itself.
+    /// The result is 1 or 0, not the number of seeds. It is 1 if a seed has answered. It is 0 if there is nobody to
+    /// dial, for example because every seed leads to this node itself.
     ///
     /// # Errors
     ///

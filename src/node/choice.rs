@@ -1,4 +1,5 @@
-//! Finds the members that a program needs, and the members that are responsible for a key.
+//! Waits for members that match a condition, and finds the members that are responsible for an application's key, such
+//! as the name of a file. Also tells whether this node is part of a majority.
 
 use std::{cmp::Reverse, time::Duration};
 

@@ -332,9 +332,8 @@ pub struct RefusedCounts {
     /// - Too many lists with new keys arrived at once, so this node ignored the list.
     /// - The [`generation`](KeyInfo::generation) of a key in the list was too high.
     pub keyrings: u64,
-    /// A node that lacks member records asks a peer for them. This is a sync. This number counts syncs that this node
-    /// refused, because too many were in progress. It also counts connections that this node closed, because the peer
-    /// started too many syncs.
+    /// Syncs that this node refused because too many were in progress, plus connections that it closed because the peer
+    /// started too many syncs. In a *sync*, a node asks a peer for the member records that it lacks.
     pub syncs: u64,
     /// Data from other nodes that cannot be true, for one of these reasons:
     ///
@@ -517,7 +516,7 @@ pub struct Status {
     /// The seeds, in alphabetical order: the addresses through which this node joins its cluster. The list omits
     /// addresses of this node itself, unless there are no other seeds.
     pub seeds: Vec<SeedInfo>,
-    /// The events and queries of applications.
+    /// How many events and queries of applications this node has sent, received and dropped.
     pub events: EventCounts,
     /// True if other members answer over QUIC connections, but not over gossip datagrams. A firewall probably blocks
     /// the UDP port for gossip. While this is true, news about members spreads slowly, and this node sends its own

@@ -105,17 +105,19 @@ pub(crate) struct Reactor {
     sealer: Sealer,
     opener: Opener,
     joins: BTreeMap<u64, Sender<Result<usize, CommandError>>>,
-    /// The syncs (questions and answers) that this node is receiving from peers.
+    /// The sync messages that have begun to arrive from peers, but are not complete yet. Each is a peer's request for
+    /// records, or a peer's answer to such a request.
     syncs: BTreeMap<SyncKey, Incoming>,
     /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
     overloading: BTreeSet<ConnectionId>,
-    /// The rate-limited actions that this node has done lately; see [`is_rare`](Self::is_rare). Maps the name of an
-    /// action and its rate-limit key to the time from which the action may be repeated.
+    /// The time from which each rate-limited action may be repeated; see [`is_rare`](Self::is_rare). The key of the map
+    /// is a pair: the name of the action, and the thing that the action was done for, such as a peer.
     lately: BTreeMap<(&'static str, String), Instant>,
     /// In a large cluster, this node copies its list of applications into its record. This field holds the version of
     /// the list at the last copy. Setting the field to 0 forces a new copy.
     told_apps: u64,
-    /// Numbers the keyrings that peers send. Rate limits (`is_rare`) use this number to tell one keyring from the next.
+    /// How many keyrings this node has received from peers. The count serves as a new `key` for `is_rare` each time, so
+    /// that `is_rare` limits only the total number of keyrings in a period.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
@@ -379,11 +381,11 @@ impl Reactor {
         }
     }
 
-    /// Applies a rate limit to the action `what`. Returns true if the caller may do the action now for `key`, and notes
-    /// it as done. Returns false in two cases:
+    /// Applies a rate limit. The last argument gives the name of an action (`what`), a period (`pause`) and a maximum
+    /// number of keys (`most`). Within one period, the action is allowed only once for each `key`, and only for that
+    /// maximum number of keys.
     ///
-    /// - The action was done for `key` less than `pause` ago.
-    /// - The action was done for `most` different keys less than `pause` ago.
+    /// Returns true if the caller may do the action now for `key`, and then notes the action as done.
     fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
         self.lately.retain(|_, until| now < *until);
         let key = (what, key.to_string());

@@ -16,8 +16,9 @@ use crate::{
     },
 };
 
-/// The maximum number of forced leaves (signed statements that remove dead members) that this node takes from one
-/// question or answer of a sync. Verifying this many takes some tens of milliseconds. The next sync brings the others.
+/// The maximum number of forced leaves (signed statements that remove dead members) that this node takes from one sync
+/// message. Both the request and the reply of a sync can carry them. This node needs some tens of milliseconds to
+/// verify 256 of them. The next sync brings the others.
 const MAX_FORCED: usize = 256;
 
 /// The maximum number of member lists (questions or answers of syncs) that this node receives at the same time. The
@@ -25,10 +26,10 @@ const MAX_FORCED: usize = 256;
 /// each member that the peer knows.
 const MAX_SYNCS: usize = 128;
 
-/// The maximum number of unfinished syncs that the peer may have started on one connection. Normally, there is only
-/// one. But if a sync takes too long, the peer starts another one.
+/// How many unfinished syncs a peer is allowed to have open on one connection. Normally, a peer has only one. But if
+/// that sync takes too long, the peer starts another one.
 ///
-/// The peer's unfinished answers to this node's syncs are counted separately, with the same limit.
+/// The same limit applies separately to the syncs that this node has started and that the peer is still answering.
 const MAX_SYNCS_PER_CONNECTION: usize = 2;
 
 /// The connection and the QUIC stream on which the question or the answer of a sync arrives.
@@ -45,8 +46,8 @@ pub(super) struct Incoming {
     /// member. This node verifies the statements when the whole list has arrived, because a later entry can contain the
     /// certificate of a signer.
     forced: Vec<membership::ForcedLeave>,
-    /// The records that the peer already has. The peer lists them only in a question, not in an answer. This node
-    /// leaves these records out when it answers the question.
+    /// The records that the peer already has. The peer lists them when it asks this node for a sync, and this node
+    /// leaves them out of its answer. Empty if this node is the one that asked.
     known: Known,
 }
 
@@ -209,8 +210,9 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // `is_untaken` means that this node skipped the content of this sync, because too many syncs arrived at once.
-        // This node still answers a skipped question, but treats a skipped answer as a broken sync.
+        // The message that has just ended is the peer's request for a sync, or its answer to this node's request.
+        // `is_untaken` means that this node ignored the content, because too many such messages arrived at once. This
+        // node can answer a request without its content. But if it ignored an answer, the sync is broken.
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -48,8 +48,8 @@ const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 const MIN_RECORD_BYTES: usize = 11;
 
 /// The maximum number of hosts that this module looks up for one name. If there are more, it takes those with the best
-/// SRV priority and weight. The limit is high enough, because one attempt to reach a seed dials fewer addresses than
-/// this.
+/// SRV priority and weight. More hosts would not help: a node dials fewer than 16 addresses in one attempt to reach a
+/// seed.
 const MAX_TARGETS: usize = 16;
 
 const MAX_RESOLV_CONF_BYTES: u64 = 64 * 1024;

@@ -247,7 +247,7 @@ pub(crate) fn sleep(
 ) -> io::Result<()> {
     rest();
     let polled = fds.iter().map(|(fd, interest)| {
-        // Linux gives the events the same numbers for `poll` and for `epoll`.
+        // On Linux, flags such as "readable" have the same bit values for `poll` and for `epoll`.
         let flags = PollFlags::from_bits_truncate(interest.bits() as _);
         PollFd::from_borrowed_fd(*fd, flags)
     });

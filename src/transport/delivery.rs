@@ -82,13 +82,13 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// Returns whether effects are waiting and no thread is running them.
+    /// Returns whether `effects` contains work, such as calls of inline handlers, and no thread is doing that work.
     pub(super) fn has_work(&self) -> bool {
         !self.effects.is_empty() && !self.is_running
     }
 
-    /// Returns true if the peer has ever sent a message, a request or a datagram to an application, or if effects are
-    /// waiting.
+    /// Returns true if the peer has ever sent a message, a request or a datagram to an application. Also returns true
+    /// if `effects` contains work, such as a reply that must be passed to a callback.
     pub(super) fn is_used(&self) -> bool {
         self.asked_at.is_some() || !self.effects.is_empty()
     }
@@ -100,7 +100,8 @@ impl Delivery {
 }
 
 impl Connection {
-    /// Runs the waiting effects in their order, each without the lock. Does nothing if another thread is running them.
+    /// Runs the queued *effects* in order. An effect is work that must run without the connection's lock, such as a
+    /// call of an inline handler. Does nothing if another thread is already running the effects.
     pub(super) fn run_effects<'a>(
         &'a self,
         mut state: Guard<'a>,

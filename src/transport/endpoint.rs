@@ -82,8 +82,8 @@ const MAX_ANSWERS_PER_SECOND: u32 = 100;
 /// again (RFC 9000 §10.3.3).
 const MIN_RESET_TRIGGER_BYTES: usize = 43;
 
-/// The length of a stateless reset. A reset contains at least 38 unpredictable bits, followed by a
-/// token of 16 bytes (RFC 9000 §10.3).
+/// The length of a stateless reset: unpredictable bytes, followed by a token of 16 bytes. RFC 9000 §10.3 requires at
+/// least 21 bytes in total, and allows more.
 const RESET_BYTES: usize = 40;
 
 /// The maximum number of accepted connections that have their own socket on the listener's port.
@@ -95,8 +95,8 @@ const MAX_OWN_ACCEPTED: usize = 256;
 /// pause, peers could fill the log.
 const REFUSAL_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Counts the answers of one kind, and allows only [`MAX_ANSWERS_PER_SECOND`] of them in each
-/// second.
+/// Limits one kind of the listener's answers to [`MAX_ANSWERS_PER_SECOND`]. The kinds are version negotiations,
+/// retries, closes and stateless resets. Each kind has its own counter.
 #[derive(Debug, Default)]
 struct PerSecond {
     since: Option<Instant>,
@@ -577,8 +577,8 @@ impl Endpoint {
 
     /// Removes a connection after `Notice::Gone`, and waits until its thread has ended.
     ///
-    /// A failed handshake counts against the limits on handshakes until this call. Otherwise, strangers could occupy
-    /// more threads than those limits allow.
+    /// A failed handshake can still occupy a thread until this call, so it counts against the limits on handshakes
+    /// until then. Otherwise, unauthenticated clients could occupy more threads than those limits allow.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {

@@ -102,7 +102,7 @@ pub enum CloseReason {
     },
     /// The peer's certificate or HELLO contains the name of another node, or no valid name.
     WrongIdentity(String),
-    /// A node ended the connection because of a QUIC error.
+    /// This node or the peer ended the connection because of a QUIC error.
     Transport {
         /// The transport error code (RFC 9000 §20.1).
         code: u64,

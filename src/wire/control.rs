@@ -140,7 +140,7 @@ pub enum Control {
     /// received no answer. Contains the sequence number of the probe.
     #[prost(uint32, tag = "10")]
     Probe(u32),
-    /// The answer of the peer's reactor to a `Probe`. Contains the number from the `Probe`.
+    /// The answer to a `Probe`. It comes from the reactor of the probed node, and contains the number from the `Probe`.
     #[prost(uint32, tag = "11")]
     ProbeAck(u32),
     /// The keys that encrypt gossip. The module `trust` encodes them.

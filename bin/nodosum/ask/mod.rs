@@ -23,7 +23,7 @@ use crate::args::MEMBER_STATUSES;
 /// One way to sort rows: the value of `--sort` that selects it, and the JSON key that [`order`] then compares.
 pub(crate) type Order = (&'static str, &'static str);
 
-/// Returns the values of `--sort`.
+/// Returns the values that `--sort` accepts.
 pub(crate) fn names<const N: usize>(orders: &[Order; N]) -> [&'static str; N] {
     orders.map(|(name, _)| name)
 }

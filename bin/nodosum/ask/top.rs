@@ -107,8 +107,8 @@ fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
 /// Returns `conn` with two additional values: the bytes per second in each direction. The values are null if `before`
 /// does not contain this connection.
 ///
-/// The node samples the byte counters and `up_seconds` together, and only from time to time. If the node has taken no
-/// new sample since `before`, the rates stay the same.
+/// A rate is the growth of a byte counter, divided by the growth of the connection's age, `up_seconds`. The node
+/// updates both values only from time to time. If it has not updated them since `before`, the rates stay the same.
 fn with_rates(conn: &Json, before: &[Json]) -> Json {
     let keys = ["peer", "addr", "side"];
     let is_same = |earlier: &&Json| keys.iter().all(|key| earlier[key] == conn[key]);

@@ -48,8 +48,9 @@ pub(crate) struct Column {
     /// Spaces at the start or the end of the title make the column wider. A command that prints its rows one at a time
     /// adds such spaces to keep the rows aligned.
     title: &'static str,
-    /// The key of this column's value in the JSON object of a row. TSV also uses the key as the title of the column. A
-    /// key such as `members_alive` can mean the value of `alive` in the nested object `members`.
+    /// The key of this column's value in the JSON object of a row. TSV also uses the key as the title of the column. If
+    /// the row has no value for a key such as `members_alive`, the column shows `alive` from the nested object
+    /// `members`.
     key: &'static str,
     /// If this field is true, the normal table does not contain the column. `-o wide` and TSV always show the column.
     wide: bool,

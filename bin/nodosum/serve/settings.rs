@@ -58,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Resets some settings to their old values in `before`. `is_kept` selects these settings by key. Changes only
-    /// `self.rows`, not `self.run`. Returns the keys of the settings that this call changed.
+    /// Makes some settings keep their old values: copies a setting from `before` into `self` if `is_kept` returns true
+    /// for its key. Changes only `self.rows`, not `self.run`. Returns the keys of the settings that this call changed.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {

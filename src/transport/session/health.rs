@@ -46,14 +46,14 @@ const PROBE_TIMEOUTS: usize = 3;
 /// must answer the ping itself.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
-/// On a silent connection, the dialler sends its ping earlier than the acceptor, so that their pings do not cross. This
-/// is the dialler's maximum head start. A longer one would only make the acceptor notice a crash later.
+/// On a silent connection, the acceptor delays its ping by at most this time. The dialler then pings first, and the two
+/// pings do not cross. With a longer delay, the acceptor would only notice a crash later.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
 pub(super) struct Health {
     pub(super) heard_at: Instant,
-    /// The time and the kind of a sign that the peer no longer has this connection: an ICMP "port unreachable", or a
-    /// stateless reset with a wrong token. The next datagram from the peer clears this value.
+    /// When and how this node learned that the peer may have lost this connection. For example, an ICMP "port
+    /// unreachable" has arrived; see `note_refused`. The next datagram from the peer clears this value.
     refused: Option<(Instant, CloseReason)>,
     /// The unanswered pings by id, with the time at which each ping was sent. If a caller waits for the
     /// answer, the channel passes the round-trip time to the caller.
@@ -105,8 +105,8 @@ impl Health {
         self.asked_at = now;
     }
 
-    /// Returns true if the cluster considers the peer dead, or if the peer has been silent since an ICMP "port
-    /// unreachable" or a stateless reset with a wrong token.
+    /// Returns true if the cluster considers the peer dead, or if the peer may have lost this connection. For example,
+    /// an ICMP "port unreachable" has arrived, and the peer has sent nothing after that; see `note_refused`.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_doubtful || self.refused.is_some()
     }
@@ -151,8 +151,8 @@ impl Session {
         stretched * (512 + u32::from(a.wrapping_add(b))) / 640
     }
 
-    /// After an ICMP "port unreachable" or a stateless reset with a wrong token, returns the time at which the
-    /// connection closes unless the peer sends something. Otherwise, returns `None`.
+    /// Returns the time at which the connection closes if the peer stays silent. Returns `None` if nothing, such as an
+    /// ICMP "port unreachable", suggests that the peer has lost the connection; see `note_refused`.
     pub(super) fn refused_until(&self) -> Option<Instant> {
         let refused = self.health.refused.as_ref();
         refused.map(|(at, _)| *at + REFUSED_PATIENCE)
@@ -165,8 +165,8 @@ impl Session {
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // `own` is the longest time between two pings of this node. `quiet` is how long the peer must be silent to get
-        // a ping sooner. Dialler and acceptor use different values, so that they do not ping at the same moment.
+        // This node pings when `own` has passed since its last ping. It pings before that if the peer has been silent
+        // for `quiet`. Dialler and acceptor use different values, so that they do not ping at the same moment.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
@@ -277,9 +277,11 @@ impl Session {
         }
     }
 
-    /// Handles a sign that the peer no longer has this connection: an ICMP "port unreachable", or a stateless reset
-    /// with a wrong token. Reset tokens derive from a node's private key, so a real peer sends a wrong one if it has
-    /// restarted with a new key.
+    /// Handles a sign that the peer no longer has this connection. There are two signs:
+    ///
+    /// - An ICMP "port unreachable".
+    /// - A stateless reset with a wrong token. QUIC ignores such a reset, but it can come from the real peer. A node
+    ///   derives its tokens from its private key, so its tokens change if it restarts with a new key.
     ///
     /// Anybody can forge both signs. So this node sends an ack-eliciting packet, and closes the connection for `reason`
     /// only if nothing arrives within [`REFUSED_PATIENCE`]. In two cases, the connection closes at once: this node is

@@ -31,8 +31,8 @@ pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
-/// No QUIC control frame is larger than this. So if an outgoing packet has more than this many bytes free, no control
-/// frame is waiting for the next packet.
+/// An upper bound for the size of the frames that QUIC sends for its own needs, such as flow control. If an outgoing
+/// packet has more than this many bytes free, any such frame would have fitted. So none is left waiting.
 const ROOM_FOR_A_FRAME: usize = 64;
 
 /// An upper bound for the size of an ACK frame, unless many packets were lost.
@@ -77,14 +77,15 @@ pub(crate) struct Pace {
     talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// How many times `fill` retries if quiche's `send` returns no packet. After a packet loss, each stream with
-    /// nothing to send can make one call of `send` fail, although other streams have data.
+    /// An upper bound for the number of streams that have nothing to send. After a packet loss, quiche's `send` can
+    /// return no packet once for each of them, although other streams have data. So `fill` retries this many times.
     idle_streams: usize,
-    /// The size of QUIC's unsent data, if that data is just one datagram or one chunk of a stream. `fill` compares
-    /// this size with the size of a packet to tell whether QUIC has sent everything.
+    /// The size of QUIC's unsent data, if that data is just one datagram or one chunk of a stream. If the next packet
+    /// is longer than this data and is not full, `fill` concludes that the packet contains all of the data.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. After a loss, `lone_bytes` stays `None`, because an ACK-only
-    /// packet can then be so long that `fill` would mistake it for the packet with the data.
+    /// True if QUIC has ever declared a packet lost. `lone_bytes` then stays `None`, because the length of a packet no
+    /// longer shows whether the packet contains data. After losses, an ACK frame lists many ranges, and can be as long
+    /// as the data.
     has_lost: bool,
 }
 
@@ -207,7 +208,8 @@ impl Session {
         // `size` is the size of a full datagram. It is `None` while QUIC probes the path MTU. Datagrams then differ in
         // size, so each needs its own system call.
         //
-        // A connection that has sent no application data yet uses the minimum size, so that QUIC sends no MTU probes.
+        // There is one exception: until the connection has sent application data, `size` is the minimum instead of
+        // `None`. That leaves QUIC no room for MTU probes. Only application data needs larger datagrams.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -224,8 +226,9 @@ impl Session {
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // `lone_bytes` is the size of all data that was waiting in QUIC. If the packet is large enough to contain that
-        // data and still has room, QUIC has sent everything. Knowing this saves one call of `send`.
+        // `lone_bytes` is the size of all data that was waiting in QUIC. QUIC has sent everything if the packet's
+        // length is at least that size plus the overhead, and is still well below `max`. Knowing this saves one call of
+        // `send`.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
