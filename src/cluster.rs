@@ -28,8 +28,9 @@
 //!
 //! **Events of applications** spread by gossip. A node must not deliver events that were created
 //! before it joined the cluster. So on a new connection, each node sends a [`Control::EventClock`].
-//! It contains the number of the last event that the sender created before the receiver joined. In
-//! a sync, both nodes also send their recent events, because gossip can lose events.
+//! Each node numbers its events in rising order. The `EventClock` names the sender's last event from before the
+//! receiver joined, and the receiver delivers only the sender's later events. In a sync, both nodes also send their
+//! recent events, because gossip can lose events.
 //!
 //! **Start.** A new node first tries to reach its seeds, which are configured addresses. If a seed
 //! answers, the node waits up to 2 s for the first sync. Then the node reports [`Event::Started`].
@@ -131,8 +132,9 @@ pub enum Event {
     Member(membership::Event),
     /// An event about a peer or a seed.
     Peer(mesh::Event),
-    /// A connected peer has become a member, or has been connected for 2 s without becoming one. This event always
-    /// comes after `Connected` and before `Disconnected`.
+    /// Applications may now learn of the connection to this peer. Normally, this event comes once the connected peer is
+    /// in the list of members. If the peer is still not in the list after 2 s, the event comes anyway. This event
+    /// always comes after `Connected` and before `Disconnected`.
     Met {
         /// The peer.
         node: NodeId,
@@ -268,8 +270,8 @@ impl Cluster {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
             self.queue_event_clock(connection);
-            // Only the node that dialled starts a sync here. The other node starts its own sync if
-            // the request shows that the dialler has records that the other node lacks.
+            // Only the dialling node starts a sync here. The accepting node starts one later, if the dialling node's
+            // sync lists records that the accepting node lacks.
             if side == Side::Dialed && (!was_alive || rings_differ) {
                 self.want_sync(now, connection, false);
             }
@@ -393,8 +395,9 @@ impl Cluster {
         let mut records = entries.iter().map(|entry| &entry.record);
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
-        // The entries may contain a newer record of the peer itself. That record is first-hand, so it adds the peer as
-        // a member even if this node has forgotten the peer.
+        // The entries may contain the peer's own record. If this node has no record of the peer or only an older one,
+        // it handles that record as first-hand news. So even a peer that this node has forgotten becomes a member
+        // again.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -674,8 +677,8 @@ impl Cluster {
         self.leaving.as_ref()
     }
 
-    /// Returns true if this node has signed the record that says it leaves, and has no peer to wait for. This node
-    /// waits only for connected peers that have not confirmed the record yet.
+    /// Returns true if this node has finished leaving: it has marked its own record as left, and each peer that it
+    /// waited for has confirmed that record or disconnected.
     pub fn has_left(&self) -> bool {
         let is_lost = |peer| self.mesh.connection_to(peer).is_none();
         let leaving = self.leaving.as_ref().filter(|it| it.incarnation.is_some());

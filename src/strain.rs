@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 /// about the next seconds, so its exact length does not matter.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// If timers fire this late, a node does half of its usual work. On a host that is not busy, timers fire less than 5 ms
-/// late.
+/// The timer delay at which a node slows down by a factor of two: for example, it starts only half as many things at
+/// the same time. For comparison, the delay on a host that is not busy is below 5 ms.
 const HALVES: Duration = Duration::from_millis(50);
 
 /// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual work.
@@ -60,7 +60,7 @@ impl Strain {
         self.worst[0].max(self.worst[1])
     }
 
-    /// Returns true if this node does half of its usual work or less.
+    /// Returns true if the host is so busy that this node slows itself down by a factor of two or more.
     pub fn is_high(&self) -> bool {
         self.delay() >= HALVES
     }

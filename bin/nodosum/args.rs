@@ -152,7 +152,7 @@ pub(crate) enum Command {
     Query(Query),
     /// Show or change the node's tags
     Tags(Tags),
-    /// Show which members are responsible for a key
+    /// Show which members own an application's key
     Owners(Owners),
     /// Run a command while holding a cluster-wide lease
     Lock(Lock),
@@ -292,7 +292,7 @@ pub(crate) struct Run {
 /// Where the node's admin socket is.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Admin {
-    /// The node's admin socket; needed unless exactly one is found
+    /// The node's admin socket; by default, nodosum looks for it
     #[arg(
         long = "admin",
         id = "admin",

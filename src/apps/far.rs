@@ -48,16 +48,16 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// The destinations for which sending has failed in the current pass over the waiting requests. A destination is a
-/// member and the name of an application. The pass skips all further requests to these destinations, because even a
-/// failed attempt copies the payload.
+/// Destinations to which sending has just failed, as pairs of member and application name. A thread goes through the
+/// waiting requests again and again, and tries to send each one. After a failure, it skips that destination for the
+/// rest of the round, because even a failed attempt copies the payload.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
-    /// Returns true if a request to `to` should go into the list of requests that wait for a connection. Returns false
-    /// if that list is full, or if this thread must not wait.
+    /// Returns true if a request to `to` should wait for a connection, because `to` is a far member that has none yet.
+    /// Returns false if the list of waiting requests is full, or if this thread must not wait.
     ///
-    /// If `to` is a far member without a connection, this function also asks the reactor to dial that member.
+    /// For a far member without a connection, this function also asks the reactor to dial, whatever the result.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let home = &self.0.home;
         home.snapshot.ask(to, timeout) && !must_not_wait() && home.far.lock().bytes < MAX_BYTES

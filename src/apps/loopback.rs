@@ -78,7 +78,7 @@ type Started = Arc<()>;
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
 impl Loopback {
-    /// Ends all streams and the thread, because the node has stopped.
+    /// Ends all streams, and the thread that runs inline handlers. Call this function when the node has stopped.
     pub(super) fn close(&self) {
         for flows in self.streams.lock().drain(..) {
             if let Some(flows) = flows.upgrade() {

@@ -33,9 +33,10 @@
 //!   such a vote again.
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
-//! majority. A node gives up its waiting claim when it learns that a voter has voted for a higher fence. So of the
-//! claims that split the votes, only the one with the highest fence stays, and the freed votes go to it. The nodes that
-//! gave up make new claims, which wait until the winning claim ends.
+//! majority. The rule that the lowest fence comes next does not help here, because it applies only when a vote ends. So
+//! the askers break the tie: a node gives up its waiting claim when it learns that a voter has voted for a higher
+//! fence. Of the claims that split the votes, only the one with the highest fence stays. It no longer has these rivals,
+//! so the freed votes go to it. The nodes that gave up make new claims, which wait until the winning claim ends.
 //!
 //! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
 //! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least

@@ -153,9 +153,9 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // A question with claims passes even if the asker's list of voters differs from this node's list by one name. A
-        // question without claims only asks which leases are held. It passes only if the lists are equal, so that the
-        // asker can find out about any difference.
+        // If the asking node wants to get or keep leases (`claims`), its list of voters may differ from this node's
+        // list by one name. If it only asks which leases are held, the lists must be equal. The refusal then shows the
+        // asking node that the lists differ.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

@@ -64,11 +64,11 @@ pub(super) struct Rare {
     /// True after the member's host has reported a closed port, until the member answers.
     is_refused: bool,
     refutations: DecayingCount,
-    /// The number of probes that the member failed in a row without becoming suspect. Each recent refutation allows one
-    /// such failure.
+    /// The number of probes that the member failed in a row without becoming suspect. This node is more patient with a
+    /// member that has recently refuted suspicions: each refutation excuses one failed probe, up to a limit.
     pub(super) failed_in_row: u32,
-    /// The number of this member's recent false alarms. In a false alarm, this member begins a suspicion, and the
-    /// suspect refutes it.
+    /// How often this member has recently raised a false alarm: it accused another member and so began a suspicion,
+    /// which the other member then refuted.
     false_alarms: DecayingCount,
 }
 
@@ -80,8 +80,9 @@ pub(super) struct Past {
     /// record, the previous and the current process are probably both running under the same name.
     pub(super) superseded: Option<BootId>,
     pub(super) is_conflict_told: bool,
-    /// An earlier process of the member, with which this node had a handshake. If a record of that process arrives
-    /// again, [`Member::is_proven`] becomes true again.
+    /// An earlier process of the member, with which this node had a handshake. [`Member::is_proven`] says whether there
+    /// was a handshake with the process in the stored record. This field restores that flag if a record of the earlier
+    /// process becomes the stored record again.
     proven_before: Option<BootId>,
 }
 
@@ -254,11 +255,11 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // Marks the process `before` as replaced, unless the incoming record may come from an even older process.
-        // That is possible in two cases:
+        // `before` is the process in the stored record. Marks that process as replaced, except in two cases where it
+        // may still be the member's current process:
         //
-        // - The record says that the member has left.
-        // - The record came through another node, and this node had a handshake with `before`.
+        // - The incoming record says that the member has left, so the record's own process is ending or has ended.
+        // - The incoming record came through another node, and this node had a handshake with `before`.
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);
         }
@@ -323,7 +324,8 @@ impl Member {
         self.rare().is_refused
     }
 
-    /// Returns the time of the last answer, and the time of the last doubt of each kind.
+    /// Returns when the member last answered, and when this node last saw each kind of `Doubt`. A `Doubt` is a sign
+    /// that the member may be dead, for example a closed port.
     pub(super) fn evidence(&self) -> Evidence {
         let doubts = Doubt::ALL.into_iter().zip(self.doubts());
         Evidence {

@@ -47,10 +47,11 @@
 //! - This node ignores a failed probe of a new member to which it has never been connected. A member counts as new for
 //!   the time `Config::tombstone` (see `on_probe_failed`).
 //! - Only a few members hear an accusation. They tell the suspect, but do not pass the accusation on.
-//! - Only the statement that the suspect is dead spreads to all members. A member sends this statement when the
-//!   suspicion time is over, or after one failed probe if the suspect's port is closed.
-//! - Each member that hears the statement probes the suspect. It declares the suspect dead if this probe fails and no
-//!   refutation comes within one probe interval.
+//! - Only the statement that the suspect is dead spreads to all members. A member sends this statement when it declares
+//!   the suspect dead. If the suspect's port is closed, the member already sends the statement after one failed probe,
+//!   before it has declared the suspect dead.
+//! - A member that hears the statement does not believe it at once, but probes the suspect. The member declares the
+//!   suspect dead only if this probe fails and no refutation comes within one probe interval.
 //!
 //! # How long it takes to detect a crash
 //!
@@ -62,18 +63,19 @@
 //! - `S_max = max_mult · S_min` is the maximum suspicion time. `max_mult` is `Config::suspicion_max_mult`.
 //! - `D` is the time until all members have heard of a suspicion. `D` is a few gossip intervals long.
 //!
-//! The calculation assumes that all members are healthy, and that there were no recent refutations or false alarms.
-//! An unhealthy member's probes take longer: each point of its health score (Lifeguard's local health multiplier) adds
-//! `P`. If the crashed member has recently refuted suspicions, it gets up to four more probes. If the accuser has
-//! recently raised false alarms, each member that hears of the accusation makes one more probe.
+//! The calculation assumes that no host reports a closed port; the next section covers that case. It also assumes that
+//! all members are healthy, and that there were no recent refutations or false alarms. An unhealthy member's probes
+//! take longer: each point of its health score (Lifeguard's local health multiplier) adds `P`. If the crashed member
+//! has recently refuted suspicions, it gets up to four more probes. If the accuser has recently raised false alarms,
+//! each member that hears of the accusation makes one more probe.
 //!
 //! The members detect a crash in three steps:
 //!
 //! - A probe of the crashed member fails after at most `(2n − 2) · P`. Each node probes all members one after another,
 //!   and changes their order after each pass. In the worst case, a node probes the member first in one pass, and the
 //!   member then crashes immediately. In the next pass, the crashed member is the last one. The time between these two
-//!   probes is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time is only
-//!   `1.6 · P + P`, and does not grow with `n`.
+//!   probes is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time does not grow
+//!   with `n`: some member begins a probe of the crashed member after `1.6 · P`, and that probe lasts `P`.
 //! - The other members hear of the suspicion within the time `D`.
 //! - Each of these members also probes the suspect. This probe is over after at most `S_min / 2 + P`, which is never
 //!   longer than `S_min`. The confirmations have then shortened the suspicion to `S_min`. If all confirmations are
@@ -114,8 +116,8 @@
 //!
 //! With the `lan` profile, a cluster of up to three members is too small for confirmations. In such a cluster, this
 //! node probes the suspect again, immediately after the first failed probe. It also asks other members to ping the
-//! suspect. The suspicion becomes as short as `P` only if the second probe also fails. The second probe takes 0.5 s to
-//! 1 s. So one lost answer and one forged report are not enough to declare a member dead.
+//! suspect. If the second probe also fails, the closed port shortens the suspicion from `S_min` to `P`. The second
+//! probe takes 0.5 s to 1 s. So one lost answer and one forged report are not enough to declare a member dead.
 //!
 //! This node uses a report of a closed port only if the report arrives on its own connection. Otherwise a lying member
 //! could shorten the suspicions of other nodes.
@@ -206,8 +208,9 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a "dead" statement if it has shortened the suspicion. With `rules.own` on (the default),
-                // forwards nothing else, because members then count an accusation only if the accuser itself sends it.
+                // Forwards a "dead" statement if it has shortened the suspicion. Forwards a confirmation only if
+                // `rules.own` is off. With that setting on (the default), receivers do not count a forwarded accusation
+                // as a confirmation.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -287,8 +290,8 @@ impl Swim {
             self.plan_verdict(now, node);
         }
         if is_shortened && self.is_large() {
-            // In a large cluster, this node waits for a "dead" statement before it probes the suspect. If every
-            // accusation caused a probe, a slow member would get thousands of pings.
+            // The first "dead" statement has just arrived. In a large cluster, this node probes the suspect only now.
+            // If every accusation caused a probe, a slow member would get thousands of pings.
             self.ask_soon(now, node);
         }
         is_shortened
@@ -360,7 +363,8 @@ impl Swim {
         self.transmit(to, &Body::Gossip, payload);
     }
 
-    /// Returns two encoded pieces of news for an accuser that knows the incarnation `known` of `node`:
+    /// Returns two encoded pieces of news about `node` for an accuser. `known` is the incarnation (version) of the
+    /// record of `node` that the accuser has. The pieces are:
     ///
     /// - The latest record of `node`, if it is newer than `known`.
     /// - The verdict (the statement that `node` is dead), if `node` is dead.
@@ -383,8 +387,9 @@ impl Swim {
 
     /// Gossips that this node suspects `node`.
     ///
-    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead instead, because members
-    /// of a large cluster do not forward suspicions. Each receiver still probes `node` and waits for a refutation.
+    /// In a large cluster, members forward only "dead" statements. So if this node has strong evidence there (the port
+    /// of `node` is closed), it gossips that `node` is dead instead. A receiver does not believe that at once: it first
+    /// probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {
@@ -472,8 +477,8 @@ impl Swim {
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
-        // If the suspicion's deadline has passed, the timer is set to `again`. A timer in the past would fire right
-        // after each answer, and this node would probe the suspect without a pause.
+        // A deadline that has already passed is replaced by the later time `again`. Otherwise the suspicion's timer
+        // would fire right after each answer, and this node would probe the suspect nonstop.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
         if deadline.is_none() && self.config.rules.own {
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
@@ -531,8 +536,9 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node may already have forwarded the news that `node` is dead. Each of those sends
-        // counts towards the limit on how often this node sends `verdict`.
+        // This node gossips the death of `node` only a limited number of times. In a large cluster, it may already have
+        // forwarded another member's "dead" statement during the suspicion. `sent` is the part of the limit that the
+        // forwarding has used up.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

@@ -147,7 +147,7 @@ impl Node {
         self.handle.shared.http_addr
     }
 
-    /// Waits until the node has reached the state `ready`, but not longer than `timeout`.
+    /// Waits until the node has reached the state that the argument `ready` describes, but not longer than `timeout`.
     ///
     /// # Errors
     ///

@@ -69,7 +69,7 @@ impl Reactor {
         })
     }
 
-    /// Handles the waiting reports from connections.
+    /// Handles the notices that connections have queued for the reactor.
     pub(super) fn take_notices(&mut self, now: Instant) -> bool {
         self.take_all(now, |reactor| {
             let (connection, notice) = *reactor.notices.try_recv().ok()?;

@@ -236,9 +236,8 @@ pub(crate) fn gossip(addr: SocketAddr) -> io::Result<BoundSocket> {
     Ok(BoundSocket { socket, addr })
 }
 
-/// Opens the socket for a dialled connection. The system chooses a free port. This socket must not
-/// share its port with other sockets (`SO_REUSEPORT`). Otherwise, the system could choose the port
-/// of a listener.
+/// Opens the socket for a dialled connection. The system chooses a free port. Do not set `SO_REUSEPORT` on this socket:
+/// with that option, the system could choose a port that a listener already uses.
 pub(crate) fn dial(peer: SocketAddr) -> io::Result<UdpSocket> {
     connected(open(any_like(peer), false)?, peer)
 }
@@ -255,8 +254,8 @@ pub(crate) fn accept(
         connected(socket, as_seen_from(listener, peer))
     };
     let socket = at(listener)?;
-    // The peer accepts answers only from the address `asked`. If `connect` has chosen another source address, replace
-    // the socket with one that is bound to `asked`.
+    // The peer has sent its datagram to the local address `asked`, and accepts answers only from there. If `connect`
+    // has chosen another source address, replace the socket with one that is bound to `asked`.
     //
     // Between its `bind` and its `connect`, the new socket can receive datagrams that are meant for the listener. The
     // connection passes those datagrams to the reactor.

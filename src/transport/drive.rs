@@ -59,8 +59,9 @@ const MAX_SENDS: usize = 64;
 /// After this many turns, one turn reads again anyway, to check whether more data is waiting.
 const LOOK_FOR_MORE: u32 = 16;
 
-/// A peer counts as quiet if it has sent no message, request or application datagram for this long. Only if the peer is
-/// quiet may the socket stay unread between two requests of a caller ([`Reader::Vacant`]).
+/// A peer counts as quiet if it has sent no message, request or application datagram for this long. A caller reads its
+/// replies from the socket itself. If the peer is quiet, the caller may leave the socket unread until its next request
+/// ([`Reader::Vacant`]).
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
@@ -81,8 +82,9 @@ impl Connection {
         self.context.count(|counts| counts.worker_panics += 1);
         let mut state = self.state.lock();
         state.is_broken = true;
-        // The panic may have happened while this thread delivered data to applications, or had taken the sender.
-        // Without this reset, other threads would forever leave the delivering and the sending to this thread.
+        // This thread may have panicked while it delivered data to applications, or after it took the `Sender` object
+        // out of the state. Without this reset, other threads would think that this thread is still at work, and would
+        // never deliver or send again.
         state.delivery.is_running = false;
         state.sender.get_or_insert_default();
         drop(state);
@@ -131,8 +133,8 @@ impl Connection {
         });
     }
 
-    /// Makes this thread send what waits in the outbox. In contrast, `send_queued` may leave the sending to the worker
-    /// when calls follow each other within microseconds.
+    /// Sends what waits in the outbox. Unlike `send_queued`, this function does not hand the job to the worker when
+    /// calls follow each other within microseconds.
     pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
@@ -264,7 +266,7 @@ impl Connection {
     /// Reports to the reactor, makes sure that a thread reads the socket, and sets the timer.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
         let retry = now + RETRY_AFTER;
-        // If data is still unsent, the timer tries again soon, because the worker may be busy or may not watch the
+        // If data is still unsent, the timer tries again soon. The worker might be busy, or might not be watching the
         // socket.
         let full = (state.is_socket_full() || state.has_more).then_some(retry);
         let untold = self.tell_reactor(&mut state.session).then_some(retry);
@@ -506,8 +508,8 @@ impl Connection {
                 },
             }
         }
-        // If `is_curious` is true, this turn has made an extra read to check whether the socket was really empty. If
-        // the extra read found data, the next turn checks too. If not, the next `LOOK_FOR_MORE` turns skip the check.
+        // A turn with `is_curious` makes an extra read, to check that the socket is really empty. When that read finds
+        // data, the next turn checks too. When it finds nothing, there is no check in the next `LOOK_FOR_MORE` turns.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -578,8 +580,8 @@ impl Connection {
         // applications use needs a thread of its own. That holds even for a closed connection, because `end` runs the
         // callbacks of unanswered requests.
         let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
-        // While another thread has the sender, the connection must not end. That thread sends the closing datagram, and
-        // then wakes the worker again.
+        // If `state.sender` is `None`, another thread is sending right now, and the connection must not end yet. That
+        // thread sends the closing datagram, and then wakes this worker thread for another turn.
         if state.session.is_over() && state.sender.is_some() && !needs_thread {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
@@ -603,7 +605,8 @@ impl Connection {
 
     // ---- the timer
 
-    /// Takes a turn for the timer. Returns `false` if the connection has ended and needs the timer no longer.
+    /// The timer thread calls this function to do one round of work on the connection. Returns `false` if the
+    /// connection has ended and no longer needs the timer.
     #[cold]
     pub(super) fn look(&self, now: Instant) -> bool {
         // The timer does not wait for a thread that has the lock or the sender. That thread normally sets the timer at

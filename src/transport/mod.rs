@@ -105,14 +105,18 @@ pub struct Config {
     /// The time between two health pings on a connection. With a health ping, a node tests whether
     /// its peer still answers. Default: 1 s.
     ///
-    /// With more than ten other members, the interval grows to 100 ms × the number of other members. It grows to at
-    /// most 400 ms × the number of connections. The cluster still detects a crash early, because many peers ping the
-    /// crashed node. The interval also grows while the host is short of processor time.
+    /// A node can choose a longer interval than this setting, in these steps:
     ///
-    /// The interval grows to at most a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do not
-    /// time out between two pings. A node adopts a shorter interval from its peer, but never goes below this setting.
-    /// If the interval has grown by more than a quarter, each connection uses 80 to 120 % of it, so that peers do not
-    /// all ping together.
+    /// - It takes 100 ms for each other member, but counts at most four members per connection. If the result is below
+    ///   this setting, it takes this setting. In a big cluster, many peers ping each node, so they still detect a crash
+    ///   early.
+    /// - It lengthens the interval while the host is short of processor time.
+    /// - It limits the interval to a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do not
+    ///   time out between two pings.
+    ///
+    /// If the peer has chosen a shorter interval, the connection uses that one, but not less than this setting. An
+    /// interval that is more than a quarter above this setting varies by up to 20 % between connections, so that peers
+    /// do not all ping together.
     pub ping_interval: Duration,
     /// A new connection to a peer can replace an older one. The older connection then has this much
     /// time to finish its requests and messages. Default: 10 s. If both nodes have finished earlier,
@@ -163,8 +167,8 @@ pub struct Config {
     /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its
     /// peers answer fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// Limits how much data a node encrypts with the AES-GCM key of one connection. The limit is measured in packets of
-    /// 2,048 bytes, so a packet of half that size counts as about half a packet.
+    /// Limits how much data a node encrypts with the AES-GCM key of one connection. The unit is 2,048 bytes. Each
+    /// packet counts with its length plus 16 bytes.
     ///
     /// The QUIC library quiche never changes the key, so the node opens a new connection long before the limit.
     /// Streams that are already open stay on the old connection. If they use up the rest of the limit, they end with an
@@ -426,12 +430,13 @@ pub(crate) enum Notice {
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
     Stray { datagram: Datagram },
-    /// The connection has ended. Only one more notice follows from this connection: `Gone`.
+    /// The connection has ended. After this notice, the connection sends only `Gone`.
     Down {
         reason: CloseReason,
         unacknowledged: u64,
     },
-    /// The timer's thread no longer uses the ended connection. So the reactor can now forget the connection.
+    /// The reactor can now forget the ended connection. The timer thread (`nd-time`), which repeats the closing
+    /// datagram, no longer uses the connection.
     Gone,
 }
 

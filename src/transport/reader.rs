@@ -13,24 +13,25 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives,
-//! and notices no commands or other wake-ups. During this wait, the worker counts as a [`Reader::Caller`].
+//! A node can also *receive* requests in a loop. Normally, the worker waits for the socket and for commands together.
+//! In such a loop, the worker waits only for the socket and notices no commands or other wake-ups. A thread that waits
+//! for a reply does the same, so both have the state [`Reader::Caller`].
 
 use std::time::{Duration, Instant};
 
 /// If a caller sends its next request within this time after a reply, the caller counts as sending requests in a loop.
 const LOOP_PAUSE: Duration = Duration::from_millis(1);
 
-/// If no thread reads the socket for this long between two requests of a loop, the timer gives the socket to the worker
-/// thread. The timer may be up to 2 ms late, so data waits at most about 3 ms.
+/// A caller that sends requests in a loop may leave the socket unread between two requests. After this time, the timer
+/// makes the worker thread read the socket again. The timer may be up to 2 ms late, so data waits at most about 3 ms.
 const VACANT: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     #[default]
     Worker,
-    /// A thread that waits in a receive, normally for a reply. `in_loop` is true if it started to
-    /// wait soon after the previous reply.
+    /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true if the thread seems
+    /// to send requests in a loop: it started to wait soon after the previous reply.
     Caller { in_loop: bool },
     /// No thread reads the socket. The value is the time of the last read.
     Vacant(Instant),
@@ -41,8 +42,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// The number of remaining turns that may stop reading early, to save a system call. If such a turn receives only a
-    /// few bytes, it assumes that the socket is now empty.
+    /// The number of turns until a turn again checks that the socket is really empty. Until then, a turn that receives
+    /// only a few bytes assumes that the socket is empty, and so saves a system call.
     pub(super) trusted_turns: u32,
 }
 
@@ -91,8 +92,9 @@ impl Reading {
 
     /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
     ///
-    /// While a caller sends requests in a loop, the timer keeps checking, although the socket has a reader. Otherwise,
-    /// the caller would have to wake the timer after each reply.
+    /// A caller that sends requests in a loop may leave the socket without a reader after each reply. So the timer
+    /// keeps checking even while that caller reads. Otherwise, the caller would have to wake the timer after each reply
+    /// to plan a new check.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

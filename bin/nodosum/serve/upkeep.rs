@@ -252,7 +252,7 @@ impl Upkeep {
         self.settings = new;
         self.wrong_seeds = None;
         self.take_seeds(node);
-        // The log line below contains no reasons. If the node could not reload a part, an earlier line says why.
+        // If a part of the reload has failed, an earlier log line says why. The line below only adds "in part".
         let is_whole = is_loaded && kept.is_empty() && self.wrong_seeds.is_none();
         let extent = if is_whole { "" } else { " in part" };
         log::info!(target: "node", node:% = node.id(); "reloaded{extent}");

@@ -131,7 +131,8 @@ impl Session {
         }
     }
 
-    /// Sends READY, which accepts the peer that this node has dialled. A second call does nothing.
+    /// Sends READY, with which the dialling node tells its peer that it wants to keep the connection. Does nothing on a
+    /// second call, or if the peer has dialled.
     #[cold]
     pub(super) fn accept(&mut self, now: Instant) {
         if self.phase == Phase::Ready && self.side == Side::Dialed {

@@ -63,8 +63,9 @@ pub(super) struct Incoming {
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
     fin: bool,
-    /// True while the preamble (the first bytes, which name the kind of the stream) has arrived only partly, or while
-    /// [`Session::open`] makes the stream wait.
+    /// True while the preamble (the first bytes, which name the kind of the stream) has arrived only partly. Also true
+    /// while [`Session::open`] cannot accept the stream yet: applications may not use the connection yet, or too many
+    /// large requests or replies are open.
     is_waiting: bool,
     /// The threads that wait for new bytes of this stream.
     readers: Vec<Arc<Slot<()>>>,
@@ -212,8 +213,9 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Lets syncs through, which use bidirectional streams. An application's stream can be bidirectional too,
-            // but `open` makes that stream wait until this phase is over.
+            // Syncs may already run in this phase, and they use bidirectional streams. An application's byte stream
+            // also passes this test. But once its first bytes show its kind, this node holds it back until the next
+            // phase (see `Session::open`).
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -788,7 +790,7 @@ impl Session {
 /// Reads a stream. Returns the number of bytes, and whether the stream has ended.
 ///
 /// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have already arrived. A
-/// peer with protocol version 1 can send such a FIN. So this function also asks `stream_finished`.
+/// peer that speaks version 1 of nodosum's protocol can send such a FIN. So this function also asks `stream_finished`.
 fn read_quic(quic: &mut Quic, id: u64, buffer: &mut [u8]) -> quiche::Result<(usize, bool)> {
     match quic.stream_recv(id, buffer) {
         Ok((0, false)) | Err(quiche::Error::Done) if quic.stream_finished(id) => Ok((0, true)),

@@ -168,8 +168,9 @@ pub(super) struct Session {
     /// The first frame of the peer (HELLO), if the peer has opened the connection. Kept until the handshake
     /// is complete.
     greeted: Option<Hello>,
-    /// The time by which the handshake or the phase `Draining` must end. `None` in the phases between the two. Also
-    /// `None` while an application's byte stream keeps a draining connection open.
+    /// The time by which the handshake must be complete. In the phase `Draining`, the time by which the connection must
+    /// close. `None` in the phases `Up` and `InUse`, and while an application's byte stream keeps a draining connection
+    /// open.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
@@ -198,8 +199,8 @@ pub(super) struct Session {
     closing: Option<Refusal>,
     /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
     drained: bool,
-    /// True if the peer has sent `Drained` too. This node ignores that frame while `drained` is false, because the peer
-    /// may not have seen this node's newest streams yet.
+    /// True if the peer's `Drained` arrived after this node had queued its own. An earlier `Drained` does not count:
+    /// this node may have opened more streams since then, which give the peer new work.
     peer_drained: bool,
     /// When [`wear_of`] reaches this value, this node checks whether it needs a new connection with new keys. The
     /// reason is that a key may encrypt only a limited number of packets (the AEAD confidentiality limit).
@@ -372,8 +373,8 @@ impl Session {
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
                     // Too many syncs are running, so this node tells the reactor that the new sync has failed. The
-                    // notice needs a stream id, but no stream was opened. So `stream` contains only the bit that says
-                    // which side started the sync.
+                    // notice needs a stream id, but no stream was opened. The lowest bit of a QUIC stream id says which
+                    // side opened the stream, so `stream` contains only that bit.
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
                         is_whole: false,
@@ -525,8 +526,8 @@ impl Session {
             let limit = now + self.config.drain_timeout;
             self.deadline.get_or_insert(limit);
         }
-        // Closes this connection early if the peer is silent, because applications cannot send on the new connection
-        // while unsent messages wait on this one.
+        // A new connection replaces this one, but applications cannot send there while unsent messages wait here. A
+        // silent peer does not take those messages, so this node then closes the old connection early.
         let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
         let is_late = self.is_late(now);
         if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {

@@ -129,9 +129,9 @@ pub(crate) struct Outbox {
     datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused because it does not have the application. A refused message
-    /// first counts in [`SendStream::unacknowledged`]. It moves to this count when the sending application is told, or
-    /// when the stream is removed.
+    /// The number of refused messages that no stream counts any more. The peer refuses messages for an application that
+    /// it does not have. Such a message counts in [`SendStream::unacknowledged`] of its stream until this node reports
+    /// the refusal to the local application or removes that stream.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -232,8 +232,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let existing = self.existing(kind, app).map(|(id, _)| id);
         let id = existing.unwrap_or_else(|| {
-            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. The limit can be exceeded while an unregistered
-            // application still has busy streams.
+            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. That can happen while an application that has
+            // ended still has busy streams.
             self.make_place();
             take_id(&mut self.next_uni)
         });
@@ -266,7 +266,8 @@ impl Outbox {
     }
 
     /// Forgets that the peer has refused the messages of `app`. The next message then opens a new stream. Returns how
-    /// many refused messages this node has not yet reported to their sender, or `None` if there was no refusal.
+    /// many refused messages the local application `app` has not been told about yet, or `None` if there was no
+    /// refusal.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let (id, _) = self.refused(app)?;
         let untold = self.streams.remove(&id)?.unacknowledged();
@@ -274,8 +275,9 @@ impl Outbox {
         Some(untold)
     }
 
-    /// Returns how many refused messages the caller must now report to `app`. The next call does not count them again.
-    /// Returns `None` if the peer has not refused the message stream of `app`.
+    /// Returns how many messages of the local application `app` the peer has refused. The caller must report them to
+    /// `app`, because the next call does not count them again. Returns `None` if the peer has not refused the message
+    /// stream of `app`.
     #[cold]
     pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let (_, stream) = self.refused(app)?;
@@ -285,8 +287,9 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Notes that `app` has been told about one refused message. If that was the last one to report, this function
-    /// removes the refused stream, so that the next message opens a new stream.
+    /// Notes that the local application `app` has been told about one refused message. The peer always refuses a whole
+    /// stream of messages. Once `app` has been told about all of them, this function removes the stream, so that the
+    /// next message opens a new one.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
         let Some((_, stream)) = self.refused(app) else {

@@ -43,7 +43,7 @@ static MAX_PROCESS_QUEUED_BYTES: LazyLock<usize> =
 /// The number of bytes that wait to be sent on all connections of the process.
 static PROCESS_QUEUED: AtomicUsize = AtomicUsize::new(0);
 
-/// The outcome of a message whose sender waits until the message has arrived.
+/// What became of a message. A thread that has sent the message and wants a confirmation waits for this result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Confirmation {
     /// The message is in the inbox of its application.

@@ -276,7 +276,7 @@ impl Demo {
         outcome
     }
 
-    /// Stops a node suddenly, as in a crash. Then waits until all other nodes consider this node dead.
+    /// Stops `victim` suddenly, as in a crash. Then waits until all other nodes consider `victim` dead.
     fn kill(&mut self, victim: Member) -> Result<Node, Failure> {
         let id = victim.node.id().clone();
         let heading = format!("killing {id} without a leave");
