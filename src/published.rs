@@ -359,8 +359,7 @@ impl Snapshot {
         let is_missing = !self.peers.read().contains_key(to) && self.is_on_demand(to);
         if is_missing {
             let until = deadline_after(now(), timeout.max(ASKED_FOR));
-            let is_known = self.asked.lock().insert(to.clone(), until).is_some();
-            if !is_known {
+            if self.asked.lock().insert(to.clone(), until).is_none() {
                 self.wake_reactor();
             }
         }

@@ -48,6 +48,46 @@ fn three_nodes_find_each_other_and_exchange_requests_in_every_direction() {
     }
 }
 
+/// The five connections of `n1` begin on two shared threads. All five handlers can block at the same time only if each
+/// connection has got a thread of its own.
+#[test]
+#[cfg(target_os = "linux")]
+fn each_connection_gets_a_thread_of_its_own_with_its_first_request() {
+    let lab = Lab::new("own");
+    let first = lab.builder("n1").workers(0).start().unwrap();
+    let seed = first.quic_addr().to_string();
+    let join = |number| lab.builder(&format!("n{number}")).seed(&seed).start();
+    let others = (2..=6).map(|number| join(number).unwrap());
+    let nodes: Vec<_> = [first].into_iter().chain(others).collect();
+    let apps: Vec<_> = nodes
+        .iter()
+        .map(|it| it.register("wait").unwrap())
+        .collect();
+    let (enter, entered) = crossbeam_channel::unbounded();
+    let (release, released) = crossbeam_channel::bounded::<()>(0);
+    apps[0].on_request_inline(move |_| {
+        let shown = fs::read_to_string("/proc/thread-self/comm").unwrap();
+        let name = thread::current().name().unwrap().to_owned();
+        enter.send((name, shown)).unwrap();
+        let _ = released.recv_timeout(2 * PATIENCE);
+        Ok(Vec::new())
+    });
+    let ask = |app: &nodosum::App| app.request_async(nodes[0].id(), "", 2 * PATIENCE).unwrap();
+    nodes
+        .iter()
+        .for_each(|it| it.wait_ready(Ready::Peers(5), PATIENCE).unwrap());
+    let replies: Vec<_> = apps[1..].iter().map(ask).collect();
+    for _ in &replies {
+        let (name, shown) = entered.recv_timeout(PATIENCE).unwrap();
+        assert!(name.starts_with("nd-peer-"), "{name}");
+        assert_eq!(shown.trim(), name);
+    }
+    drop(release);
+    for reply in replies {
+        assert_eq!(reply.wait(), Ok(Vec::new()));
+    }
+}
+
 /// Returns how many threads of this process serve several connections each.
 fn shared_threads() -> usize {
     let tasks = fs::read_dir("/proc/self/task")

@@ -116,8 +116,7 @@ pub(crate) struct Reactor {
     /// In a large cluster, this node copies its list of applications into its record. This field holds the version of
     /// the list at the last copy. Setting the field to 0 forces a new copy.
     told_apps: u64,
-    /// How many keyrings this node has received from peers. The count serves as a new `key` for `is_rare` each time, so
-    /// that `is_rare` limits only the total number of keyrings in a period.
+    /// How many keyrings this node has received from peers.
     merges: u64,
     rekey: Option<Rekey>,
     /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
@@ -287,7 +286,7 @@ impl Reactor {
             .is_some_and(|(until, _)| now >= *until || self.endpoint.len() == 0)
     }
 
-    fn end(&mut self) {
+    fn end(&self) {
         let stuck = self.endpoint.end();
         if !stuck.is_empty() {
             log::warn!(target: "node", threads = stuck.len(); "connection threads did not end");
@@ -381,11 +380,11 @@ impl Reactor {
         }
     }
 
-    /// Applies a rate limit. The last argument gives the name of an action (`what`), a period (`pause`) and a maximum
-    /// number of keys (`most`). Within one period, the action is allowed only once for each `key`, and only for that
-    /// maximum number of keys.
+    /// Applies a rate limit to the action named `what`. `key` identifies the subject of the action, for example the
+    /// address that a warning is about. Within the time `pause`, the action is allowed once for each subject, and
+    /// `most` times in total.
     ///
-    /// Returns true if the caller may do the action now for `key`, and then notes the action as done.
+    /// Returns true if the caller may do the action now, and then notes the action as done.
     fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
         self.lately.retain(|_, until| now < *until);
         let key = (what, key.to_string());

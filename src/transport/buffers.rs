@@ -52,39 +52,26 @@ pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
 /// panics, the wrapper catches the panic. Otherwise, the panic would hit a thread that holds locks
 /// and also sends the data of other callers.
 pub(super) fn lent(bytes: Bytes) -> Bytes {
-    Bytes::from_owner(Lent(bytes))
+    Bytes::from_owner(Wrapper(bytes, None))
 }
 
 /// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
 /// wrapper holds a clone of `under_way`. When the peer has acknowledged all bytes of the stream, quiche drops the
 /// wrapper. The caller then sees the reference count of `under_way` fall.
 pub(super) fn end(bytes: &'static [u8], under_way: &Arc<()>) -> Bytes {
-    Bytes::from_owner(End {
-        bytes,
-        _under_way: Arc::clone(under_way),
-    })
+    Bytes::from_owner(Wrapper(bytes.into(), Some(Arc::clone(under_way))))
 }
 
-struct End {
-    bytes: &'static [u8],
-    _under_way: Arc<()>,
-}
+#[expect(dead_code, reason = "only the reference count of the `Arc` matters")]
+struct Wrapper(Bytes, Option<Arc<()>>);
 
-impl AsRef<[u8]> for End {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes
-    }
-}
-
-struct Lent(Bytes);
-
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for Wrapper {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Lent {
+impl Drop for Wrapper {
     fn drop(&mut self) {
         let bytes = std::mem::take(&mut self.0);
         // Logs nothing, because this thread may hold locks. The panic hook has already reported the panic.

@@ -21,6 +21,7 @@ use super::{
         send_stream::{Confirmation, Unit},
     },
     slot::Slot,
+    tls::DATAGRAM_QUEUE,
 };
 use crate::{
     delivery::{
@@ -269,9 +270,9 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // A message with a `slot` comes from `send_confirmed`, and is sent although the peer has refused
-                // earlier messages. The peer may have registered `app` since then. `flush` will report the earlier
-                // messages as lost.
+                // The peer has refused earlier messages, but may have registered `app` since then. So `send_confirmed`
+                // (the caller that passes a `slot`) still sends its message. This line records the earlier messages as
+                // lost, for `flush` to report.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -339,8 +340,8 @@ impl Connection {
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
-            // Waits only for the messages that were sent before the first check, because other threads may never stop
-            // sending.
+            // This closure can run many times. `awaited` keeps the value of `sent` from the first run, so messages sent
+            // later do not prolong the wait. Other threads may never stop sending.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
                 && loss.messages > told
@@ -355,8 +356,9 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // Fails if the peer has refused messages because it does not have `app`. On a draining connection, only new
-            // refusals count. Otherwise, every `flush` would fail until that connection ends.
+            // Fails if the peer has refused messages because it does not have `app`. A draining connection fails only
+            // for refused messages that have not been reported yet (`count`). Without this exception, every `flush`
+            // would fail until that connection ends.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
@@ -516,7 +518,7 @@ impl Connection {
         self.note_use();
         // If many datagrams wait, this thread sends them at once. If it left them to the worker, the queue could fill
         // up before the worker runs.
-        match state.session.outbox.has_many_datagrams() {
+        match state.session.outbox.datagrams.len() > DATAGRAM_QUEUE / 2 {
             true => self.send_now(state, clock()),
             false => self.send_queued(state),
         }

@@ -9,8 +9,8 @@
 //! This saves a system call for each small message. Even in a burst, the thread sends the data itself if inline
 //! handlers are running, if a caller is reading the socket, or if `Config::workers` is not 0.
 //!
-//! **Receiving.** The socket is read either by the worker or by a thread that waits for a reply. The module
-//! [`reader`](super::reader) chooses the thread.
+//! **Receiving.** The socket is read by the worker, by a thread that waits for a reply, or by a thread that writes much
+//! data to a stream. The module [`reader`](super::reader) chooses the thread.
 //!
 //! **Time.** The end of each turn tells the [`timer`](super::timer) when the connection needs its next turn.
 
@@ -46,10 +46,10 @@ use crate::{
 /// In one turn, a thread can read the socket several times before it processes the data. `MAX_RECEIVES` limits the
 /// number of these system calls, and `MAX_RECEIVED_BYTES` the number of bytes.
 ///
-/// The limits end the reading while the data still fits into the CPU cache. Without them, a peer that never stops
-/// sending could keep the thread reading forever.
+/// Without the limits, a peer that never stops sending could keep the thread reading forever. The limit for bytes is
+/// low, so that the peer gets its first replies early and does not sit idle.
 const MAX_RECEIVES: usize = 64;
-const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
+const MAX_RECEIVED_BYTES: usize = 32 * 1_024;
 
 /// The maximum number of batches of datagrams that a thread sends in one turn. The worker sends the rest. Without the
 /// limit, a caller could miss its deadline while it sends the data of other threads.
@@ -59,9 +59,10 @@ const MAX_SENDS: usize = 64;
 /// After this many turns, one turn reads again anyway, to check whether more data is waiting.
 const LOOK_FOR_MORE: u32 = 16;
 
-/// A peer counts as quiet if it has sent no message, request or application datagram for this long. A caller reads its
-/// replies from the socket itself. If the peer is quiet, the caller may leave the socket unread until its next request
-/// ([`Reader::Vacant`]).
+/// A peer counts as quiet if it has sent no message, request or application datagram for this long.
+///
+/// A thread that sends a request reads the reply from the socket itself. Afterwards, the worker normally takes over the
+/// socket. But if the peer is quiet, the socket can stay unread until the next request ([`Reader::Vacant`]).
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
@@ -117,11 +118,12 @@ impl Connection {
         self.send_now(state, now);
     }
 
-    /// Sends what the caller has just written to a stream. If the socket is vacant, first reads the peer's
-    /// acknowledgements. Otherwise, each of them would wake the worker, which slows a bulk transfer by a tenth.
-    pub(super) fn receive_and_send(&self, mut state: Guard<'_>) {
+    /// Sends the `bytes` bytes that the caller has just written to a stream. In a bulk transfer, this thread first
+    /// reads the peer's acknowledgements. Waking the worker for each of them would slow the transfer by a tenth.
+    pub(super) fn send_written(&self, mut state: Guard<'_>, bytes: usize) {
         let now = clock();
-        if state.delivery.is_asked(QUIET_AFTER, now) || !state.reading.touch(now) {
+        let is_bulk = bytes > LITTLE_BYTES && !state.delivery.is_asked(QUIET_AFTER, now);
+        if !is_bulk || !state.reading.touch(now) {
             return self.send_queued(state);
         }
         self.note_use();
@@ -237,7 +239,7 @@ impl Connection {
         if state.session.is_closing() && state.farewell.is_empty() {
             // Drops the unsent datagrams. They could fill the socket's send buffer again, and then the loop below would
             // never get as far as sending CONNECTION_CLOSE.
-            sender.clear();
+            sender.unsent = Vec::new();
         }
         let mut was_refused = sender.is_full() && sender.retry(&self.path);
         while !sender.is_full() && !state.is_over() && *sends_left > 0 {
@@ -274,8 +276,8 @@ impl Connection {
         state.reading.look(now, is_awaited);
         self.watch(state);
         let session = &state.session;
-        // The worker ends the connection, and runs the application code that still waits. On the timer's thread, for
-        // example, that code would delay all other connections.
+        // Wakes the worker to end the connection or to run application code. The current thread may be the timer, which
+        // must not do such work.
         if session.is_over() || state.delivery.has_work() {
             self.waker.wake();
         }
@@ -286,9 +288,8 @@ impl Connection {
         let urgent = urgent.into_iter().flatten().min();
         let is_idle = urgent.is_none() && session.is_idle(now);
         let latest = urgent.unwrap_or(now + IDLE_LOOK);
-        let due = session.next_deadline(self.context.ping_interval());
-        let due = due.map_or(latest, |due| due.min(latest)).max(now);
-        self.context.timer.set(self, due, is_idle);
+        let due = session.next_deadline().map_or(latest, |it| it.min(latest));
+        self.context.timer.set(self, due.max(now), is_idle);
     }
 
     /// Sets the socket events that wake the worker. If the worker is not the socket's reader, switches these events
@@ -508,8 +509,8 @@ impl Connection {
                 },
             }
         }
-        // A turn with `is_curious` makes an extra read, to check that the socket is really empty. When that read finds
-        // data, the next turn checks too. When it finds nothing, there is no check in the next `LOOK_FOR_MORE` turns.
+        // `trusted_turns` is the number of coming turns that may assume an empty socket after a small read. At 0, a
+        // turn reads again to check (`is_curious`). If that check has found more data, the next turn checks too.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -577,8 +578,8 @@ impl Connection {
         }
         self.finish_turn(&mut state, buffer, now);
         // `is_guest` means that this is an `nd-idle` thread, where no application code may run. So a connection that
-        // applications use needs a thread of its own. That holds even for a closed connection, because `end` runs the
-        // callbacks of unanswered requests.
+        // applications use needs a thread of its own. Even a closed connection does: `self.end()` below runs
+        // application code, namely the callbacks of unanswered requests.
         let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
         // If `state.sender` is `None`, another thread is sending right now, and the connection must not end yet. That
         // thread sends the closing datagram, and then wakes this worker thread for another turn.

@@ -95,8 +95,8 @@ const MAX_OWN_ACCEPTED: usize = 256;
 /// pause, peers could fill the log.
 const REFUSAL_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Limits one kind of the listener's answers to [`MAX_ANSWERS_PER_SECOND`]. The kinds are version negotiations,
-/// retries, closes and stateless resets. Each kind has its own counter.
+/// A counter that allows the listener at most [`MAX_ANSWERS_PER_SECOND`] answers in each second. Version negotiations,
+/// retries, closes and stateless resets each have their own counter.
 #[derive(Debug, Default)]
 struct PerSecond {
     since: Option<Instant>,
@@ -577,8 +577,7 @@ impl Endpoint {
 
     /// Removes a connection after `Notice::Gone`, and waits until its thread has ended.
     ///
-    /// A failed handshake can still occupy a thread until this call, so it counts against the limits on handshakes
-    /// until then. Otherwise, unauthenticated clients could occupy more threads than those limits allow.
+    /// A failed handshake counts against the limits on handshakes until this call, because it still has a socket.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {

@@ -139,7 +139,7 @@ impl Pipe for RawPipe {
         loop {
             self.check(&state.session)?;
             if let Some(count) = state.session.outbox.write_raw(self.id, bytes)? {
-                connection.receive_and_send(state);
+                connection.send_written(state, count);
                 return Ok(count);
             }
             let now = clock();

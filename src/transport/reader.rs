@@ -7,15 +7,15 @@
 //!
 //! There is an exception for a thread that sends requests in a loop. Between two requests, this
 //! thread leaves the socket *vacant*, so that no thread reads it. Otherwise, each request would
-//! need two more system calls to pass the socket to the worker and back.
+//! need two more system calls to pass the socket to the worker and back. A thread that writes much data to a stream also
+//! keeps the socket away from the worker.
 //!
 //! The thread in the loop normally takes the socket again soon, for its next request. If it does
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! A node can also *receive* requests in a loop. Normally, the worker waits for the socket and for commands together.
-//! In such a loop, the worker waits only for the socket and notices no commands or other wake-ups. A thread that waits
-//! for a reply does the same, so both have the state [`Reader::Caller`].
+//! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives,
+//! just as a caller blocks until its reply arrives. So this state of the worker is also called [`Reader::Caller`].
 
 use std::time::{Duration, Instant};
 
@@ -65,10 +65,10 @@ impl Reading {
         };
     }
 
-    /// Notes that a thread writes to a stream, which counts as a step of its loop. Returns `true` if the socket is
-    /// vacant. The thread must then read the socket, which stays vacant.
+    /// Notes that a thread has just written to a stream. Returns `true` if no thread is reading the socket. The writing
+    /// thread must then read what has arrived, and the countdown until the worker takes over the socket starts again.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
-        self.left_at = Some(now);
+        (self.left_at, self.trusted_turns) = (Some(now), 0);
         if let Reader::Vacant(since) = &mut self.by {
             *since = now;
         }
@@ -92,9 +92,8 @@ impl Reading {
 
     /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
     ///
-    /// A caller that sends requests in a loop may leave the socket without a reader after each reply. So the timer
-    /// keeps checking even while that caller reads. Otherwise, the caller would have to wake the timer after each reply
-    /// to plan a new check.
+    /// Also returns a time while a caller that sends requests in a loop is still reading. That caller may leave the
+    /// socket unread after any reply. Because a check is already planned, the caller need not wake the timer then.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),
@@ -132,5 +131,18 @@ mod tests {
             reading.look(left + later, is_awaited);
             assert_eq!(reading.by, Reader::Worker);
         }
+    }
+
+    #[test]
+    fn a_writer_keeps_a_vacant_socket_but_takes_none_from_the_worker() {
+        let now = Instant::now();
+        let mut reading = Reading::default();
+        assert!(!reading.touch(now));
+        reading.take(now);
+        reading.leave(now, true);
+        let later = now + 10 * LOOP_PAUSE;
+        assert!(reading.touch(later));
+        reading.look(later, false);
+        assert_eq!(reading.deadline(later), Some(later + VACANT));
     }
 }

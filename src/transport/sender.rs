@@ -49,7 +49,7 @@ const UNCUT: usize = usize::MAX;
 pub(super) struct Sender {
     /// Datagrams that the socket has not accepted yet. Each of them has `unsent_segment` bytes, but
     /// the last may be shorter.
-    unsent: Vec<u8>,
+    pub(super) unsent: Vec<u8>,
     unsent_segment: usize,
     /// The GSO segment size that is currently set on the socket, in bytes.
     segment: usize,
@@ -71,11 +71,6 @@ impl Sender {
     /// Returns true if some datagrams are waiting because the socket's send buffer was full.
     pub(super) fn is_full(&self) -> bool {
         !self.unsent.is_empty()
-    }
-
-    /// Drops the datagrams that wait for room in the socket's send buffer.
-    pub(super) fn clear(&mut self) {
-        self.unsent = Vec::new();
     }
 
     /// Tries again to send the datagrams that did not fit into the socket's send buffer. Like [`send`](Self::send),

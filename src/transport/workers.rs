@@ -119,8 +119,9 @@ impl Shared {
         if !self.is_for_idle {
             return threads::spawn(&format!("nd-peers-{number}"), move || drop(worker.run()));
         }
-        // Rust cannot rename a thread, so the thread starts with the name under which it will run application code.
-        // Only tools such as `top` see the name `nd-idle`.
+        // A thread has two names. Rust's name appears in panic messages and cannot change, so it is already
+        // `nd-peer-N`, the name for running application code. `show_as` changes the kernel's name, which tools such as
+        // `top` show.
         threads::spawn(&format!("nd-peer-{number}"), move || {
             threads::show_as(format!("nd-idle-{number}"));
             if let Some((connection, set)) = worker.run() {
@@ -170,8 +171,8 @@ impl Shared {
         }
     }
 
-    /// Makes this thread the worker of `connection` alone, and starts a new thread for the other connections, if there
-    /// are any. So the application's first request does not wait until a new thread runs.
+    /// Makes this thread the worker of `connection` alone. Starts a new thread for the other connections, if there are
+    /// any.
     fn stay_with(self: &Arc<Self>, connection: &Connection) -> io::Result<PollSet> {
         let set = PollSet::new()?;
         connection.move_to(set.clone(), 0)?;

@@ -47,7 +47,7 @@ const PROBE_TIMEOUTS: usize = 3;
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
 /// On a silent connection, the acceptor delays its ping by at most this time. The dialler then pings first, and the two
-/// pings do not cross. With a longer delay, the acceptor would only notice a crash later.
+/// pings do not cross. The delay is short so that the acceptor still notices a crash early.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
 pub(super) struct Health {
@@ -61,16 +61,19 @@ pub(super) struct Health {
     next_ping: u64,
     /// The time from which this node counts the interval until its next regular ping.
     asked_at: Instant,
-    /// The ping interval that the peer has reported, but at least `Config::ping_interval`. This node uses it if its own
-    /// interval is longer.
+    /// When the next regular ping is due. `look_after_peer` updates this time whenever something has arrived.
+    pub(super) ping_at: Option<Instant>,
+    /// The ping interval that the peer has reported, but at least `Config::ping_interval`. Each node can choose a
+    /// longer interval than that setting, for example in a big cluster. The connection uses the shorter of the two
+    /// choices.
     peer_interval: Duration,
     last_ping: Option<Duration>,
     missed: u64,
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. Once the reactor has been
-    /// told about this silence, the count of timeouts is set to `usize::MAX`.
+    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. `usize::MAX` as the second
+    /// value means that the reactor already knows of this silence, and prevents a second report.
     silence: (usize, usize),
 }
 
@@ -82,6 +85,7 @@ impl Health {
             pings: BTreeMap::new(),
             next_ping: 1,
             asked_at: now,
+            ping_at: None,
             peer_interval: Duration::MAX,
             last_ping: None,
             missed: 0,
@@ -151,8 +155,8 @@ impl Session {
         stretched * (512 + u32::from(a.wrapping_add(b))) / 640
     }
 
-    /// Returns the time at which the connection closes if the peer stays silent. Returns `None` if nothing, such as an
-    /// ICMP "port unreachable", suggests that the peer has lost the connection; see `note_refused`.
+    /// Returns the time at which the connection closes if the peer stays silent. There is such a time only after a sign
+    /// that the peer has lost the connection, for example an ICMP "port unreachable".
     pub(super) fn refused_until(&self) -> Option<Instant> {
         let refused = self.health.refused.as_ref();
         refused.map(|(at, _)| *at + REFUSED_PATIENCE)
@@ -176,7 +180,6 @@ impl Session {
     }
 
     /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
-    #[cold]
     pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
         // `health.refused` records an ICMP "port unreachable" or a stateless reset with a wrong token. Anybody can
         // forge those, so this node waits for `REFUSED_PATIENCE` before it closes the connection. If the cluster also
@@ -187,13 +190,14 @@ impl Session {
         {
             self.close_for(CloseCode::AddressChanged, reason);
         }
-        if self.next_ping_at(stretched).is_some_and(|at| now >= at) {
+        self.health.ping_at = self.next_ping_at(stretched);
+        if self.health.ping_at.is_some_and(|at| now >= at) {
             self.send_health_ping(now);
+            self.health.ping_at = self.next_ping_at(stretched);
         }
         let is_ending = self.closing.is_some() || self.phase == Phase::Draining;
-        let interval = self.ping_interval(stretched);
-        let is_silent = self.health.is_silent(now, interval);
-        if self.health.is_doubtful && !is_ending && is_silent {
+        let is_silent = || self.health.is_silent(now, self.config.ping_interval);
+        if self.health.is_doubtful && !is_ending && is_silent() {
             self.close_for(CloseCode::Overloaded, CloseReason::Idle);
         }
     }

@@ -63,9 +63,11 @@ pub(super) struct Incoming {
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
     fin: bool,
-    /// True while the preamble (the first bytes, which name the kind of the stream) has arrived only partly. Also true
-    /// while [`Session::open`] cannot accept the stream yet: applications may not use the connection yet, or too many
-    /// large requests or replies are open.
+    /// True in each of these cases:
+    ///
+    /// - Only a part of the preamble (the first bytes, which name the kind of the stream) has arrived.
+    /// - [`Session::open`] holds the stream back until applications are allowed to use the connection.
+    /// - [`Session::open`] holds the stream back because too many large requests or replies are open.
     is_waiting: bool,
     /// The threads that wait for new bytes of this stream.
     readers: Vec<Arc<Slot<()>>>,
@@ -213,9 +215,9 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Syncs may already run in this phase, and they use bidirectional streams. An application's byte stream
-            // also passes this test. But once its first bytes show its kind, this node holds it back until the next
-            // phase (see `Session::open`).
+            // Also reads bidirectional streams, because syncs use them and can already run in this phase. An
+            // application's byte stream is bidirectional too. `Session::open` recognises a byte stream by its first
+            // bytes, and holds that stream back until the next phase.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -465,8 +467,8 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // If too many streams with a large request or reply are open, this stream waits. That is not a protocol
-            // error, because a new stream can arrive before the end of an old one.
+            // If too many streams with a large request or reply are open, this stream waits. The peer need not have
+            // broken the limit: it may have finished an old stream whose last packet is still on its way.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -620,11 +622,6 @@ impl Session {
                 if phase == Phase::Up {
                     self.enter(Phase::InUse);
                     self.notices.push_back(Notice::Used);
-                } else if phase == Phase::Draining {
-                    // This connection will close soon, because a new connection replaces it. But the peer has
-                    // only now started to use this connection. So the peer gets the full `drain_timeout` to
-                    // finish its work here.
-                    self.deadline = Some(turn.now + self.config.drain_timeout);
                 }
             }
             (_, Some(Control::Ping(ping))) => self.on_ping(turn, ping.id),
@@ -634,7 +631,8 @@ impl Session {
                 // The peer wants no data on this stream. If the peer has opened the stream itself, this frame may
                 // overtake the stream's first bytes. This node then remembers the refusal, and applies it when the
                 // stream arrives.
-                let is_to_come = !self.outbox.knows(stream) && self.is_theirs(stream);
+                let is_to_come =
+                    !self.outbox.streams.contains_key(&stream) && self.is_theirs(stream);
                 self.outbox.refuse(stream, &mut self.quic, NOBODY_TAKES_IT);
                 if is_to_come && self.early_refusals.len() < outbox::MAX_RAW_STREAMS {
                     self.early_refusals.insert(stream);

@@ -60,6 +60,10 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 /// at this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
+/// How long a connection may drain if applications have never used it. The peer may not know that the connection is
+/// replaced, and then never sends `Drained`.
+const UNUSED_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered handshake.
 const HANDSHAKE_PROBES: usize = 2;
 
@@ -181,8 +185,8 @@ pub(super) struct Session {
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// Streams for which the peer's frame `Refused` has arrived before the stream itself. When the stream arrives,
-    /// this node applies the refusal and sends no data on the stream.
+    /// The peer's streams that have not arrived yet, but for which the frame `Refused` has arrived. This node will send
+    /// no data on these streams.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
@@ -202,8 +206,8 @@ pub(super) struct Session {
     /// True if the peer's `Drained` arrived after this node had queued its own. An earlier `Drained` does not count:
     /// this node may have opened more streams since then, which give the peer new work.
     peer_drained: bool,
-    /// When [`wear_of`] reaches this value, this node checks whether it needs a new connection with new keys. The
-    /// reason is that a key may encrypt only a limited number of packets (the AEAD confidentiality limit).
+    /// A key may encrypt only a limited number of packets (the AEAD confidentiality limit). When a key has encrypted
+    /// this many, as counted by [`wear_of`], this node checks whether it needs a new connection with new keys.
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -273,9 +277,9 @@ impl Session {
         self.pace.has_received = true;
         self.pace.must_send |= bytes.len() > LITTLE_BYTES || bytes.len() > 2 * segment;
         for datagram in bytes.chunks_mut(segment) {
-            let is_private = self.side == Side::Dialed || !self.quic.is_established();
-            if is_from_peer && (is_private || self.is_ours(datagram)) {
-                self.take_in(datagram, now);
+            let is_ours = self.is_ours(datagram);
+            if is_from_peer && (is_ours || self.side == Side::Dialed) {
+                self.take_in(datagram, is_ours, now);
                 if self.quic.dgram_recv_queue_len() >= DATAGRAM_QUEUE / 2 {
                     // Delivers the application datagrams now. QUIC drops datagrams when its queue is full.
                     self.read_datagrams(host);
@@ -295,9 +299,8 @@ impl Session {
         }
     }
 
-    fn take_in(&mut self, datagram: &mut [u8], now: Instant) {
-        let is_short = datagram.first().is_some_and(|first| first & 0x80 == 0);
-        let is_reset = is_short && self.quic.is_established() && !self.is_ours(datagram);
+    fn take_in(&mut self, datagram: &mut [u8], is_ours: bool, now: Instant) {
+        let is_reset = !is_ours && datagram.first().is_some_and(|first| first & 0x80 == 0);
         let (from, to) = (self.addr, self.local);
         // The result can be ignored. If an error ends the connection, the QUIC library stores that error itself. All
         // other errors do not matter.
@@ -312,10 +315,11 @@ impl Session {
         }
     }
 
-    /// Returns false if the datagram belongs to another connection. This can happen after a restart of the
-    /// peer, because its new process may open a connection from the same address.
+    /// Returns false if the datagram belongs to another connection. This can happen after a restart of the peer,
+    /// because its new process may open a connection from the same address. Always returns true during the TLS
+    /// handshake.
     fn is_ours(&self, datagram: &[u8]) -> bool {
-        let Some(&first) = datagram.first() else {
+        let Some(&first) = datagram.first().filter(|_| self.quic.is_established()) else {
             return true;
         };
         // Finds the packet's destination connection id. In a short header, the id follows the first byte. In a long
@@ -351,18 +355,20 @@ impl Session {
             // The peer does not use this connection yet, so there is no work to finish.
             Command::Drain if self.phase == Phase::Ready => self.close(CloseCode::Duplicate),
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
-                self.deadline = Some(turn.now + self.config.drain_timeout);
+                // The node with the lower id sends USE, so only that node knows that the connection is unused.
+                let is_lower = Some(&turn.host.hello().node) < self.peer.as_ref();
+                let patience = match self.phase {
+                    Phase::Up if is_lower => self.config.drain_timeout.min(UNUSED_PATIENCE),
+                    _ => self.config.drain_timeout,
+                };
+                self.deadline = Some(turn.now + patience);
                 self.enter(Phase::Draining);
                 // Restarts the health pings, which are more frequent while draining. A dead peer must be noticed soon,
                 // because new messages to the peer wait until this connection has sent the old ones or has closed.
                 self.health.begin_anew(turn.now);
             }
             Command::Use | Command::Drain => {}
-            Command::Doubt(is_doubtful) => {
-                self.health.is_doubtful = is_doubtful;
-                // Checks the peer now, because the next regular check may be much later.
-                self.look_after_peer(turn.host.ping_interval(), turn.now);
-            }
+            Command::Doubt(is_doubtful) => self.health.is_doubtful = is_doubtful,
             Command::Ping => self.ping_now(turn.now),
             Command::Close(code) => self.close(code),
             Command::StartSync(frames) => {
@@ -393,7 +399,8 @@ impl Session {
             }
             Command::Inject(mut datagram) => {
                 self.pace.must_send = true;
-                self.take_in(&mut datagram.bytes, turn.now);
+                let is_ours = self.is_ours(&datagram.bytes);
+                self.take_in(&mut datagram.bytes, is_ours, turn.now);
             }
             // The worker carries out this command itself.
             Command::Abandon => {}
@@ -426,7 +433,7 @@ impl Session {
         if wear >= self.worn_at {
             self.on_worn(wear);
         }
-        let streams = self.streams.len() + self.outbox.len();
+        let streams = self.streams.len() + self.outbox.streams.len();
         self.pace.note_repairs(&stats, streams, turn.now);
         self.note_path_size();
         if self.phase == Phase::Handshaking {
@@ -488,16 +495,15 @@ impl Session {
         self.quic.revalidate_pmtu();
     }
 
-    /// Returns the time at which the next timer expires. `ping_interval` is the current time between two
-    /// health pings.
-    pub(super) fn next_deadline(&self, ping_interval: Duration) -> Option<Instant> {
+    /// Returns the time at which the next timer expires.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         [
             self.quic.timeout_instant(),
-            self.ack_deadline(),
+            self.pace.ack_due,
             self.deadline,
             self.outbox.next_expiry,
             self.refused_until(),
-            self.next_ping_at(ping_interval),
+            self.health.ping_at,
         ]
         .into_iter()
         .flatten()
@@ -526,8 +532,8 @@ impl Session {
             let limit = now + self.config.drain_timeout;
             self.deadline.get_or_insert(limit);
         }
-        // A new connection replaces this one, but applications cannot send there while unsent messages wait here. A
-        // silent peer does not take those messages, so this node then closes the old connection early.
+        // If the peer is silent, this node closes this old connection early. Otherwise, its unsent messages would keep
+        // waiting, and applications cannot send on the new connection until those messages are gone.
         let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
         let is_late = self.is_late(now);
         if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {
@@ -623,7 +629,7 @@ impl Session {
 
     /// Returns true if an application of this node has used the connection.
     pub(super) fn is_used(&self) -> bool {
-        self.has_talked() || !self.outbox.requests.is_empty()
+        self.pace.talked_at.is_some() || !self.outbox.requests.is_empty()
     }
 
     /// Returns whether this node has paused reading a stream, for example because an application's inbox is full.
@@ -674,8 +680,8 @@ impl Session {
             Phase::Ended => ConnectionState::Down,
         };
         let stats = self.quic.stats();
-        let mut streams = self.outbox.ids();
-        streams.extend(self.streams.keys());
+        let outgoing = self.outbox.streams.keys();
+        let streams: BTreeSet<_> = outgoing.chain(self.streams.keys()).collect();
         let mut info = ConnectionInfo {
             peer: self.peer.clone().or_else(|| self.expected.clone()),
             side: Some(self.side),

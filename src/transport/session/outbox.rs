@@ -126,12 +126,11 @@ pub(crate) struct Outbox {
     /// The streams that QUIC must reset, with the error code for each stream.
     resets: Vec<(u64, u64)>,
     /// Datagrams that applications want to send.
-    datagrams: VecDeque<Vec<u8>>,
+    pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of refused messages that no stream counts any more. The peer refuses messages for an application that
-    /// it does not have. Such a message counts in [`SendStream::unacknowledged`] of its stream until this node reports
-    /// the refusal to the local application or removes that stream.
+    /// The number of messages that the peer has refused because it lacks their application. The most recent ones may be
+    /// missing here. Their streams still count them as unacknowledged.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -265,8 +264,8 @@ impl Outbox {
         stream.filter(|(_, stream)| stream.stopped.is_some())
     }
 
-    /// Forgets that the peer has refused the messages of `app`. The next message then opens a new stream. Returns how
-    /// many refused messages the local application `app` has not been told about yet, or `None` if there was no
+    /// Forgets that the peer has refused messages from the local application `app`. The next message then opens a new
+    /// stream. Returns the number of refused messages that are not yet reported to `app`, or `None` if there was no
     /// refusal.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let (id, _) = self.refused(app)?;
@@ -563,10 +562,6 @@ impl Outbox {
         self.is_ending() || streams.any(|stream| stream.kind == StreamKind::Raw)
     }
 
-    pub(crate) fn knows(&self, id: u64) -> bool {
-        self.streams.contains_key(&id)
-    }
-
     /// Adds a stream that the peer has opened, so that this node can send on it.
     pub(crate) fn adopt_raw(&mut self, id: u64) {
         let stream = self.streams.entry(id);
@@ -643,10 +638,6 @@ impl Outbox {
     pub(crate) fn has_work(&self) -> bool {
         let mut streams = self.streams.values();
         streams.any(SendStream::has_work) || !self.resets.is_empty() || !self.datagrams.is_empty()
-    }
-
-    pub(crate) fn has_many_datagrams(&self) -> bool {
-        self.datagrams.len() > DATAGRAM_QUEUE / 2
     }
 
     /// Queues a datagram of an application. Returns `false` if the queue is full.
@@ -804,8 +795,8 @@ impl Outbox {
         self.is_written_out() && self.has_answered(u64::MAX)
     }
 
-    /// Returns true if no request of either node waits for a reply. Ignores this node's requests with the id
-    /// `next` or a higher id.
+    /// Returns true if no request of either node waits for a reply. Of this node's requests, only those with `id <
+    /// next` count. So a caller can ignore the requests that were sent after it began to wait.
     pub(crate) fn has_answered(&self, next: u64) -> bool {
         self.requests.iter().all(|it| it.id >= next)
             && self.answering == 0
@@ -828,16 +819,6 @@ impl Outbox {
         streams
             .map(|it| (Arc::clone(&it.app), it.unacknowledged()))
             .collect()
-    }
-
-    /// Returns the number of outgoing streams.
-    pub(super) fn len(&self) -> usize {
-        self.streams.len()
-    }
-
-    /// Returns the ids of all outgoing streams.
-    pub(crate) fn ids(&self) -> BTreeSet<u64> {
-        self.streams.keys().copied().collect()
     }
 
     /// Drops all waiting data. Returns the requests that wait for a reply.

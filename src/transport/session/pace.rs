@@ -31,8 +31,8 @@ pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
-/// An upper bound for the size of the frames that QUIC sends for its own needs, such as flow control. If an outgoing
-/// packet has more than this many bytes free, any such frame would have fitted. So none is left waiting.
+/// An upper bound for the size of the frames that QUIC sends for its own needs, such as flow control. If QUIC has built
+/// a packet and left more than this many bytes unused, then none of these frames is waiting to be sent.
 const ROOM_FOR_A_FRAME: usize = 64;
 
 /// An upper bound for the size of an ACK frame, unless many packets were lost.
@@ -65,8 +65,8 @@ pub(crate) struct Pace {
     pub(crate) must_send: bool,
     /// True if datagrams have arrived since the last call of `write`. The peer may then expect an acknowledgement.
     pub(super) has_received: bool,
-    /// When this node began to delay an acknowledgement. `None` if no acknowledgement is delayed.
-    ack_owed_at: Option<Instant>,
+    /// When this node must send a delayed acknowledgement. `None` if no acknowledgement is delayed.
+    pub(super) ack_due: Option<Instant>,
     /// When this node last sent an ACK-only packet.
     lone_ack_at: Option<Instant>,
     /// True if the previous acknowledgement could not share a packet with data, because this node had no data to send
@@ -74,25 +74,24 @@ pub(crate) struct Pace {
     is_lonely: bool,
     wrote_much_at: Option<Instant>,
     /// When this node last sent application data.
-    talked_at: Option<Instant>,
+    pub(super) talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// An upper bound for the number of streams that have nothing to send. After a packet loss, quiche's `send` can
-    /// return no packet once for each of them, although other streams have data. So `fill` retries this many times.
+    /// How many times `fill` retries if QUIC produces no packet. This works around a fault of quiche after packet
+    /// losses. The value is 0 until QUIC has lost or resent a packet, and then the number of streams.
     idle_streams: usize,
-    /// The size of QUIC's unsent data, if that data is just one datagram or one chunk of a stream. If the next packet
-    /// is longer than this data and is not full, `fill` concludes that the packet contains all of the data.
+    /// The size of QUIC's unsent data, if that data is just one application datagram or one chunk of a stream. `fill`
+    /// compares this size with the length of the next packet, to see whether QUIC has sent everything.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. `lone_bytes` then stays `None`, because the length of a packet no
-    /// longer shows whether the packet contains data. After losses, an ACK frame lists many ranges, and can be as long
-    /// as the data.
+    /// True if QUIC has ever declared a packet lost. `lone_bytes` then stays `None`. After losses, an ACK frame can be
+    /// large, so `fill` could mistake a packet with only an ACK frame for a packet with the data.
     has_lost: bool,
 }
 
 impl Pace {
     /// Stops delaying an acknowledgement that has waited for `ACK_AFTER`. The current turn then sends it without data.
     pub(crate) fn on_time(&mut self, now: Instant) {
-        if self.ack_owed_at.is_some_and(|at| now >= at + ACK_AFTER) {
+        if self.ack_due.is_some_and(|due| now >= due) {
             self.is_lonely = true;
             self.must_send = true;
         }
@@ -140,16 +139,6 @@ impl Session {
         self.pace.talked_at.is_some_and(is_recent)
     }
 
-    /// Returns true if this node has ever sent application data.
-    pub(crate) fn has_talked(&self) -> bool {
-        self.pace.talked_at.is_some()
-    }
-
-    /// Returns the time at which this node must send a delayed acknowledgement.
-    pub(crate) fn ack_deadline(&self) -> Option<Instant> {
-        self.pace.ack_owed_at.map(|at| at + ACK_AFTER)
-    }
-
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
     pub(crate) fn write(&mut self, now: Instant) {
         let has_received = std::mem::take(&mut self.pace.has_received);
@@ -158,14 +147,14 @@ impl Session {
         if self.outbox.has_work() {
             let is_recent = |at: Instant| now < at + ACK_AFTER;
             self.pace.is_lonely &= !has_received
-                && self.pace.ack_owed_at.is_none()
+                && self.pace.ack_due.is_none()
                 && !self.pace.lone_ack_at.take().is_some_and(is_recent);
         } else if is_quiet && !self.pace.must_send && !self.is_closing() {
             if !has_received {
                 return;
             }
             if !self.pace.is_lonely && !self.is_idle(now) {
-                self.pace.ack_owed_at.get_or_insert(now);
+                self.pace.ack_due.get_or_insert(now + ACK_AFTER);
                 return;
             }
             self.pace.lone_ack_at = Some(now);
@@ -192,7 +181,7 @@ impl Session {
     pub(crate) fn must_send(&mut self) -> bool {
         let must_send = std::mem::take(&mut self.pace.must_send);
         if must_send {
-            self.pace.ack_owed_at = None;
+            self.pace.ack_due = None;
         }
         must_send
     }
@@ -208,8 +197,8 @@ impl Session {
         // `size` is the size of a full datagram. It is `None` while QUIC probes the path MTU. Datagrams then differ in
         // size, so each needs its own system call.
         //
-        // There is one exception: until the connection has sent application data, `size` is the minimum instead of
-        // `None`. That leaves QUIC no room for MTU probes. Only application data needs larger datagrams.
+        // This node puts off the MTU probes until it has sent application data, because only that data needs larger
+        // datagrams. Until then, `size` is the minimum instead of `None`, so that no probe fits.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -226,9 +215,9 @@ impl Session {
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // `lone_bytes` is the size of all data that was waiting in QUIC. QUIC has sent everything if the packet's
-        // length is at least that size plus the overhead, and is still well below `max`. Knowing this saves one call of
-        // `send`.
+        // Saves one call of `send` if the packet's length shows that QUIC has sent everything. A packet with at least
+        // `lone_bytes` plus headers (`MIN_OVERHEAD`) is too long to be just an ACK, so it carries the waiting data. If
+        // the packet also has room to spare, QUIC had nothing more to add.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max

@@ -67,7 +67,9 @@ pub(super) struct SendStream {
     pub(super) queue: VecDeque<Bytes>,
     /// Small pieces of data that follow the bytes in `queue`. They share one buffer, because each separate piece that
     /// QUIC gets costs CPU time.
-    pub(super) tail: Vec<u8>,
+    tail: Vec<u8>,
+    /// The length of the previous `tail`. The next one starts with this capacity, so that it rarely has to grow.
+    last_tail_bytes: usize,
     pub(super) queued_bytes: usize,
     pub(super) opened: bool,
     pub(super) fin: bool,
@@ -100,6 +102,7 @@ impl SendStream {
             app: Arc::clone(app),
             queue: VecDeque::new(),
             tail: Vec::new(),
+            last_tail_bytes: 0,
             queued_bytes: 0,
             opened: false,
             fin: false,
@@ -159,6 +162,8 @@ impl SendStream {
     /// Lets `write` append a small piece of data to `tail`.
     fn push_small(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let before = self.tail.len();
+        self.tail
+            .reserve(self.last_tail_bytes.saturating_sub(before));
         write(&mut self.tail);
         self.count(self.tail.len() - before);
         if self.tail.len() >= MAX_TAIL_BYTES {
@@ -196,12 +201,9 @@ impl SendStream {
     }
 
     pub(super) fn seal_tail(&mut self) {
-        if self.tail.len() > MAX_SMALL_BYTES {
+        if !self.tail.is_empty() {
+            self.last_tail_bytes = self.tail.len();
             self.queue.push_back(std::mem::take(&mut self.tail).into());
-        } else if !self.tail.is_empty() {
-            // Copying a few bytes is faster than growing a new buffer step by step.
-            self.queue.push_back(Bytes::copy_from_slice(&self.tail));
-            self.tail.clear();
         }
     }
 
@@ -228,9 +230,7 @@ impl SendStream {
         self.taken(self.queued_bytes);
         self.queue.clear();
         self.tail = Vec::new();
-        if let Some(line) = &mut self.line {
-            line.clear();
-        }
+        self.line = self.line.take().map(|_| Line::default());
     }
 
     /// Removes a request from the queue. Returns `false` if the request is not in the queue, or if QUIC has already

@@ -599,6 +599,30 @@ mod of_two {
         assert_eq!(reason, CloseReason::Peer(CloseCode::Duplicate));
     }
 
+    /// When two dials cross, the losing connection can come up after the winner is in use. Only one end then drains it.
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn only_the_lower_id_closes_an_unused_connection_after_a_second() {
+        let now = Instant::now();
+        let is_over = [0, 1].map(|end| {
+            let mut ends = pair(now);
+            settle(&mut ends, now);
+            ends[end].turn(now, |session, turn| session.obey(turn, Command::Drain));
+            [0, 999, 1_000, 10_000].map(|millis| {
+                let later = now + Duration::from_millis(millis);
+                ends[end].on_time(later);
+                settle(&mut ends, later);
+                ends[1 - end].session.is_over()
+            })
+        });
+        assert_eq!(is_over[0], [false, false, true, true]);
+        assert_eq!(
+            is_over[1],
+            [false, false, false, true],
+            "USE may be under way"
+        );
+    }
+
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn a_replaced_connection_first_finishes_a_sync() {
@@ -883,7 +907,8 @@ mod of_two {
                         session.outbox.offer(StreamKind::Messages, &app, &unit, 0);
                     }
                     for (id, script) in &mut scripts {
-                        let is_known = opened_by(*id) == side || session.outbox.knows(*id);
+                        let is_known =
+                            opened_by(*id) == side || session.outbox.streams.contains_key(id);
                         if !script[side].is_over && (is_known || script[side].written_at.is_some())
                         {
                             script[side].play(session, *id, now);

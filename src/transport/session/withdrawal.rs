@@ -103,10 +103,6 @@ impl Line {
         let start = before - self.begun;
         Some(start..start + bytes)
     }
-
-    pub(crate) fn clear(&mut self) {
-        *self = Self::default();
-    }
 }
 
 /// The ids of withdrawn requests that this node could not find when the peer withdrew them. Either such a
