@@ -17,9 +17,9 @@
 //! A peer that runs the first release of nodosum does not understand marks. In a sync with that
 //! peer, both the question and the answer contain all records.
 //!
-//! **New connections.** Both nodes send their own record. The handshake has proved who the peer is,
-//! so each node trusts this record. The node that dialled also starts a sync in two cases: it did
-//! not consider the peer alive, or the two nodes have different gossip keys.
+//! **New connections.** Each node sends its own record to the peer. The receiver trusts the record, because the
+//! handshake has proved who the sender is. The node that dialled also starts a sync in two cases: it did not consider
+//! the peer alive, or the two nodes have different gossip keys.
 //!
 //! **Met.** A connected peer is *met* when this node has accepted the peer's record and lists the
 //! peer as a member. Applications learn of the connection only then, so that they can find the peer
@@ -28,9 +28,9 @@
 //!
 //! **Events of applications** spread by gossip. A node must not deliver events that were created
 //! before it joined the cluster. So on a new connection, each node sends a [`Control::EventClock`].
-//! Each node numbers its events in rising order. The `EventClock` names the sender's last event from before the
-//! receiver joined, and the receiver delivers only the sender's later events. In a sync, both nodes also send their
-//! recent events, because gossip can lose events.
+//! Each node numbers its events in rising order. The `EventClock` says which number the sender had reached when the
+//! receiver joined. The receiver delivers the sender's events only if they have a higher number. In a sync, both nodes
+//! also send their recent events, because gossip can lose events.
 //!
 //! **Start.** A new node first tries to reach its seeds, which are configured addresses. If a seed
 //! answers, the node waits up to 2 s for the first sync. Then the node reports [`Event::Started`].
@@ -132,9 +132,9 @@ pub enum Event {
     Member(membership::Event),
     /// An event about a peer or a seed.
     Peer(mesh::Event),
-    /// Applications may now learn of the connection to this peer. Normally, this event comes once the connected peer is
-    /// in the list of members. If the peer is still not in the list after 2 s, the event comes anyway. This event
-    /// always comes after `Connected` and before `Disconnected`.
+    /// It is time to tell applications about the connection to this peer. `Met` comes when the peer is in the list of
+    /// members, where applications may look it up, or after 2 s at the latest. It always comes after `Connected` and
+    /// before `Disconnected`.
     Met {
         /// The peer.
         node: NodeId,
@@ -168,10 +168,9 @@ enum Start {
 
 /// Combines [`Swim`] and [`Mesh`] for one node; see the description of this module.
 ///
-/// Give an input that concerns only one of the two directly to [`swim`](Self::swim) or
-/// [`mesh`](Self::mesh). After each input, call `pass_on`, `poll_action` and `poll_event` until
-/// there are no more actions and events. Then send the datagrams of `swim`. Call `handle_timeout`
-/// at the time that `poll_timeout` returns.
+/// If an input concerns only one of the two, pass the input to [`swim`](Self::swim) or [`mesh`](Self::mesh). After each
+/// input, call `pass_on`, `poll_action` and `poll_event` until there are no more actions and events. Then send the
+/// datagrams of `swim`. Call `handle_timeout` at the time that `poll_timeout` returns.
 #[derive(Debug)]
 pub struct Cluster {
     /// Decides which members are alive.

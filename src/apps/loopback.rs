@@ -434,8 +434,9 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));
         }
-        // If `tell` is still there, the requester has given up before the reply and before the deadline. This code
-        // drops `tell` without calling it, so the statistics count the request as abandoned.
+        // `tell` is the callback that delivers the outcome. If nobody has called it yet, the requester has given up
+        // before the reply and before the deadline. Dropping the uncalled callback makes the statistics count the
+        // request as abandoned.
         let tell = self.call.tell.lock().take();
         drop(tell);
     }

@@ -39,8 +39,8 @@ const MANY_PINGS: u64 = 3;
 const STRAINED: Duration = Duration::from_millis(100);
 
 /// The page warns about this node if its health score is at least this number. The score shows how slow or unreliable
-/// this node itself seems to be, from 0 (healthy) to 7. The page ignores the scores 1 and 2, because the death of a
-/// peer can cause them for a short time. The Prometheus alert `NodosumNodeUnwell` uses the same limit.
+/// this node itself seems to be, from 0 (healthy) to 7. Failed probes raise the score, so a dead peer can briefly cause
+/// a score of 1 or 2 on a healthy node. The Prometheus alert `NodosumNodeUnwell` uses the same limit.
 const UNWELL: u32 = 3;
 
 /// How long the page shows a sentence about a dead member. After this time, only the tables show the member.

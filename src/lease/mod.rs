@@ -1,9 +1,10 @@
 //! Leases: each lease has at most one holder in the cluster, whatever the network and the processes do.
 //!
 //! A few nodes are *voters*. A node holds a lease while a majority of them votes for it. Each vote expires after a
-//! fixed duration, the *lease time*. So no node writes to a disk, and the clocks of the hosts need not be synchronised.
-//! This is the idea of PaxosLease (Trencseni, Gazso and Reinhardt, arXiv 1209.4187). PaxosLease needs two round trips,
-//! *prepare* and *propose*. Here, one vote serves as the answer to both, so one round trip is enough.
+//! fixed duration, the *lease time*. No node writes to a disk: a voter that restarts waits until its forgotten votes
+//! have expired. The clocks of the hosts need not be synchronised. This is the idea of PaxosLease (Trencseni, Gazso and
+//! Reinhardt, arXiv 1209.4187). PaxosLease needs two round trips, *prepare* and *propose*. Here, one vote serves as the
+//! answer to both, so one round trip is enough.
 //!
 //! **Question.** A node has a *claim* for each lease that it wants or holds. It sends its claims to all voters in a
 //! *question*, five times in each lease time. The node that sends a question is the *asker* (module `asker`). A
@@ -33,10 +34,10 @@
 //!   such a vote again.
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
-//! majority. The rule that the lowest fence comes next does not help here, because it applies only when a vote ends. So
-//! the askers break the tie: a node gives up its waiting claim when it learns that a voter has voted for a higher
-//! fence. Of the claims that split the votes, only the one with the highest fence stays. It no longer has these rivals,
-//! so the freed votes go to it. The nodes that gave up make new claims, which wait until the winning claim ends.
+//! majority. The askers then break the tie: a node gives up its waiting claim when it learns that a voter has voted for
+//! a higher fence. Of the claims that split the votes, only the one with the highest fence remains, so the freed votes
+//! go to that claim. The nodes that gave up make new claims with still higher fences. These claims wait until the
+//! winning claim ends.
 //!
 //! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
 //! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least

@@ -10,7 +10,7 @@
 //!
 //! - This node has received the same number before.
 //! - The number is too old for the window.
-//! - The event and the origin's record in the member table come from different processes of the origin.
+//! - The event has a different boot id than the origin's record in the member table.
 //! - The origin is dead, has left or is unknown.
 //!
 //! The caller first calls [`Swim::is_new_event`], and then verifies the signatures of new events. So repeated events
@@ -23,7 +23,8 @@
 //!    node believes it. This node then refuses the events of the new process.
 //! 3. The new process signs a record with an even higher version number. This node accepts its events again.
 //!
-//! Without the window of the new process, this node could now deliver the events from step 1 a second time.
+//! With only one window for each origin, the old process's window could replace the new process's window in step 2.
+//! After step 3, this node could then deliver the events from step 1 a second time.
 //!
 //! **Forgotten processes.** This node cannot keep the windows of all processes forever. From all removed windows
 //! together, it keeps only one number: the highest Lamport time of their delivered events. If a process without a
@@ -161,8 +162,8 @@ struct Window {
 }
 
 impl Window {
-    /// Creates a window that refuses all events up to the number `highest`. The window also refuses all events up to
-    /// the Lamport time `floor`.
+    /// Creates a window for the process `boot`, which numbers its events from 1. The window refuses the events 1 to
+    /// `highest`, and all events whose Lamport time is at most `floor`.
     fn new(boot: BootId, highest: u64, floor: u64) -> Self {
         Self {
             boot,
@@ -332,12 +333,12 @@ pub(super) struct UserEvents {
     /// The number of this node's last own event.
     number: u64,
     /// The Lamport time in the first [`EventClock`] that this node has received. Events up to this time may be from
-    /// before this node joined, so this node refuses them. The rule applies only to processes without an entry in
-    /// `windows`, because an entry has its own record of which events to refuse.
+    /// before this node joined, so this node refuses them. This rule applies only if the process that created the event
+    /// has no duplicate filter in `windows`. Otherwise, the filter decides.
     floor: Option<u64>,
-    /// The highest Lamport time of the delivered events whose duplicate filter this node has removed from `windows`.
-    /// Never higher than `lamport`. Events up to this time may be duplicates, so this node refuses them if the process
-    /// that created them has no filter in `windows`.
+    /// The highest Lamport time of any delivered event whose duplicate filter this node has removed from `windows`. If
+    /// an event's creator has no filter, this node refuses the event unless its time is higher: it may be a duplicate.
+    /// `forgotten` is never higher than `lamport`.
     forgotten: u64,
     /// The duplicate filters (*windows*) for each node that creates events. A window records which events have arrived
     /// from one process of that node. Each list has at most [`MAX_PROCESSES`] windows, the oldest first.
@@ -538,8 +539,8 @@ impl Swim {
         let Some(member) = self.members.get(from).filter(|_| *from != self.id) else {
             return;
         };
-        // Adds an anti-replay window only if the clock comes from the member's current process. This node keeps only
-        // `MAX_PROCESSES` windows for each member, so the window of an old process could push out the current one.
+        // Refuses the peer's events up to `clock.number` from now on, because they are from before this node joined.
+        // Skips this step if the clock comes from a process that the peer ran before a restart.
         let boot = member.record.record.boot;
         let events = &mut self.user_events;
         if boot.0[..] == clock.boot {

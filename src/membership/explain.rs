@@ -57,8 +57,8 @@ pub struct Explanation {
     /// The time when this node will declare the suspect dead if the suspect stays silent. Accusations by other members
     /// make this time earlier.
     ///
-    /// `None` if the member is not a suspect. Also `None` unless this node's own latest probe of the suspect failed.
-    /// For example, only other members may have probed the suspect so far.
+    /// `Some` only if the member is a suspect and this node's own latest probe of it has failed. Failed probes by other
+    /// members are not enough.
     pub dead_at: Option<Instant>,
     /// The history of the current suspicion. If the member is not suspect now, the history of its last suspicion.
     pub case: Option<Case>,
@@ -90,9 +90,9 @@ pub struct Case {
     pub shortest: Duration,
     /// The duration of the suspicion if no other member accuses the suspect.
     pub longest: Duration,
-    /// How many further accusers are necessary to shorten the suspicion to `shortest`. The number is 0 if this node
-    /// does not wait for further accusers. A very small cluster has too few members for that. In a large cluster, this
-    /// node does not wait either.
+    /// How many further accusers are necessary to shorten the suspicion to `shortest`. With 0, this node waits for no
+    /// further accusers. A very small cluster uses 0 because it has too few members. A large cluster uses 0 because few
+    /// members are connected to the suspect.
     pub wanted: usize,
     /// The first accusations, at most [`MAX_CASE_ACCUSATIONS`]. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
@@ -201,8 +201,8 @@ impl Case {
 pub(super) struct Cases(BTreeMap<NodeId, (Case, Option<Case>)>);
 
 impl Cases {
-    /// Stores the case of a new suspicion. If the previous case of the member ended in death, that case becomes
-    /// `last_death`.
+    /// Stores the case of a new suspicion. Of the member's earlier cases, keeps only the latest one that ended in
+    /// death.
     pub(super) fn open(&mut self, node: NodeId, case: Case) {
         let last_death = self.0.remove(&node).and_then(|(before, last_death)| {
             let ending = before.verdict.as_ref().map(|verdict| &verdict.ending);

@@ -24,8 +24,8 @@ use super::{Accusation, Doubt, Evidence, ForcedLeave, MemberView, suspicion::Sus
 const MAX_REFUTATIONS: u32 = 4;
 
 /// After this many recent false alarms by a member, this node checks the member's accusations with a probe before it
-/// believes them. A false alarm is an accusation of a node that was alive. One false alarm is normal, because the
-/// accused may have been paused for a moment.
+/// believes them. A member raises a false alarm when it accuses a node that is alive. One false alarm is normal,
+/// because the accused node may have been paused for a moment.
 const MAX_FALSE_ALARMS: u32 = 2;
 
 /// This node's belief about a member.
@@ -76,13 +76,12 @@ pub(super) struct Rare {
 /// restart of all other nodes, every entry of the member table has one.
 #[derive(Debug, Default)]
 pub(super) struct Past {
-    /// The boot id of the member's previous process. If a record with this boot id arrives and is newer than the stored
-    /// record, the previous and the current process are probably both running under the same name.
+    /// The boot id of the member's previous process. If that process sends a record that is newer than the current
+    /// process's record, both processes are probably running under the same name.
     pub(super) superseded: Option<BootId>,
     pub(super) is_conflict_told: bool,
-    /// An earlier process of the member, with which this node had a handshake. [`Member::is_proven`] says whether there
-    /// was a handshake with the process in the stored record. This field restores that flag if a record of the earlier
-    /// process becomes the stored record again.
+    /// The boot id of an earlier process of the member. This node had a handshake with that process. If this node
+    /// stores a record with this boot id again, [`Member::is_proven`] becomes true without a new handshake.
     proven_before: Option<BootId>,
 }
 
@@ -255,18 +254,17 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // `before` is the process in the stored record. Marks that process as replaced, except in two cases where it
-        // may still be the member's current process:
+        // Marks the stored process, `before`, as replaced. There are two exceptions, because `before` may still run:
         //
-        // - The incoming record says that the member has left, so the record's own process is ending or has ended.
-        // - The incoming record came through another node, and this node had a handshake with `before`.
+        // - The incoming record says "left".
+        // - The incoming record came through a third node, while this node has had a handshake with `before`.
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);
         }
     }
 
-    /// Replaces the record. After that, `is_proven` is true only if this node had a handshake with the process in the
-    /// new record.
+    /// Replaces the record. Afterwards, `is_proven` is true only if this node had a handshake with the process that
+    /// signed the new record.
     pub(super) fn replace_record(&mut self, record: Arc<VerifiedRecord>) {
         let (old, new) = (self.record.record.boot, record.record.boot);
         if old != new {

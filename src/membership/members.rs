@@ -30,8 +30,8 @@ use super::{
 /// tries random sampling.
 const MAX_SMALL_TABLE: usize = 64;
 
-/// `next_to_probe` and `choose` test at most this many members against the caller's filter. If none of them passes,
-/// this node tries again later. That is rare, even if only a few percent of all members pass.
+/// `next_to_probe` and `choose` search for members that fit the caller's filter, and give up after testing this many.
+/// This node then tries again later. Even if only a few percent of all members fit, a search almost always finds one.
 const MAX_LOOKS: usize = 1_024;
 
 /// All members, including this node.

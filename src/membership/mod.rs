@@ -378,11 +378,14 @@ impl Swim {
         }
     }
 
-    /// Returns whether this node can use the forced leave `forced`, which came by gossip. A forced leave is a signed
-    /// statement that removes a dead member from the cluster. Call this function before you verify the signature,
-    /// because the verification is slow. The result is `false` if the member to remove is unknown, is alive, or has
-    /// another incarnation than the statement names. `counters` counts these three cases. The result is also `false` if
-    /// the member has left or already has a forced leave. A statement about this node always gives `true`.
+    /// Returns whether a forced leave that came by gossip is worth verifying. A forced leave is a signed statement that
+    /// removes a dead member from the cluster. Call this function first, because verifying the signature is slow.
+    ///
+    /// A statement about this node always gives `true`. For any other member, the result is `false` in these cases:
+    ///
+    /// - The member is unknown, is alive, or has left.
+    /// - The member has a different incarnation than the statement names.
+    /// - The member already has a forced leave.
     pub fn wants_forced_leave(&mut self, forced: &ForcedLeave) -> bool {
         if forced.node == self.id {
             return true;
@@ -545,9 +548,9 @@ impl Swim {
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // This node draws lots, so that only about `DOUBT_ASKERS` of the member's peers probe it immediately. The
-        // member may just be slow: if all its peers probed it, some probe would likely fail and begin a suspicion.
-        // `others` estimates how many peers the member has.
+        // When a member seems dead, each of its peers decides at random whether to probe it immediately, so that only
+        // about `DOUBT_ASKERS` of them do. The member may just be slow: if all its peers probed it, some probe would
+        // likely fail and begin a suspicion. `others` estimates how many peers the member has.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {

@@ -364,7 +364,8 @@ impl Swim {
     /// Returns how long this node waits for an answer that normally takes at most `time`. This node waits longer if it
     /// is unhealthy, or if its host is short of processor time.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
-        let score = self.health_score * u32::from(self.config.rules.lha_probe);
+        let is_aware = self.config.rules.lha_probe;
+        let score = if is_aware { self.health_score } else { 0 };
         time * (score + 1) + self.slack() * 2
     }
 
@@ -408,9 +409,9 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        // At `timeout`, this node stops waiting for the datagram ping alone, and also pings over the QUIC connection. A
-        // busy node delays that step, but only by as much as the whole probe is longer than usual (`spare`). So the
-        // ping over QUIC does not lose any of its time.
+        // If the ping is still unanswered at `timeout`, this node also pings over the QUIC connection. On a busy node,
+        // `slack` makes `timeout` later. The delay is at most `spare`: the time that this probe may last beyond the
+        // usual `probe_interval`.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -427,13 +428,14 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // Asks no helpers if the other members probe the target anyway. For example, they notice a closed port on their
-        // own connections to the target. A very small cluster has too few members to rely on that (`others_confirm` is
-        // false).
+        // Asks no helpers if the other members probe the target anyway. For example, if the target's port is closed
+        // (`is_refused`), other members notice that on their own connections and start their own probes. This node
+        // counts on those probes only if the cluster is not very small (`others_confirm`).
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();
-        let wanted = self.config.indirect_probes * usize::from(!others_probe);
+        let usual = self.config.indirect_probes;
+        let wanted = if others_probe { 0 } else { usual };
         let helpers = self.members.choose(wanted, &mut self.rng, |member| {
             *member.node() != target && member.is_alive()
         });
@@ -448,9 +450,11 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns the suspicion against `node`, but only if the first accuser is another member and the cluster is large.
-    /// All members might then be probing `node`, so this node does not ask others to help with its probe. If every
-    /// member asked for help, one suspect would cost thousands of datagrams.
+    /// Returns the suspicion against `node` if all members might be probing `node`. That is the case if the cluster is
+    /// large and the first accuser is another member.
+    ///
+    /// `ask_others` then asks no helpers to ping `node`. If every member asked helpers, one suspect would cost
+    /// thousands of datagrams.
     fn probed_by_all(&self, node: &NodeId) -> Option<&Suspicion> {
         let suspicion = self.members.get(node)?.suspicion();
         suspicion.filter(|suspicion| self.is_large() && suspicion.accuser != self.id)

@@ -62,13 +62,12 @@ pub(super) const MAX_INCARNATION: u64 = 1 << 62;
 /// lying member needs thousands of records to reach [`MAX_INCARNATION`].
 pub(super) const MAX_RECORD_STEP: u64 = 1 << 48;
 
-/// Each accusation against this node names an incarnation (version number) of this node's record. If that incarnation
-/// is higher than the current one by more than this limit, this node ignores the accusation. An honest accuser never
-/// names a much higher incarnation.
+/// How far the incarnation (version number) in an accusation against this node may be ahead of this node's own
+/// incarnation. This node ignores an accusation that is further ahead, because no honest member sends one.
 ///
-/// To refute an accusation, this node signs a record with an incarnation above the named one. An attacker could use
-/// false accusations to drive the incarnation up. But each datagram raises it by at most this limit, so the attacker
-/// would need 2^42 datagrams to use up all incarnations.
+/// To refute an accusation, this node signs a record with a higher incarnation than the accusation has. An attacker
+/// could use false accusations to drive the incarnation up. But each datagram raises it by at most this limit, so the
+/// attacker would need 2^42 datagrams to use up all incarnations.
 const MAX_STATEMENT_STEP: u64 = 1 << 20;
 
 /// The maximum number of members that this node tells directly when it leaves the cluster. Gossip tells the other
@@ -154,8 +153,8 @@ impl Swim {
         }
         // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
         //
-        // Unlike `on_accused`, this function has no check for a very high incarnation. This node may really have signed
-        // such a record before a restart.
+        // A very high incarnation is no reason to ignore `claim`: this node may really have signed `claim` before a
+        // restart.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -300,8 +299,8 @@ impl Swim {
         matches!(source, Source::Sync(_)) && self.is_large()
     }
 
-    /// Handles a record in which the member `claimant` has the gossip address `addr`. If another live member has the
-    /// same address, this node probes that other member soon.
+    /// Handles the news that the member `claimant` uses the gossip address `addr`. If another live member has the same
+    /// address, this node probes that other member soon.
     fn on_address_taken(&mut self, now: Instant, claimant: &NodeId, addr: SocketAddr) {
         let holder = self.members.at_addr(addr, claimant).cloned();
         if let Some(holder) = holder.filter(|holder| *holder != self.id)
@@ -477,10 +476,10 @@ impl Swim {
             return true;
         };
         // The record is from an old process of the member, which may still be running. This node accepts the record
-        // only if the newer process seems to be gone:
+        // only if the member's newer process seems to be gone. There are two signs of that:
         //
-        // - Either the old process itself has connected, which is possible only while the newer one is not connected.
-        // - Or the newer process is dead or has left.
+        // - The record came from a new connection. An old process cannot connect while the newer one is connected.
+        // - The member table lists the member as dead or left.
         if source == Source::Connection || !is_live {
             return true;
         }

@@ -246,8 +246,8 @@ impl Swim {
     /// with the record, if both fit into one datagram. Certificates are big, so they wait behind other news and are
     /// sent half as often.
     ///
-    /// There is one exception in a large cluster: this node skips the gossip if this function handled a record of any
-    /// member less than one probe interval ago. Other nodes then get the record and its certificate in a sync.
+    /// Gossip with certificates has a rate limit. If several such records arrive less than one probe interval apart,
+    /// this node gossips only the first. Other nodes get the remaining records and certificates in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -276,10 +276,11 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already forwarded another member's statement that `node` is dead. The
-    /// caller subtracts the result from the number of times to send this node's own statement.
+    /// Returns how many times this node has already forwarded another member's statement that `node` is dead. When this
+    /// node then declares `node` dead itself, it gossips a statement of its own. Both statements share one limit of
+    /// transmissions.
     ///
-    /// The result is capped, so that this node still sends its own statement at least [`MIN_TRANSMITS`] times.
+    /// The result is capped, so that at least [`MIN_TRANSMITS`] transmissions remain for the second statement.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);
@@ -465,8 +466,8 @@ impl Swim {
                 let next = now + self.config.probe_interval;
                 self.timers.set(Timer::Sync, next);
             } else if self.config.rules.own {
-                // No other member is left, so the pause between syncs becomes short again. The next member that joins
-                // starts the syncs again.
+                // No other member is left, so the syncs stop until a member joins. Resets the pause between syncs, so
+                // that they then start with a short pause.
                 self.sync_pause = self.config.probe_interval;
             }
             return;

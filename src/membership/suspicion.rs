@@ -19,9 +19,9 @@
 //!   suspect's host has reported a closed port (ICMP "port unreachable"), a probe by this node has failed, and enough
 //!   members have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe
 //!   replaces them.
-//! - In a large cluster, this node does not wait for confirmations, because few members are connected to the suspect.
-//!   There, the time `floor` also applies once another member has declared the suspect dead and a probe by this node
-//!   has failed.
+//! - In a large cluster, this node needs no confirmations at all, because few members are connected to the suspect. A
+//!   suspicion there lasts at most `min`. It lasts only `floor` in two cases: the port is closed and two probes by this
+//!   node have failed, or another member has declared the suspect dead and one probe by this node has failed.
 
 use std::{
     collections::BTreeSet,
@@ -30,8 +30,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// The number of probes that must fail before this node cuts short its wait for a suspect whose port is closed. The
-/// number applies only if this node expects no other member to confirm the suspicion, as in a very small cluster.
+/// After this many failed probes, a closed port shortens a suspicion to `Waits::floor`. The number applies only if this
+/// node expects no confirmations from other members, as in a very small cluster.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.
@@ -44,9 +44,9 @@ pub(super) struct Waits {
     /// The shortest duration, below even `min`. It applies only with strong evidence of a crash, such as a closed port.
     /// [`Suspicion::is_fast`] has the exact conditions.
     pub(super) floor: Duration,
-    /// The number of confirmations that shorten the suspicion to `min`. With 0, the suspicion lasts at most `min` from
-    /// the start. The value is 0 in a very small cluster, which has too few members to confirm. It is also 0 in a large
-    /// cluster, where few members are connected to the suspect.
+    /// The number of confirmations that shorten the suspicion to `min`. With 0, the suspicion lasts at most `min` even
+    /// without confirmations. The value is 0 if this node cannot expect confirmations: a very small cluster has too few
+    /// members, and in a large cluster only a few members hear of the suspicion.
     pub(super) wanted: usize,
     /// True if the cluster is so large that this node is connected to few members. This node then relies on other
     /// members to notice that the suspect's port is closed.

@@ -2016,22 +2016,33 @@ fn in_a_large_cluster_everybody_probes_a_suspect_only_when_somebody_calls_it_dea
     assert_eq!(asked, [0, 1]);
 }
 
+/// Returns a node in a cluster that counts as large. The node starts no regular probes.
+fn large_without_probes(mut config: Config) -> Bench {
+    config.max_connections = 3;
+    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
+    bench.core.timers.cancel(&Timer::Probe);
+    bench
+}
+
+/// Lets the member `b` accuse `node` by gossip.
+fn accuse(bench: &mut Bench, statement: fn(Accusation) -> Statement, node: &str) {
+    let accusation = Accusation {
+        node: id(node),
+        incarnation: 1,
+        accuser: id("b"),
+    };
+    bench.tell("b", Body::Gossip, vec![statement(accusation)]);
+}
+
 #[test]
 fn a_busy_node_of_a_large_cluster_slows_down_only_the_late_repeats_of_a_verdict() {
     let config = Config {
-        max_connections: 3,
         probe_interval: Duration::from_secs(100),
         ..Config::lan()
     };
-    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
+    let mut bench = large_without_probes(config);
     bench.core.forget_news();
-    bench.core.timers.cancel(&Timer::Probe);
-    let verdict = Statement::Dead(Accusation {
-        node: id("a"),
-        incarnation: 1,
-        accuser: id("b"),
-    });
-    bench.tell("b", Body::Gossip, vec![verdict]);
+    accuse(&mut bench, Statement::Dead, "a");
     let rounds = [(); 3].map(|()| {
         bench.core.strain.note(bench.now, Duration::from_millis(50));
         bench.tick_until(|body| *body == Body::Gossip);
@@ -2040,30 +2051,15 @@ fn a_busy_node_of_a_large_cluster_slows_down_only_the_late_repeats_of_a_verdict(
     let pauses = [rounds[1] - rounds[0], rounds[2] - rounds[1]];
     assert_eq!(pauses, [200, 400].map(Duration::from_millis));
 
-    let verdict = Statement::Dead(Accusation {
-        node: id("c"),
-        incarnation: 1,
-        accuser: id("b"),
-    });
-    bench.tell("b", Body::Gossip, vec![verdict]);
+    accuse(&mut bench, Statement::Dead, "c");
     bench.tick_until(|body| *body == Body::Gossip);
     assert!(bench.now <= rounds[2] + Duration::from_millis(200));
 }
 
 #[test]
 fn a_short_pause_delays_a_verdict_in_a_large_cluster_by_one_more_probe() {
-    let config = Config {
-        max_connections: 3,
-        ..Config::lan()
-    };
-    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
-    bench.core.timers.cancel(&Timer::Probe);
-    let verdict = Statement::Dead(Accusation {
-        node: id("a"),
-        incarnation: 1,
-        accuser: id("b"),
-    });
-    bench.tell("b", Body::Gossip, vec![verdict]);
+    let mut bench = large_without_probes(Config::lan());
+    accuse(&mut bench, Statement::Dead, "a");
     bench.tick_until(|body| matches!(body, Body::Ping { .. }));
     bench.now += Duration::from_millis(900);
     bench.core.handle_timeout(bench.now);
@@ -2077,18 +2073,8 @@ fn a_short_pause_delays_a_verdict_in_a_large_cluster_by_one_more_probe() {
 
 #[test]
 fn a_node_that_has_become_busy_still_pings_a_suspect_over_the_connection() {
-    let config = Config {
-        max_connections: 3,
-        ..Config::lan()
-    };
-    let mut bench = Bench::new(config, &["a", "b", "c", "d", "e"]);
-    bench.core.timers.cancel(&Timer::Probe);
-    let accusation = Statement::Suspect(Accusation {
-        node: id("a"),
-        incarnation: 1,
-        accuser: id("b"),
-    });
-    bench.tell("b", Body::Gossip, vec![accusation]);
+    let mut bench = large_without_probes(Config::lan());
+    accuse(&mut bench, Statement::Suspect, "a");
     while bench.core.counters().deaths == 0 {
         let late = Duration::from_millis(400);
         bench.core.strain.note(bench.now, late);

@@ -221,8 +221,8 @@ pub struct Counters {
     pub events_stale: u64,
     /// Events that this node ignored, because their sender is not a live member.
     pub events_strangers: u64,
-    /// Events that this node dropped because they were too large or the queue was full. This node gossips each event a
-    /// set number of times, and had not yet reached that number for these events.
+    /// Events that this node dropped before it had finished gossiping them, because they were too large or the queue
+    /// was full.
     pub events_dropped: u64,
     /// Pauses of this process. This node notices a pause when a timer fires much too late.
     pub late_timeouts: u64,

@@ -47,9 +47,9 @@
 //! - This node ignores a failed probe of a new member to which it has never been connected. A member counts as new for
 //!   the time `Config::tombstone` (see `on_probe_failed`).
 //! - Only a few members hear an accusation. They tell the suspect, but do not pass the accusation on.
-//! - Only the statement that the suspect is dead spreads to all members. A member sends this statement when it declares
-//!   the suspect dead. If the suspect's port is closed, the member already sends the statement after one failed probe,
-//!   before it has declared the suspect dead.
+//! - Only the statement "the suspect is dead" spreads to all members. A member sends this statement when it declares
+//!   the suspect dead. A member also uses the statement as an early warning, while it still only suspects: it does so
+//!   if the suspect's port is closed and one probe has failed.
 //! - A member that hears the statement does not believe it at once, but probes the suspect. The member declares the
 //!   suspect dead only if this probe fails and no refutation comes within one probe interval.
 //!
@@ -97,7 +97,8 @@
 //!
 //! - Some member receives the first report. `H` is the time until then. A member sends one ping on each connection in
 //!   every ping interval. This interval is 1 s with up to 10 members, and about 5 s with 50 or more. In a large
-//!   cluster, it is 3.2 s for a member with only 8 connections. `H` is usually 0.1 s, or 0.3 s in a large cluster.
+//!   cluster, it is 3.2 s for a member with only 8 connections. But the members ping at different moments, and the
+//!   first ping is enough. So `H` is usually only 0.1 s, or 0.3 s in a large cluster.
 //! - The member that has received the report accuses the crashed member. Every other member then sends a ping over its
 //!   own connection at once. So every member soon receives a report, even if its next regular ping is seconds away.
 //! - Each member immediately probes the crashed member, by datagram and over the connection. It does not ask other
@@ -208,9 +209,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a "dead" statement if it has shortened the suspicion. Forwards a confirmation only if
-                // `rules.own` is off. With that setting on (the default), receivers do not count a forwarded accusation
-                // as a confirmation.
+                // Forwards the accusation if it has shortened the suspicion by calling the member dead. With
+                // `rules.own` off (only in experiments), also forwards each accusation that counts as a confirmation.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -290,8 +290,8 @@ impl Swim {
             self.plan_verdict(now, node);
         }
         if is_shortened && self.is_large() {
-            // The first "dead" statement has just arrived. In a large cluster, this node probes the suspect only now.
-            // If every accusation caused a probe, a slow member would get thousands of pings.
+            // In a large cluster, this node probes the suspect when the first member calls it dead. A mere suspicion is
+            // not enough, because a slow member would then get thousands of pings.
             self.ask_soon(now, node);
         }
         is_shortened
@@ -387,9 +387,9 @@ impl Swim {
 
     /// Gossips that this node suspects `node`.
     ///
-    /// In a large cluster, members forward only "dead" statements. So if this node has strong evidence there (the port
-    /// of `node` is closed), it gossips that `node` is dead instead. A receiver does not believe that at once: it first
-    /// probes `node` and waits for a refutation.
+    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead instead. The reason is
+    /// that members of a large cluster forward only "dead" statements. A receiver does not believe the statement at
+    /// once: it first probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {
@@ -448,11 +448,12 @@ impl Swim {
         let late = self.slack();
         let is_large = self.is_large();
         let has_confirmers = self.config.rules.lha_suspicion && !is_large;
+        let wanted = self.config.confirmations(n);
         Waits {
             min: self.config.suspicion_min(n) + late,
             max: self.config.suspicion_max(n) + late,
             floor: self.config.suspicion_floor(n) + late,
-            wanted: self.config.confirmations(n) * usize::from(has_confirmers),
+            wanted: if has_confirmers { wanted } else { 0 },
             is_large,
         }
     }

@@ -174,12 +174,8 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // A connection that began earlier may still lead to the peer's old process, and must not look like another
-            // restart. Connection ids rise over time. So `check` refuses a connection with an id up to `met` unless its
-            // boot id is `boot`. On a later connection, an unknown boot id means a restart.
-            //
-            // If this node dialled, the peer may have restarted at any time during the dial. So every connection begun
-            // so far may lead to the old process.
+            // The boot id is new, so the peer may have restarted. Notes the newest connection that may still lead to
+            // the peer's old process. After a dial, that is the last connection that this node has begun.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {

@@ -58,7 +58,7 @@ const DIAL_GRACE: Duration = Duration::from_secs(3);
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The time between two health pings on a connection grows by this much per living member. With 30 other members, a
-/// node pings each of them every 3 s. `Mesh::ping_interval` keeps the time between a minimum and a maximum.
+/// node pings each of them every 3 s. `Mesh::ping_interval` also applies a minimum and a maximum.
 const PING_SHARE: Duration = Duration::from_millis(100);
 
 /// The settings for the connections to other nodes. The defaults are for a cluster on one network.

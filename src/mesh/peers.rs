@@ -88,9 +88,9 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// Guards against connections to the process that the peer ran before a restart. Connection ids rise with time, and
-    /// a connection with an id up to `met` may be old enough to have reached that process. This node refuses such a
-    /// connection unless its handshake shows the boot id `boot`.
+    /// Guards against slow handshakes with the peer's old process after a restart. Connections up to this id may have
+    /// begun before the restart (ids rise with time). This node refuses them if their handshake shows a boot id other
+    /// than `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -101,15 +101,15 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// The arrival time of the last USE frame for a connection that the peer had dialled, and this node's highest
-    /// connection id at that time. `Mesh::handle_used` needs both to recognise an outdated USE frame.
+    /// When the peer last chose a connection that it had dialled itself, and this node's highest connection id at that
+    /// time. `Mesh::handle_used` needs both to recognise a USE frame that arrives late.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
     /// the next such sync.
     pub(super) ask_at: Option<Instant>,
-    /// The connected node that now uses this peer's address. This node sets the field when it dials
-    /// the peer and another node answers.
+    /// The new owner of the peer's address. Set when the wrong node answers a dial, and another peer with the same
+    /// address is connected or counts as reachable.
     pub(super) taken_by: Option<NodeId>,
     /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
@@ -262,9 +262,9 @@ impl Mesh {
         self.make_room();
     }
 
-    /// Returns true if `max_connections` allows a connection to every living member, and one more.
-    /// The extra connection is needed when a network partition ends. Without it, the nodes on both
-    /// sides could be at their limit and refuse each other.
+    /// Returns true if `max_connections` allows a connection to every living member, and one more. The extra connection
+    /// lets a network partition heal. Each side counts the other side as dead, so connections to living members alone
+    /// could fill the limit. The two sides would then refuse each other.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
     }

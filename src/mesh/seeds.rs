@@ -456,8 +456,8 @@ impl Mesh {
         (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
-            // The seed answered earlier in this attempt. A `join` call that began after that answer is still waiting,
-            // so this reports success to it.
+            // The attempt has succeeded, because one of the seed's addresses has answered. Reports the success to any
+            // `join` call that began too late to see that answer.
             return self.end_rounds(1, |round| round.waiting.contains(name));
         }
         seed.failures = seed.failures.saturating_add(1);

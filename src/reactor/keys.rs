@@ -27,9 +27,10 @@ use crate::{
 /// this key while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// A new key from a peer normally cancels the key rotation that this node schedules when it denies a certificate. A key
-/// that arrives within this time after the denial does not. That key may have been made before the denial, so the
-/// denied node may know it.
+/// How long after the denial of a certificate this node distrusts new gossip keys from peers. A peer may have made such
+/// a key before the denial, so the denied node may know it.
+///
+/// The denial schedules a key rotation. Only a new key that arrives after this period cancels the rotation.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// This node lets peers change its set of gossip keys at most eight times per second.

@@ -293,8 +293,8 @@ impl Roster {
             self.gone.remove(&longest);
         }
         if let Some(expires) = now.checked_add(self.retention.saturating_sub(before)) {
-            // Keeps the earliest expiry of all gone members. If that member comes back, the timer still fires, but
-            // finds nothing to remove.
+            // Sets the timer for the gone member that expires first. If that member comes back, the timer still fires,
+            // but finds nothing to remove.
             self.expire_at = Some(self.expire_at.map_or(expires, |at| at.min(expires)));
         }
         self.changed = true;

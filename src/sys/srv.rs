@@ -119,8 +119,8 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let rest = line.trim().strip_prefix("nameserver")?;
         let ip = rest.split_whitespace().next()?;
-        // `parse` only checks that `ip` is not a host name, which would cause a DNS look-up. `to_socket_addrs` then
-        // builds the address, because it also accepts an interface name, as in `fe80::1%eth0`.
+        // `to_socket_addrs` builds the address, because it accepts an interface name, as in `fe80::1%eth0`. But it
+        // would look up a host name in DNS. So `parse` first checks that `ip` is an IP address.
         ip.split('%').next()?.parse::<IpAddr>().ok()?;
         (ip, 53).to_socket_addrs().ok()?.next()
     };

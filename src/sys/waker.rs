@@ -123,9 +123,9 @@ impl PollSet {
         Ok(())
     }
 
-    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the key of the descriptor. If
-    /// a socket and a waker with the same key are both ready, calls `ready` for each of them. Does not clear the
-    /// wakers.
+    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the descriptor's key: the
+    /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
+    /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
     pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
         rest();
         let mut events = [epoll::Event {

@@ -151,12 +151,12 @@ impl Certificates {
         held.filter_map(|key| self.get(key))
     }
 
-    /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps
-    /// this node's own certificate.
+    /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps this node's
+    /// own certificate.
     ///
-    /// Returns the new deny-list, which can be longer than the argument. One certificate can have two fingerprints,
-    /// because a signature has two valid forms (see `leaf::is_denied`). If the argument lists one fingerprint and the
-    /// table held the certificate under the other, the new list has both.
+    /// Returns the new deny-list, which can be longer than the argument. A certificate's signature can have two valid
+    /// forms, and each form gives the certificate a different fingerprint (see `leaf::is_denied`). So for each denied
+    /// certificate in the table, this function also lists the fingerprint of the stored form.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));

@@ -120,9 +120,9 @@ impl Drop for GroupKey {
 pub struct Merged {
     /// True if the keyring has changed. The node must then send its keyring to the other nodes.
     pub changed: bool,
-    /// True if this node refused a key of the peer, because the key's generation (its rotation number) was too far
-    /// ahead. After each such merge, this node accepts one more generation, so that it can catch up on missed
-    /// rotations.
+    /// True if this node refused a key of the peer, because the key's generation (its rotation number) was above this
+    /// node's limit. If the keyring already had keys, the merge also raises the limit by one. So a node that has missed
+    /// rotations catches up over several merges.
     pub ahead: bool,
 }
 
@@ -161,9 +161,8 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// The highest key generation that this node has seen, except that one merge raises the value by at most one. A
-    /// merge refuses keys whose generation is above `seen_generation + 1`. For an empty keyring, neither rule applies:
-    /// it accepts generations up to [`MAX_FIRST_GENERATION`].
+    /// The highest key generation that this node knows of. A merge refuses keys more than one generation above this
+    /// number, and raises the number by at most one. Only an empty keyring may jump, up to [`MAX_FIRST_GENERATION`].
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -257,8 +256,8 @@ impl Keyring {
         })
     }
 
-    /// Returns true if `ring` might change when `self`, the keyring of a peer, is merged into it. Even a refused key
-    /// can change `ring`: a keyring refuses keys whose generation is above a limit, but then raises that limit by one.
+    /// Returns true if `ring` might change when `self`, the keyring of a peer, is merged into it. A change of
+    /// `ring.seen_generation` counts too.
     ///
     /// If the result is true, the caller must rate-limit the merge. Without a rate limit, a member could keep all nodes
     /// busy with new keyrings. The member could also raise the generation to its maximum, which would prevent all later
@@ -288,9 +287,9 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Raises `seen_generation` to the offered generation, but at most to `limit`. If `self` was empty before the
-        // merge, uses the newest accepted key instead. In that case `limit` is very high, and one refused key would
-        // raise `seen_generation` all the way to `limit`.
+        // Raises `seen_generation` to the offered generation, but at most to `limit`. For a keyring that was empty,
+        // only the generations of accepted keys count. An empty keyring has a very high `limit`, and a refused key must
+        // not raise `seen_generation` that far.
         let seen = if was_empty {
             self.highest_generation()
         } else {

@@ -231,11 +231,11 @@ impl Decoder {
         Ok(None)
     }
 
-    /// Reads one message, request or reply, and removes its bytes from `input`. Returns `None` if
-    /// some of them are still missing.
+    /// Reads one *unit*: a message, a request or a reply. Removes the bytes that it reads from `input`. Returns `None`
+    /// if the unit is not complete yet.
     ///
-    /// If the data has only one frame and `input` contains its whole body, the result borrows from
-    /// `input`. Otherwise, this function copies the data.
+    /// If the unit has only one frame and `input` contains the frame's whole body, the result borrows from `input`.
+    /// Otherwise, the result is a copy.
     ///
     /// # Errors
     ///

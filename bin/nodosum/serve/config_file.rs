@@ -236,8 +236,8 @@ pub(crate) fn template() -> String {
         let value = toml_value(&[value], is_many(arg));
         let _ = write!(out, "\n# {help} ({variable})\n#{key} = {value}\n");
     }
-    // Writes the tags in one line, and not below a header `[tags]`. Below such a header, every key that the user adds
-    // later would become a tag.
+    // Appends an example of tags, which `help.txt` writes as an inline table: `tags = { zone = "a" }`. With a header
+    // `[tags]` instead, every key that the user adds at the end of the file would become a tag.
     out + "\n" + help("tags in a configuration file") + "\n"
 }
 

@@ -116,8 +116,8 @@ pub(crate) fn format() -> LogFormat {
     known.or_else(early).unwrap_or_default()
 }
 
-/// Parses a log filter. If the filter sets no level for a target, that target still logs warnings and errors.
-/// Otherwise, a `RUST_LOG` that names only another program's targets would silence the node.
+/// Parses a log filter. If the filter sets no level for a target, that target still logs warnings and errors. So a
+/// `RUST_LOG` that names only another program's targets does not silence the node.
 fn parse(filter: &str) -> Logger {
     let (directives, rest) = filter.split_at(filter.find('/').unwrap_or(filter.len()));
     let directives = directives.split(',').map(|directive| {
