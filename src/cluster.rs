@@ -341,8 +341,8 @@ impl Cluster {
             // old connection and may be from before the peer restarted.
             self.swim.handle_heard(now, &peer, record);
         }
-        // If the record says that the peer is leaving, this node sends an acknowledgement. It sends
-        // none if a newer record says that the same process is still a member.
+        // Acknowledges a record in which the peer says that it is leaving, if this node believes the record. It does if
+        // the peer is unknown, is stored as `Left`, or is stored with a different boot id.
         let is_believed = self.swim.member(&peer).is_none_or(|member| {
             member.status == MemberStatus::Left || member.record.record.boot != boot
         });
@@ -395,8 +395,8 @@ impl Cluster {
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
         // The entries may contain the peer's own record. If this node has no record of the peer or only an older one,
-        // it handles that record as first-hand news. So even a peer that this node has forgotten becomes a member
-        // again.
+        // it passes the record to `handle_record`. Unlike `handle_sync`, that function adds a forgotten peer again even
+        // if the record is not new.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -471,8 +471,8 @@ impl Cluster {
         self.asked.remove(&connection);
     }
 
-    /// Returns when and on which connection this node starts its next sync. The next sync waits a while for the answer
-    /// to the previous one. Otherwise, two peers would send the same records.
+    /// Returns when and on which connection this node starts its next sync. After asking one peer, this node waits a
+    /// while for the answer before it asks another peer. Otherwise, both would send it the same missing records.
     fn next_sync(&self) -> Option<(Instant, ConnectionId)> {
         let patience = self.swim.strain().longer(ANSWER_PATIENCE);
         let last = self.asked.values().max().map(|at| *at + patience);

@@ -64,8 +64,8 @@ impl Delivery {
 /// connects to most members only when you send something to them; see
 /// [`max_connections`](crate::Builder::max_connections).
 ///
-/// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) do not wait for a member to reconnect, because one
-/// member must not hold up the others.
+/// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) wait for a connection only if the node dials the
+/// member on demand. For any other member without a connection, they report a failure at once.
 ///
 /// In an inline handler or a callback of [`request_then`](Self::request_then), a call that would have to wait fails at
 /// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
@@ -519,10 +519,10 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Sends a request from the calling thread. [`request_then`](Self::request_then) differs in one case: it uses a
-    /// background thread if it must first dial a far member.
+    /// Sends a request from the calling thread, even if the node must first dial a far member.
     ///
-    /// If sending to a peer fails, the callback stays in `then`, so the caller can try again.
+    /// Takes the callback out of the `Option` in `then`. If sending to a peer fails, the `Option` still holds the
+    /// callback, so the caller can try again.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,

@@ -47,8 +47,8 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Starts the message handler and the timer thread. They cast this node's votes and request its leases until the
-    /// node stops.
+    /// Starts the message handler and the timer thread. Until the node stops, they cast this node's votes and ask the
+    /// voters for the leases that this node wants.
     pub(crate) fn start(home: &Arc<Home>, core: Core) -> Result<Arc<Self>, RegisterError> {
         let leases = Arc::new(Self {
             app: home.register_internal(APP),

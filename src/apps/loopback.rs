@@ -47,13 +47,13 @@ type Outcome = Result<Vec<u8>, RequestError>;
 /// Work for the thread that runs inline handlers.
 enum Job {
     Message(Arc<InlineMessages>, Message),
-    /// A request for an inline handler. The handler has only a weak reference to the inbox. So the job keeps the inbox
-    /// alive, in case the application ends before the handler runs.
+    /// A request for an inline handler. The job keeps the inbox alive, because the last `App` may be dropped before the
+    /// handler runs. The handler itself has only a weak reference to the inbox.
     Request(Arc<InlineRequests>, Arc<Inbox>, PendingRequest),
     /// Tells the thread to fail the request with a time-out if there is no reply by this deadline.
     Watch(Instant, Weak<Call>),
-    /// Calls an application's callback with the outcome of its request. The thread that replies must not run the
-    /// callback itself, because that thread may hold a lock that the callback needs.
+    /// Calls an application's callback with the outcome of its request. This is a separate job because the code that
+    /// replies may hold a lock that the callback needs.
     Outcome(Then, Outcome, Started),
 }
 

@@ -15,8 +15,7 @@
 //! voter votes for the waiting claim with the lowest fence, and tells the node that made that claim (module `voter`).
 //!
 //! **Why two nodes never hold one lease.** Two majorities have a voter in common, and this voter votes
-//! for one claim at a time. So it is enough that each vote ends for the asker before it ends for the
-//! voter:
+//! for one claim at a time. So it is enough that the asker stops relying on a vote before the voter ends that vote:
 //!
 //! - The asker measures the time of a vote from the moment before it sends the question. The voter measures it from the
 //!   arrival of the question.
@@ -34,10 +33,10 @@
 //!   such a vote again.
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
-//! majority. The askers then break the tie: a node gives up its waiting claim when it learns that a voter has voted for
-//! a higher fence. Of the claims that split the votes, only the one with the highest fence remains, so the freed votes
-//! go to that claim. The nodes that gave up make new claims with still higher fences. These claims wait until the
-//! winning claim ends.
+//! majority. The lowest fence cannot win this tie, because a voter does not go back to a lower fence once it has voted.
+//! So a node gives up its waiting claim when it learns that a voter has voted for a higher fence. Of the claims that
+//! split the votes, only the one with the highest fence remains, so the freed votes go to that claim. The nodes that
+//! gave up make new claims with still higher fences. These claims wait until the winning claim ends.
 //!
 //! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
 //! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least

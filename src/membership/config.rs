@@ -267,8 +267,7 @@ impl Config {
     }
 
     /// Returns the time between two syncs that this node starts, in a cluster of `n` members. Above 32 members, the
-    /// time grows with the logarithm of `n`. With a fixed time, the cluster's traffic would grow with the square
-    /// of `n`, because every member starts syncs, and each sync has a few bytes for each member.
+    /// time grows with the logarithm of `n`, because each sync has a few bytes for each member and so gets larger.
     pub fn sync_every(&self, n: usize) -> Duration {
         let doublings = (n as f64 / 32.0).log2().ceil().max(0.0);
         self.sync_interval * (doublings as u32 + 1)

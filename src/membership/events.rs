@@ -34,12 +34,11 @@
 //! Sometimes, this rule also refuses new events. If an origin has missed events of other members, its Lamport times can
 //! be too low. This node then refuses the origin's new events, until the origin hears of the missed events.
 //!
-//! **New members.** This node delivers no events from before it joined, even if another member sends them again. For
-//! this purpose, each peer sends its [`EventClock`] to this node: at the start of a connection and with each sync. The
-//! event clock contains the number of the last event that the peer created before this node joined. This node refuses
-//! the peer's events up to that number. Here, *joined* means that the peer added this node to its member table. The
-//! connection to the peer may start later. This node still accepts the events that the peer sent between the join and
-//! the start of the connection.
+//! **New members.** This node delivers no events from before it joined, even if another member sends them again. When a
+//! peer adds this node to its member table, the peer notes the number of its own last event. The peer sends that number
+//! and its Lamport time in a message called [`EventClock`]: at the start of a connection and with each sync. This node
+//! refuses the peer's events up to that number. It accepts later events, even if the peer created them before the
+//! connection started.
 //!
 //! Some origins have not sent their [`EventClock`] to this node yet. For these origins, this node uses the Lamport time
 //! in the first [`EventClock`] that it has received from any peer. This node refuses their events up to that time.
@@ -333,18 +332,18 @@ pub(super) struct UserEvents {
     /// The number of this node's last own event.
     number: u64,
     /// The Lamport time in the first [`EventClock`] that this node has received. Events up to this time may be from
-    /// before this node joined, so this node refuses them. This rule applies only if the process that created the event
-    /// has no duplicate filter in `windows`. Otherwise, the filter decides.
+    /// before this node joined. So this node refuses them, unless `windows` has an entry for the process that created
+    /// them.
     floor: Option<u64>,
-    /// The highest Lamport time of any delivered event whose duplicate filter this node has removed from `windows`. If
-    /// an event's creator has no filter, this node refuses the event unless its time is higher: it may be a duplicate.
-    /// `forgotten` is never higher than `lamport`.
+    /// The highest Lamport time that this node delivered from the processes that it has removed from `windows`. Events
+    /// up to this time may be duplicates. So this node refuses them, unless `windows` has an entry for the process that
+    /// created them. `forgotten` is never higher than `lamport`.
     forgotten: u64,
     /// The duplicate filters (*windows*) for each node that creates events. A window records which events have arrived
     /// from one process of that node. Each list has at most [`MAX_PROCESSES`] windows, the oldest first.
     windows: BTreeMap<NodeId, Vec<Window>>,
-    /// For each member, the sequence number of the last event that this node created before the member joined. If there
-    /// was no such event, the member has no entry.
+    /// For each member, the value that `number` had when the member joined. The member must deliver only those of this
+    /// node's events that have a higher number. A missing entry means 0.
     came_after: BTreeMap<NodeId, u64>,
     pub(super) queue: EventQueue,
     /// The latest events and the times when they arrived. The oldest event comes first.
@@ -540,7 +539,7 @@ impl Swim {
             return;
         };
         // Refuses the peer's events up to `clock.number` from now on, because they are from before this node joined.
-        // Skips this step if the clock comes from a process that the peer ran before a restart.
+        // Skips this step if the process already has a window, or if its boot id differs from the stored record's.
         let boot = member.record.record.boot;
         let events = &mut self.user_events;
         if boot.0[..] == clock.boot {

@@ -226,8 +226,7 @@ impl Member {
         self.rare.get_or_insert_default()
     }
 
-    /// Returns the data about earlier processes of this member, but only if `boot` is the boot id of the process that
-    /// the current one has replaced.
+    /// Returns `past` if this member's process with the boot id `boot` is marked as replaced.
     pub(super) fn past_of(&mut self, boot: BootId) -> Option<&mut Past> {
         let past = self.past.as_deref_mut();
         past.filter(|past| past.superseded == Some(boot))
@@ -247,16 +246,16 @@ impl Member {
         self.rare.as_mut()?.contested_by.take()
     }
 
-    /// Notes that a record from another process of this member is about to replace the stored record. `is_certain` is
-    /// true if that process itself sent the record over its connection. `has_left` is true if the record says that the
-    /// member has left.
+    /// Notes that the member seems to have restarted: a record with a different boot id is about to replace the stored
+    /// record. `is_certain` is true if the incoming record came directly from its author, over a connection. `has_left`
+    /// is true if the incoming record says that the member has left.
     pub(super) fn note_restart(&mut self, is_certain: bool, has_left: bool) {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
         // Marks the stored process, `before`, as replaced. There are two exceptions, because `before` may still run:
         //
-        // - The incoming record says "left".
+        // - The incoming record says "left". Its author is a different process, so `before` has not said it.
         // - The incoming record came through a third node, while this node has had a handshake with `before`.
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);
@@ -282,8 +281,8 @@ impl Member {
 
     // ---- evidence
 
-    /// Notes that the member's reactor thread answered at the time `at`. Forgets all signs that the member may be dead
-    /// (doubts), unless one of them is at least as new as the answer.
+    /// Notes that the member's reactor thread answered at the time `at`. If the answer is newer than every doubt (a
+    /// sign that the member may be dead), forgets all doubts. Otherwise, keeps them all.
     pub(super) fn note_answer(&mut self, at: Instant) {
         self.answered_at = self.answered_at.max(Some(at));
         if self.last_doubt_at().is_none_or(|doubt_at| doubt_at < at) {

@@ -127,8 +127,8 @@ pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
 /// with the `lan` profile, three failed probes shorten a suspicion to its minimum time.
 const DOUBT_ASKERS: usize = 3;
 
-/// In a large cluster, each member usually has connections to about this many others. If the member is slow, only these
-/// peers can notice it on their connections.
+/// The usual number of peers that a member of a large cluster is connected to. Only these peers can see on their
+/// connections that the member is slow.
 const WATCHERS: usize = 8;
 
 /// If this many consecutive probes get an answer only over QUIC, and none by gossip datagram,
@@ -173,8 +173,8 @@ pub struct Swim {
     gossiped_at: Option<Instant>,
     /// The time when this node last learnt of a record with a new certificate, such as that of a new member.
     ///
-    /// Gossip has little room for certificates. So in a large cluster, this node does not gossip such a record if it
-    /// arrives soon after the previous one. The other members get the record and its certificate in a sync.
+    /// Gossip has little room for certificates. So in a large cluster, this node does not gossip any member's new
+    /// certificate that arrives soon after this time. The other members get the record and its certificate in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
@@ -321,9 +321,12 @@ impl Swim {
     /// member's record, and the member's status as `from` sees it. The effect of an entry depends on this status:
     ///
     /// - Alive: this node handles the record in the same way as a record from gossip.
-    /// - Suspect or dead: this node begins or shortens a suspicion. But if the entry says "dead" and the member is new
-    ///   to this node, this node only stores a tombstone.
-    /// - Left: the member has left if its own record says so. Otherwise the entry counts as "dead".
+    /// - Suspect: if this node counts the member as alive, it begins a suspicion, unless it has just heard from the
+    ///   member.
+    /// - Dead: as for suspect, but the member gets less time to refute. For an unknown member, this node only stores a
+    ///   tombstone.
+    /// - Left: this node believes the status only if the member's own record confirms it. If not, this node takes the
+    ///   status to be "dead".
     pub fn handle_sync(&mut self, now: Instant, from: &NodeId, entries: Vec<SyncEntry>) {
         let known = self.members.live();
         for entry in entries {
@@ -522,8 +525,8 @@ impl Swim {
             if let Some(suspicion) = member.suspicion_mut() {
                 let before = suspicion.deadline();
                 suspicion.is_refused = true;
-                // Sets the suspicion's timer again only if the deadline has changed. Otherwise, once the deadline has
-                // passed, each report of a closed port would fire the timer and could start another probe.
+                // Sets the suspicion's timer again only if the deadline has changed. Without this check, each report of
+                // a closed port after the deadline would fire the timer and could start another probe.
                 if suspicion.deadline() != before {
                     self.plan_verdict(now, node);
                 }

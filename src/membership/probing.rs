@@ -409,9 +409,8 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        // If the ping is still unanswered at `timeout`, this node also pings over the QUIC connection. On a busy node,
-        // `slack` makes `timeout` later. The delay is at most `spare`: the time that this probe may last beyond the
-        // usual `probe_interval`.
+        // If the ping is still unanswered at `timeout`, this node also pings over the QUIC connection. On a busy host,
+        // `timeout` is later, but early enough that the second ping has its usual time.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -428,9 +427,9 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // Asks no helpers if the other members probe the target anyway. For example, if the target's port is closed
-        // (`is_refused`), other members notice that on their own connections and start their own probes. This node
-        // counts on those probes only if the cluster is not very small (`others_confirm`).
+        // Asks no helpers if the other members probe the target anyway. For example, they do so if the target's port is
+        // closed (`is_refused`). Their probes help only if the cluster has enough members to confirm a suspicion
+        // (`others_confirm`).
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();
@@ -450,8 +449,8 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns the suspicion against `node` if all members might be probing `node`. That is the case if the cluster is
-    /// large and the first accuser is another member.
+    /// Returns the suspicion against `node` if the cluster is large and the first accuser is another member. The
+    /// accusation may then have reached all members, and they may all be probing `node`.
     ///
     /// `ask_others` then asks no helpers to ping `node`. If every member asked helpers, one suspect would cost
     /// thousands of datagrams.

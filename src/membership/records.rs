@@ -57,8 +57,7 @@ use super::{
 /// add 1 to an incarnation without an overflow.
 pub(super) const MAX_INCARNATION: u64 = 1 << 62;
 
-/// The maximum amount by which one record can increase a member's incarnation (version number). The limit must be high,
-/// because a member might use the time in milliseconds as its incarnation, which then rises in large steps. Even so, a
+/// The maximum amount by which one record can increase a member's incarnation (version number). With this limit, a
 /// lying member needs thousands of records to reach [`MAX_INCARNATION`].
 pub(super) const MAX_RECORD_STEP: u64 = 1 << 48;
 
@@ -74,9 +73,9 @@ const MAX_STATEMENT_STEP: u64 = 1 << 20;
 /// members.
 const LEAVE_FANOUT: usize = 32;
 
-/// This node reports a name conflict after another process with the same name has outbid it this many times. To
-/// *outbid* is to sign a record that is at least as new as this node's own. Once is not enough: the record may come
-/// from before this node's restart.
+/// This node reports a name conflict after it has received this many records that another process has signed under this
+/// node's name. Records older than this node's own do not count. One record is not enough, because it may come from
+/// before this node's restart.
 pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 
 /// After a name conflict, this node answers the other process with a newer record at most once in this interval.
@@ -152,9 +151,6 @@ impl Swim {
             return;
         }
         // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
-        //
-        // A very high incarnation is no reason to ignore `claim`: this node may really have signed `claim` before a
-        // restart.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
@@ -254,9 +250,9 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // An old record of a removed member does not prove that the member is back, even if the sender says so. If
-            // the member could still be running, this node probes it to find out. Until the member answers, this node
-            // lists it as dead.
+            // This node has removed the member, and the record is no newer than the last one that it knew. The member
+            // may still be running if the record has that last incarnation, or comes from another process (`boot`).
+            // If the sender also reports it as alive, this node probes it, and lists it as dead until it answers.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -560,10 +556,8 @@ impl Swim {
                 suspicion.is_hearsay = true;
             }
         }
-        // The sender says that the member is gone, so `condemn` gives the member less time to refute.
-        //
-        // `rules.own` turns on nodosum's own additions to SWIM. Without them, `condemn` would declare the member dead
-        // at once, so this node skips the call.
+        // If the sender says that the member is gone, `condemn` gives the member less time to refute. In plain SWIM
+        // (`rules.own` is false), `condemn` would declare the member dead at once.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

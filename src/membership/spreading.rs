@@ -44,7 +44,7 @@ pub(super) const MAX_PASSED_OVER: usize = 32;
 /// get dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
-/// When this node hears its queued news from another member, it sends that news less often, but still at least this
+/// When this node hears its queued news from another member, it may send that news less often, but still at least this
 /// many times. Accusations need this minimum: if too few of them spread, members wait longer before they declare a
 /// suspect dead.
 const MIN_TRANSMITS: u32 = 4;
@@ -83,8 +83,8 @@ struct Piece {
 #[derive(Debug, Default)]
 pub(super) struct NewsQueue {
     pieces: BTreeMap<Rank, Piece>,
-    /// An index into `pieces`: finds the rank of a piece by the hash of its member's name. A `BTreeMap` with the names
-    /// as keys would need twice as much memory.
+    /// The keys of `pieces`, looked up by the hash of `Piece::node`. This index finds the news about a given node. A
+    /// `BTreeMap` with node names as keys would need twice as much memory.
     ranks: HashTable<Rank>,
     serial: u64,
 }
@@ -157,8 +157,8 @@ impl NewsQueue {
         first.is_some_and(|((transmits, ..), _)| *transmits == 0)
     }
 
-    /// Returns whether the next piece of news is a statement that this node has sent fewer than [`URGENT_TRANSMITS`]
-    /// times.
+    /// Returns whether the next piece of news is urgent: it says that a member is suspect or dead, and this node has
+    /// sent it fewer than [`URGENT_TRANSMITS`] times.
     fn is_urgent(&self) -> bool {
         let first = self.pieces.keys().next();
         first.is_some_and(|rank| rank.3 == Kind::Statement && rank.0 < URGENT_TRANSMITS)
@@ -242,12 +242,15 @@ impl Swim {
 
     /// Spreads the record of a member that is new or has a new certificate.
     ///
-    /// In a large cluster, most nodes never get that certificate in a handshake. So this node gossips the certificate
-    /// with the record, if both fit into one datagram. Certificates are big, so they wait behind other news and are
-    /// sent half as often.
+    /// In a small cluster, or if record and certificate do not fit into one datagram, this node gossips only the
+    /// record.
     ///
-    /// Gossip with certificates has a rate limit. If several such records arrive less than one probe interval apart,
-    /// this node gossips only the first. Other nodes get the remaining records and certificates in a sync.
+    /// Otherwise, it gossips both, because most nodes of a large cluster never get the certificate in a handshake.
+    /// Certificates are big, so two limits apply:
+    ///
+    /// - This node sends the pair half as many times as other news.
+    /// - It skips a pair that arrives less than one probe interval after the previous pair. Other nodes get the skipped
+    ///   pair in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -276,11 +279,10 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already forwarded another member's statement that `node` is dead. When this
-    /// node then declares `node` dead itself, it gossips a statement of its own. Both statements share one limit of
-    /// transmissions.
+    /// Returns how many transmissions to deduct when this node gossips its own statement that `node` is dead. These are
+    /// the transmissions that it has already spent on forwarding the same news from another member.
     ///
-    /// The result is capped, so that at least [`MIN_TRANSMITS`] transmissions remain for the second statement.
+    /// The result is capped, so that at least [`MIN_TRANSMITS`] transmissions remain.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);

@@ -15,13 +15,12 @@
 //!   have failed.
 //! - If another member declares the suspect dead, this node's suspicion lasts only for the time `min`. That other
 //!   member has already waited for its own suspicion time.
-//! - A suspicion lasts only for the time `floor`, which is even shorter than `min`, if three things are true: the
-//!   suspect's host has reported a closed port (ICMP "port unreachable"), a probe by this node has failed, and enough
-//!   members have confirmed the suspicion. If the cluster is too small for confirmations, a second failed probe
-//!   replaces them.
-//! - In a large cluster, this node needs no confirmations at all, because few members are connected to the suspect. A
-//!   suspicion there lasts at most `min`. It lasts only `floor` in two cases: the port is closed and two probes by this
-//!   node have failed, or another member has declared the suspect dead and one probe by this node has failed.
+//! - A suspicion lasts only for the time `floor`, which is even shorter than `min`, if the suspect's host has reported
+//!   a closed port (ICMP "port unreachable"). This also takes a failed probe by this node and `k` confirmations. If
+//!   this node expects no confirmations, as in a very small cluster, it takes two failed probes instead.
+//! - In a large cluster, this node expects no confirmations, because few members are connected to the suspect. A
+//!   suspicion there lasts at most `min`. If another member has declared the suspect dead and a probe by this node has
+//!   failed, it lasts only `floor`, even without a closed port.
 
 use std::{
     collections::BTreeSet,
@@ -30,8 +29,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// After this many failed probes, a closed port shortens a suspicion to `Waits::floor`. The number applies only if this
-/// node expects no confirmations from other members, as in a very small cluster.
+/// If the suspect's host reports a closed port, this node cuts the suspicion to `Waits::floor` after this many failed
+/// probes. If this node expects confirmations from other members, it needs those and one failed probe instead.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.
@@ -48,8 +47,9 @@ pub(super) struct Waits {
     /// without confirmations. The value is 0 if this node cannot expect confirmations: a very small cluster has too few
     /// members, and in a large cluster only a few members hear of the suspicion.
     pub(super) wanted: usize,
-    /// True if the cluster is so large that this node is connected to few members. This node then relies on other
-    /// members to notice that the suspect's port is closed.
+    /// True if the cluster is so large that this node is connected to few members. In such a cluster, the suspicion
+    /// shrinks to the duration `floor` when another member has declared the suspect dead and a probe by this node has
+    /// failed.
     pub(super) is_large: bool,
 }
 

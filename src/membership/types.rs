@@ -196,8 +196,8 @@ pub struct Counters {
     /// Outdated records. Also counts statements about a member, if the incarnation in the statement differs from the
     /// one in the member table.
     pub stale: u64,
-    /// Implausibly high incarnations, and implausibly high values of the logical clock that orders events. Also counts
-    /// attempts to force a live member out of the cluster.
+    /// Counts how often this node has received an implausibly high incarnation, or an implausibly high value of the
+    /// logical clock that orders events. Also counts attempts to force a live member out of the cluster.
     pub implausible: u64,
     /// Records with the same incarnation as the stored record, but with different content. Also counts records from an
     /// old process of a member, after a newer process has replaced it.

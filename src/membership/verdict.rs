@@ -22,8 +22,7 @@
 //!
 //! **Vetoes.** If a member has answered over its connection within the last probe interval, this answer is a *veto*.
 //! Accusations then begin no suspicion of that member, and statements that it is dead do not shorten a suspicion. This
-//! node does not forward these accusations, because members could otherwise forward them to each other forever.
-//! Instead, this node tells the accused member, which can then refute the accusation.
+//! node does not forward these accusations. Instead, it tells the accused member, which can then refute them.
 //!
 //! **Corrections.** Sometimes a member accuses another member that has left, or that this node has already declared
 //! dead. This node then sends a correction to the accuser, but at most one in each gossip interval. If the accuser
@@ -48,8 +47,7 @@
 //!   the time `Config::tombstone` (see `on_probe_failed`).
 //! - Only a few members hear an accusation. They tell the suspect, but do not pass the accusation on.
 //! - Only the statement "the suspect is dead" spreads to all members. A member sends this statement when it declares
-//!   the suspect dead. A member also uses the statement as an early warning, while it still only suspects: it does so
-//!   if the suspect's port is closed and one probe has failed.
+//!   the suspect dead. If the suspect's port is closed, the member sends it earlier, after one failed probe.
 //! - A member that hears the statement does not believe it at once, but probes the suspect. The member declares the
 //!   suspect dead only if this probe fails and no refutation comes within one probe interval.
 //!
@@ -71,11 +69,12 @@
 //!
 //! The members detect a crash in three steps:
 //!
-//! - A probe of the crashed member fails after at most `(2n − 2) · P`. Each node probes all members one after another,
-//!   and changes their order after each pass. In the worst case, a node probes the member first in one pass, and the
-//!   member then crashes immediately. In the next pass, the crashed member is the last one. The time between these two
-//!   probes is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time does not grow
-//!   with `n`: some member begins a probe of the crashed member after `1.6 · P`, and that probe lasts `P`.
+//! - The time from the crash until a probe fails is at most `(2n − 2) · P`. Each node probes all members one after
+//!   another, and changes their order after each pass. In the worst case, a node probes the member first in one pass,
+//!   and the member then crashes immediately. In the next pass, the crashed member is the last one. The time between
+//!   these two probes is `(2(n − 1) − 1) · P`, and the second probe lasts `P`. With many members, the expected time
+//!   does not grow with `n`: some member begins a probe of the crashed member after `1.6 · P`, and that probe lasts
+//!   `P`.
 //! - The other members hear of the suspicion within the time `D`.
 //! - Each of these members also probes the suspect. This probe is over after at most `S_min / 2 + P`, which is never
 //!   longer than `S_min`. The confirmations have then shortened the suspicion to `S_min`. If all confirmations are
@@ -103,8 +102,7 @@
 //!   own connection at once. So every member soon receives a report, even if its next regular ping is seconds away.
 //! - Each member immediately probes the crashed member, by datagram and over the connection. It does not ask other
 //!   members to ping the crashed member, because they probe it themselves. The probe lasts
-//!   `Q = max(timeout, P − timeout)`, where `timeout` is `Config::probe_timeout`. The report can be false, so the
-//!   probed member gets as much time to answer as in a regular probe.
+//!   `Q = max(timeout, P − timeout)`, where `timeout` is `Config::probe_timeout`.
 //! - Each member accuses the crashed member in its own datagrams, so each accusation counts as a confirmation. With
 //!   the `lan` profile, each member sends its news to three members five times per second. Two confirmations are
 //!   enough, and they arrive after two or three of these rounds. The suspicion then lasts only `P`. This time is
@@ -209,8 +207,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards the accusation if it has shortened the suspicion by calling the member dead. With
-                // `rules.own` off (only in experiments), also forwards each accusation that counts as a confirmation.
+                // Forwards a "dead" statement if it has shortened the suspicion. Plain SWIM (`own` is false) also
+                // forwards each accusation that confirms the suspicion.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -387,9 +385,10 @@ impl Swim {
 
     /// Gossips that this node suspects `node`.
     ///
-    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead instead. The reason is
-    /// that members of a large cluster forward only "dead" statements. A receiver does not believe the statement at
-    /// once: it first probes `node` and waits for a refutation.
+    /// In a large cluster, that statement reaches only a few members, because they forward only "dead" statements. If
+    /// an ICMP "port unreachable" also suggests that `node` has crashed, all members should hear of it. In a large
+    /// cluster, this node then gossips that `node` is dead instead. A receiver still probes `node` and waits for a
+    /// refutation before it believes that.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {

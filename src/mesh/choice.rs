@@ -35,9 +35,8 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// The maximum number of open connections to one peer. If two nodes dial each other at the same
-/// time, there are two connections. A dial of a seed can add a third. At the limit, this node
-/// refuses further connections to the peer.
+/// The maximum number of open connections to one peer. At the limit, this node refuses further connections to the peer.
+/// Several connections can exist, for example, if two nodes dial each other at the same time.
 pub(super) const MAX_LINKS: usize = 4;
 
 /// The maximum number of drained connections to one peer: connections that have been replaced, but still finish their
@@ -162,7 +161,7 @@ impl Mesh {
         self.connections.insert(connection, Phase::Up(link));
         self.up += 1;
         let begun = self.last_connection;
-        // Adds an unknown peer regardless of `max_peers`. Such a peer is stored only while it is
+        // Adds an unknown peer regardless of `max_peers`. That is safe because the peer is stored only while it is
         // connected, and the number of connections is limited.
         let peer = self.peers.entry(node.clone()).or_default();
         if peer.kind == PeerKind::Hint {
@@ -174,8 +173,9 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // The boot id is new, so the peer may have restarted. Notes the newest connection that may still lead to
-            // the peer's old process. After a dial, that is the last connection that this node has begun.
+            // The boot id is new, so the peer may have restarted. A slow handshake with its old process may still
+            // finish later. So `met` stores a cut-off: this node refuses connections with an id up to `met` if they
+            // show a different boot id.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {
@@ -283,8 +283,7 @@ impl Mesh {
         }
     }
 
-    /// Returns true if the number of connected peers, minus `fewer`, has reached the limit of
-    /// connections.
+    /// Returns true if this node would be at its limit of connections even without `fewer` of its peers.
     fn has_reached_limit(&self, fewer: usize) -> bool {
         let is_reached = |count: usize| count >= fewer && self.is_too_many(count - fewer);
         is_reached(self.up) && is_reached(self.linked().len())

@@ -88,8 +88,8 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// Guards against slow handshakes with the peer's old process after a restart. Connections up to this id may have
-    /// begun before the restart (ids rise with time). This node refuses them if their handshake shows a boot id other
+    /// The id of the newest connection that may have begun before the peer's last restart. This connection and older
+    /// ones may still reach the peer's old process. So this node refuses them if their handshake shows a boot id other
     /// than `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
@@ -101,15 +101,16 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// When the peer last chose a connection that it had dialled itself, and this node's highest connection id at that
-    /// time. `Mesh::handle_used` needs both to recognise a USE frame that arrives late.
+    /// The time of the peer's last USE frame on a connection that the peer dialled, and this node's highest connection
+    /// id at that time. If both nodes dial at once, an older USE can still arrive on the connection that this node
+    /// dialled. `Mesh::handle_used` recognises that older USE by these two values.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
     /// the next such sync.
     pub(super) ask_at: Option<Instant>,
-    /// The new owner of the peer's address. Set when the wrong node answers a dial, and another peer with the same
-    /// address is connected or counts as reachable.
+    /// Another peer that has the same address as this peer, and is connected or counts as reachable. This node looks
+    /// for that other peer when a dial fails because the wrong node has answered.
     pub(super) taken_by: Option<NodeId>,
     /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
@@ -262,9 +263,9 @@ impl Mesh {
         self.make_room();
     }
 
-    /// Returns true if `max_connections` allows a connection to every living member, and one more. The extra connection
-    /// lets a network partition heal. Each side counts the other side as dead, so connections to living members alone
-    /// could fill the limit. The two sides would then refuse each other.
+    /// Returns true if `max_connections` allows a connection to every living member, and one more. The two sides of a
+    /// network partition need the extra connection to find each other again. Without it, each node could use up its
+    /// limit on its own side, and would refuse the other side.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
     }

@@ -506,8 +506,8 @@ impl Mesh {
         there.map(|(node, _)| node.clone())
     }
 
-    /// Returns true if the peer is connected, or if this node can expect to reach it on demand. This node expects that
-    /// of a far member that is alive. But a node without any link may be cut off, so it counts no peer as reached.
+    /// Returns true if the peer is connected, or is a living member to which this node connects only on demand. The
+    /// second case counts only if this node has a link, because a node without links may be cut off from the network.
     fn is_reached(&self, node: &NodeId, peer: &Peer) -> bool {
         let is_free = || peer.kind == PeerKind::Alive && self.up > 0 && !self.keeps(node, peer);
         !peer.links.is_empty() || is_free()

@@ -20,10 +20,10 @@ use crate::{
 };
 
 /// The minimum time between the denial of a certificate and the creation of a new gossip key. The denied node knows the
-/// old key, so the cluster needs a new one. But the operator must first deny the certificate on all other nodes too. A
-/// node that still accepts the certificate would send the new key to the denied node.
+/// old key, so the cluster needs a new one. The delay gives the operator time to deny the certificate on all other
+/// nodes. A node that still accepts the certificate would send the new key to the denied node.
 ///
-/// Each node also waits for a random time of up to 5 s. So usually only one node makes a new key. The others receive
+/// Each node adds a random delay of up to the same length. So usually only one node makes a new key. The others receive
 /// this key while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
@@ -56,8 +56,8 @@ const MAX_EXPELLED: usize = 256;
 pub(super) struct Rekey {
     pub(super) at: Instant,
     denied_at: Instant,
-    /// The newest key that a denied node may know. If this node has received a newer key by the time `at`, it does not
-    /// make one itself.
+    /// The newest key that a denied node may know. If a newer key arrives before the rotation is due, this node does
+    /// not make one itself.
     known: Option<KeyId>,
     /// True if a second rotation must follow, because this node denied one more certificate while this rotation was
     /// pending. Other nodes may still accept that certificate during this rotation, and send its owner the new key.

@@ -325,8 +325,8 @@ impl Reactor {
                     cluster::Event::Member(event) => self.on_member(now, event),
                     cluster::Event::Peer(event) => self.on_peer(now, event),
                     cluster::Event::Met { node } => {
-                        // The peer may be a seed that this node failed to dial earlier. That seed must now appear as
-                        // connected.
+                        // The peer may be a seed that this node failed to dial earlier. The published list of seeds
+                        // must now show it as connected.
                         self.publish_seeds();
                         self.emit(EventKind::Connected { node });
                     }

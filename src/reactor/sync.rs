@@ -26,10 +26,8 @@ const MAX_FORCED: usize = 256;
 /// each member that the peer knows.
 const MAX_SYNCS: usize = 128;
 
-/// How many unfinished syncs a peer is allowed to have open on one connection. Normally, a peer has only one. But if
-/// that sync takes too long, the peer starts another one.
-///
-/// The same limit applies separately to the syncs that this node has started and that the peer is still answering.
+/// How many unfinished syncs each of the two nodes may have started on one connection. Normally, a node has only one.
+/// But if that sync takes too long, the node starts another one.
 const MAX_SYNCS_PER_CONNECTION: usize = 2;
 
 /// The connection and the QUIC stream on which the question or the answer of a sync arrives.
@@ -163,8 +161,8 @@ impl Reactor {
         self.cluster.handle_entries(now, connection, entries);
     }
 
-    /// Returns true if this node has room to receive one more question or answer of a sync. Closes the connection if
-    /// the peer has too many unfinished ones.
+    /// Returns true if this node has room to receive the data of one more sync. Closes the connection if the peer has
+    /// left too many syncs unfinished.
     fn admit_sync(&mut self, key: SyncKey, peer: &NodeId) -> bool {
         let (connection, _) = key;
         let is_alike = |other: &&SyncKey| {
@@ -211,8 +209,8 @@ impl Reactor {
             return;
         };
         // The message that has just ended is the peer's request for a sync, or its answer to this node's request.
-        // `is_untaken` means that this node ignored the content, because too many such messages arrived at once. This
-        // node can answer a request without its content. But if it ignored an answer, the sync is broken.
+        // `is_untaken` means that this node had no room for the message and ignored its content. An ignored answer
+        // breaks the sync. An ignored request does not: this node answers as if the peer knew no members.
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -292,8 +292,8 @@ fn open(addr: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Makes the kernel deliver all datagrams from unknown senders to the listener. For this, the
-/// listener must be the first socket of a reuseport group, which contains all sockets on one port.
+/// Makes the kernel deliver a datagram to `listener` if no other socket on the port is connected to the datagram's
+/// sender. The caller must have bound `listener` before any other socket on the port.
 fn guard(listener: &BoundSocket) -> io::Result<()> {
     SockRef::from(listener).set_reuse_port(true)?;
     // The kernel accepts the BPF program only if at least two sockets share the port. So a helper socket shares the

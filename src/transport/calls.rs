@@ -189,14 +189,14 @@ impl Connection {
         })
     }
 
-    /// Waits until this connection is idle, so that the node can shut down gracefully. Returns at `deadline` at the
-    /// latest. The function waits for three things:
+    /// Waits until this connection is idle, so that the node can shut down gracefully. `soon` is the earlier of the two
+    /// deadlines. The function waits:
     ///
-    /// - The peer has acknowledged the data of all raw streams that this node has finished writing.
-    /// - The peer has acknowledged all messages. This wait ends at the earlier deadline `soon`, because the peer's
-    ///   application may never read them.
-    /// - All requests in both directions have their replies. Requests that this node sends during the wait do not
-    ///   count. This wait also ends at `soon`, unless the peer has reported that it expects replies from this node.
+    /// - Until `deadline` at most, for the peer to acknowledge all raw streams that this node has finished writing.
+    /// - Until `soon` at most, for the peer to acknowledge all messages.
+    /// - Until `soon` at most, for the replies to all requests in both directions. If the peer has reported that it
+    ///   expects replies, the limit is `deadline` instead. Requests that this node sends after the call began do not
+    ///   count.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
         self.await_session(deadline, |Session { phase, outbox, .. }| {
@@ -270,8 +270,8 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages, but may have registered `app` since then. So `send_confirmed`
-                // (the caller that passes a `slot`) still sends its message. This line records the earlier messages as
+                // The peer has refused earlier messages. `send_confirmed`, which passes a `slot`, tries again anyway,
+                // because the slot will tell it the outcome of its own message. The earlier messages are recorded as
                 // lost, for `flush` to report.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
@@ -340,8 +340,8 @@ impl Connection {
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
-            // This closure can run many times. `awaited` keeps the value of `sent` from the first run, so messages sent
-            // later do not prolong the wait. Other threads may never stop sending.
+            // This closure can run many times. `awaited` keeps the value of `sent` from the first run. Otherwise, other
+            // threads could prolong the wait by sending more and more messages.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
                 && loss.messages > told
@@ -356,9 +356,8 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // Fails if the peer has refused messages because it does not have `app`. A draining connection fails only
-            // for refused messages that have not been reported yet (`count`). Without this exception, every `flush`
-            // would fail until that connection ends.
+            // `flush` fails if the peer has refused messages because it lacks this application. A draining connection
+            // reports each refusal only once, so that `flush` can succeed on the connection that replaces it.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));

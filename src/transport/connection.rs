@@ -108,8 +108,7 @@ pub(crate) struct Connection {
     info: Mutex<Arc<ConnectionInfo>>,
     /// True if a thread wanted fresh statistics while `state` was locked. The next turn then updates `info`.
     pub(super) wants_info: AtomicBool,
-    /// Says where this node counts the connection's traffic, for example in the counters for this peer or in the totals
-    /// of ended connections. A thread that needs both this lock and the lock of
+    /// Says which counters include this connection's traffic. A thread that locks both `counted` and
     /// [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) past: Mutex<Past>,

@@ -135,8 +135,7 @@ impl Connection {
         });
     }
 
-    /// Sends what waits in the outbox. Unlike `send_queued`, this function does not hand the job to the worker when
-    /// calls follow each other within microseconds.
+    /// Sends what waits in the outbox, without handing the job to the worker.
     pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
@@ -335,8 +334,9 @@ impl Connection {
     /// Sends the waiting data. Then waits until `slot` is filled or `deadline` is reached. If no
     /// other thread is waiting, this thread reads the socket while it waits.
     ///
-    /// The callback `then` can queue more data to send once `slot` is filled. The caller must not rely on the callback:
-    /// it does not run if, for example, another thread reads the socket.
+    /// If this thread reads the socket and finds `slot` filled, it calls `then` before it sends again. So data that
+    /// `then` queues can share a datagram with the acknowledgement. The caller must also handle the case that `then`
+    /// did not run.
     pub(super) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
@@ -356,12 +356,12 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Lets the worker serve a peer that sends one request after the other. Normally, the worker first sleeps until the
-    /// socket has data or a command arrives, and then receives. Here it blocks in the receive call instead, which saves
-    /// a system call for each request.
+    /// Reads the socket while the peer sends one request after the other. Only the worker calls this function.
+    /// Blocking in the receive call saves a system call for each request, compared with first waiting for a socket
+    /// event.
     ///
     /// Other threads cannot wake the worker from the receive call. So a command may wait for up to
-    /// [`RECEIVE_PATIENCE`]. The worker's other work may wait for up to two times `RECEIVE_PATIENCE`.
+    /// [`RECEIVE_PATIENCE`]. The function stops reading after twice that time at the latest.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let deadline = clock() + 2 * RECEIVE_PATIENCE;
@@ -509,8 +509,8 @@ impl Connection {
                 },
             }
         }
-        // `trusted_turns` is the number of coming turns that may assume an empty socket after a small read. At 0, a
-        // turn reads again to check (`is_curious`). If that check has found more data, the next turn checks too.
+        // `is_curious` means that this turn has made an extra read, to check that the socket was really empty. If the
+        // extra read found data, the next turn checks too. If not, the next `LOOK_FOR_MORE` turns skip the check.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -536,13 +536,14 @@ impl Connection {
 
     // ---- the worker
 
-    /// Takes a turn for the worker, which has woken up for the reason `woken`. `is_guest` is true if the worker is an
+    /// Runs one turn on the worker, which has woken up for the reason `woken`. `is_guest` is true if the worker is an
     /// `nd-idle` thread, which must not run application code.
     ///
-    /// Returns `None` if the connection has ended. The meaning of `Some(true)` depends on the thread:
+    /// Returns `None` if the connection has ended. `Some(true)` tells the caller what to do next:
     ///
-    /// - On an `nd-idle` thread: applications use the connection, so it needs a thread of its own.
-    /// - On any other thread: the peer seems to send requests in a loop.
+    /// - If `is_guest` is true: give the connection a thread of its own, because applications use the connection.
+    /// - If `is_guest` is false: the peer seems to send one request after the other. A worker that serves only this
+    ///   connection then calls `attend`, which waits for the next request.
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
@@ -596,8 +597,7 @@ impl Connection {
     pub(super) fn move_to(&self, set: PollSet, key: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let socket = self.path.own().map(AsFd::as_fd);
-        // Leaves the old set before joining the new one, because both can be the same set. This happens when the
-        // connection returns to its old set after an error.
+        // Leaves the old set first, because it may be the same as `set`, and epoll refuses to add a descriptor twice.
         state.poller.leave(&self.waker, socket);
         state.poller = Poller::new(set, key, &self.waker, socket)?;
         self.watch(&mut state);

@@ -107,16 +107,16 @@ pub struct Config {
     ///
     /// A node can choose a longer interval than this setting, in these steps:
     ///
-    /// - It computes 100 ms times the number of other members, but at most 400 ms times the number of its connections.
-    ///   If the result is shorter than this setting, it takes this setting.
-    /// - It lengthens the interval while the host is short of processor time.
-    /// - It limits the interval to a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do not
-    ///   time out between two pings.
+    /// - The interval grows with the cluster: it is 100 ms per other member, but at most 400 ms per connection of the
+    ///   node, and at least `ping_interval`.
+    /// - The node lengthens the interval while the host is short of processor time.
+    /// - The node limits the interval to a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do
+    ///   not time out between two pings.
     ///
-    /// If the peer has chosen a shorter interval, the connection uses that one, but not less than this setting.
+    /// If the peer has chosen a shorter interval, the connection uses that one, but not less than `ping_interval`.
     ///
-    /// Each connection makes its interval up to 20 % longer or shorter at random, so that peers do not all ping
-    /// together. This applies only to intervals above 1.25 times this setting.
+    /// If the interval is above 1.25 times `ping_interval`, each connection makes it up to 20 % longer or shorter at
+    /// random, so that peers do not all ping together.
     pub ping_interval: Duration,
     /// A new connection to a peer can replace an older one. The older connection then has this much
     /// time to finish its requests and messages. Default: 10 s. If both nodes have finished earlier,
@@ -167,8 +167,8 @@ pub struct Config {
     /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its
     /// peers answer fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// Limits how much data a node encrypts with the AES-GCM key of one connection. Despite its name, the value counts
-    /// blocks of 2,048 bytes, not packets. Each packet uses up its own length plus 16 bytes.
+    /// Limits how much data a node encrypts with the AES-GCM key of one connection. The limit in bytes is this value
+    /// times 2,048. Each packet counts toward that limit with its actual length plus 16 bytes.
     ///
     /// The QUIC library quiche never changes the key, so the node opens a new connection long before the limit.
     /// Streams that are already open stay on the old connection. If they use up the rest of the limit, they end with an

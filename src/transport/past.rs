@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::{Connection, session::outbox::MAX_REFUSALS};
 use crate::observe::rows::ConnectionState;
 
-/// Counts the lost messages to one peer, for each application. If the map has more than [`MAX_REFUSALS`] entries, the
-/// connection removes the entries of applications that are no longer registered.
+/// Counts the lost messages to one peer, for each application. If the map grows too large, the connection removes the
+/// entries of applications that are no longer registered. The size limit is borrowed from [`MAX_REFUSALS`].
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a

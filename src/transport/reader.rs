@@ -7,15 +7,14 @@
 //!
 //! There is an exception for a thread that sends requests in a loop. Between two requests, this
 //! thread leaves the socket *vacant*, so that no thread reads it. Otherwise, each request would
-//! need two more system calls to pass the socket to the worker and back. A thread that writes much data to a stream also
-//! keeps the socket away from the worker.
+//! need two more system calls to pass the socket to the worker and back.
 //!
 //! The thread in the loop normally takes the socket again soon, for its next request. If it does
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives,
-//! just as a caller blocks until its reply arrives. So this state of the worker is also called [`Reader::Caller`].
+//! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives.
+//! [`Reader::Caller`] stands for any thread that blocks on the socket, so it covers this worker too.
 
 use std::time::{Duration, Instant};
 
@@ -48,8 +47,8 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Gives the socket to a caller that starts to wait. This caller must be the only one that
-    /// waits.
+    /// Notes that the calling thread now reads the socket, normally to wait for a reply. No other thread may be waiting
+    /// on the socket.
     pub(super) fn take(&mut self, now: Instant) {
         let in_loop = self.left_at.is_some_and(|at| now <= at + LOOP_PAUSE);
         self.by = Reader::Caller { in_loop };
@@ -66,7 +65,7 @@ impl Reading {
     }
 
     /// Notes that a thread has just written to a stream. Returns `true` if no thread is reading the socket. The writing
-    /// thread must then read what has arrived, and the countdown until the worker takes over the socket starts again.
+    /// thread must then read what has arrived, so this function stores `now` as the time of the last read.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
         (self.left_at, self.trusted_turns) = (Some(now), 0);
         if let Reader::Vacant(since) = &mut self.by {
@@ -92,8 +91,8 @@ impl Reading {
 
     /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
     ///
-    /// Also returns a time while a caller that sends requests in a loop is still reading. That caller may leave the
-    /// socket unread after any reply. Because a check is already planned, the caller need not wake the timer then.
+    /// If a thread that sends requests in a loop is reading the socket, a check is planned too. That thread can then
+    /// stop reading at any moment, without having to tell the timer.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

@@ -119,9 +119,9 @@ impl Shared {
         if !self.is_for_idle {
             return threads::spawn(&format!("nd-peers-{number}"), move || drop(worker.run()));
         }
-        // A thread has two names. Rust's name appears in panic messages and cannot change, so it is already
-        // `nd-peer-N`, the name for running application code. `show_as` changes the kernel's name, which tools such as
-        // `top` show.
+        // This thread starts with idle connections, but may later become the worker of one peer. Rust's thread name,
+        // which appears in panic messages, cannot change. So it is `nd-peer-N` from the start. `show_as` changes only
+        // the kernel's name, which tools such as `top` show.
         threads::spawn(&format!("nd-peer-{number}"), move || {
             threads::show_as(format!("nd-idle-{number}"));
             if let Some((connection, set)) = worker.run() {
@@ -154,8 +154,8 @@ impl Shared {
                     if let Ok(set) = self.stay_with(&connection) {
                         return Some((connection, set));
                     }
-                    // No new thread could be started. So this thread keeps all its connections, and runs the
-                    // application code anyway.
+                    // `stay_with` failed, for example to start a thread for the other connections. So this thread takes
+                    // `connection` back and serves it here, although the other connections must wait meanwhile.
                     let back = connection.move_to(self.set.clone(), key);
                     let _ = back.inspect_err(|error| fail(&connection, error));
                     outcome = connection.serve(Woken::BY_ALL, false);

@@ -400,8 +400,9 @@ pub(crate) fn verify_chain(
 /// chain names it as the issuer, but was not signed with its key.
 fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
-    // Only a bad signature or an expired certificate leads to a second try. In both cases, BoringSSL has already
-    // checked the names and purposes (TLS client or server), so the second try need not check them again.
+    // A wrong authority causes one of two errors: the signature does not match, or that authority's certificate has
+    // expired. Before BoringSSL reports either error, it has checked any host name and the purpose (TLS client or
+    // server). So the second try need not check them again.
     use X509VerifyError as Error;
     let Err(Error::CERT_SIGNATURE_FAILURE | Error::CERT_HAS_EXPIRED) = context.verify_result()
     else {

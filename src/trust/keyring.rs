@@ -15,10 +15,10 @@
 //!
 //! **Limits.** Every member may offer keys, so an offer must not cause damage:
 //!
-//! - A node refuses keys whose generation is above a limit. Without the limit, a single key with the maximum
-//!   generation would prevent all later rotations. Normally, the limit is the generation of the node's newest key
-//!   plus one. But each offer with a refused key also raises the limit by one. So a node that has missed several
-//!   rotations gets the current key after several merges.
+//! - A node refuses keys whose generation is above a limit. Without the limit, a single key with the maximum generation
+//!   would prevent all later rotations. Normally, the limit is the generation of the node's newest key plus one.
+//! - An offer with a refused key raises the limit, but only by one, however high the key's generation is. So a node
+//!   that has missed several rotations gets the current key after several merges.
 //! - A merge ignores a floor that would remove all keys.
 //! - A new node has an empty keyring until it creates a key or merges the keyring of a peer. An empty keyring
 //!   accepts generations up to `MAX_FIRST_GENERATION` (about 16 million).
@@ -120,8 +120,7 @@ impl Drop for GroupKey {
 pub struct Merged {
     /// True if the keyring has changed. The node must then send its keyring to the other nodes.
     pub changed: bool,
-    /// True if this node refused a key of the peer, because the key's generation (its rotation number) was above this
-    /// node's limit. If the keyring already had keys, the merge also raises the limit by one. So a node that has missed
+    /// True if this node refused a key of the peer, because the key is too many rotations ahead. A node that has missed
     /// rotations catches up over several merges.
     pub ahead: bool,
 }
@@ -162,7 +161,8 @@ pub struct Keyring {
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
     /// The highest key generation that this node knows of. A merge refuses keys more than one generation above this
-    /// number, and raises the number by at most one. Only an empty keyring may jump, up to [`MAX_FIRST_GENERATION`].
+    /// number, and raises the number by at most one. But a merge into an empty keyring accepts all generations up to
+    /// [`MAX_FIRST_GENERATION`], and can raise the number that far.
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -287,9 +287,9 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Raises `seen_generation` to the offered generation, but at most to `limit`. For a keyring that was empty,
-        // only the generations of accepted keys count. An empty keyring has a very high `limit`, and a refused key must
-        // not raise `seen_generation` that far.
+        // Raises `seen_generation` to the offered generation, but at most to `limit`. If `self` was empty, only
+        // accepted keys count. Without this exception, one refused key would raise `seen_generation` all the way to
+        // `MAX_FIRST_GENERATION`.
         let seen = if was_empty {
             self.highest_generation()
         } else {

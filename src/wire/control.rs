@@ -156,11 +156,11 @@ pub enum Control {
     /// The sender no longer waits for the reply to its request with this id.
     #[prost(uint64, tag = "15")]
     Withdrawn(u64),
-    /// Tells a leaving peer how many replies the sender still expects from it. The sender sends no more
-    /// requests to this peer.
+    /// Tells a leaving peer how many replies the sender still expects from it. After this frame, the sender sends no
+    /// new requests to the peer.
     ///
-    /// If the sender expects replies, it sends this frame before `LeaveAck`. Whenever the number changes, the
-    /// sender sends the frame again.
+    /// If the sender expects replies, it sends this frame before it acknowledges the peer's leaving with `LeaveAck`.
+    /// Whenever the number changes, the sender sends the frame again.
     #[prost(uint64, tag = "16")]
     Unanswered(u64),
     /// Lists the sender's registered applications. The sender sends this frame as soon as the connection is

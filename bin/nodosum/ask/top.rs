@@ -259,8 +259,10 @@ impl View {
     }
 }
 
-/// Returns the peers that match the filter, in the selected order. In a large cluster, suspect and dead members come
-/// first. Without a filter, a far member (connected only on demand) appears only if it is suspect or dead.
+/// Returns the rows of the peer table: the peers that match the filter. Without a filter, leaves out far members
+/// (connected only on demand), unless they are suspect or dead.
+///
+/// If there are far members, suspect and dead peers come first. Apart from that, the rows have the selected order.
 fn rows<'a>(view: &View, now: &'a Look) -> Vec<&'a Json> {
     let filter = view.filter.as_ref();
     let is_far = |row: &Json| row.text("state") == FAR;

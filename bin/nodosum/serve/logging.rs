@@ -139,10 +139,8 @@ pub(crate) fn from_env() -> Option<String> {
     filter.filter(|filter| !filter.is_empty())
 }
 
-/// Returns `filter` if it is valid. Returns an error if the syntax is wrong or a target is unknown.
-///
-/// nodosum does not check the filter in `RUST_LOG`. Other programs use the same variable, so it can contain targets
-/// that nodosum does not know.
+/// Checks a log filter from the command line, and returns it if it is valid. Returns an error if the syntax is wrong or
+/// a target is unknown.
 pub(crate) fn check_filter(filter: &str) -> Result<String, String> {
     if filter.split(',').all(|part| part.trim().is_empty()) {
         return Err("an empty filter; 'off' logs nothing".to_owned());

@@ -58,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Makes some settings keep their old values: copies a setting from `before` into `self` if `is_kept` returns true
-    /// for its key. Changes only `self.rows`, not `self.run`. Returns the keys of the settings that this call changed.
+    /// Resets each setting for whose key `is_kept` returns true to its value in `before`. Returns the keys of the reset
+    /// settings that had a different value. Resets only the text in `self.rows`: `self.run` still has the new values.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {

@@ -43,7 +43,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// How many times the upkeep checks the expiry date during the lifetime of a certificate. Each check in the last third
 /// of the lifetime warns that renewal is due. So there are about ten warnings, however long the lifetime is.
 ///
-/// 32 is not a multiple of three, so that no check falls exactly on the start of the last third. Tools renew the
+/// Do not choose a multiple of three. One check would then fall exactly on the start of the last third. Tools renew the
 /// certificate at that moment, and a warning would be needless.
 const EXPIRY_CHECKS: u32 = 32;
 

@@ -63,17 +63,16 @@ pub(super) struct Health {
     asked_at: Instant,
     /// When the next regular ping is due. `look_after_peer` updates this time whenever something has arrived.
     pub(super) ping_at: Option<Instant>,
-    /// The ping interval that the peer has reported, but at least `Config::ping_interval`. Each node can choose a
-    /// longer interval than that setting, for example in a big cluster. The connection uses the shorter of the two
-    /// choices.
+    /// The ping interval that the peer has asked for, but at least `Config::ping_interval`. This node's own interval
+    /// grows with the cluster, and the shorter of the two applies.
     peer_interval: Duration,
     last_ping: Option<Duration>,
     missed: u64,
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. `usize::MAX` as the second
-    /// value means that the reactor already knows of this silence, and prevents a second report.
+    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. This node reports each
+    /// silence to the reactor only once. After the report, it sets the second value to `usize::MAX`.
     silence: (usize, usize),
 }
 
@@ -267,8 +266,8 @@ impl Session {
             let interval = Duration::from_millis(pong.interval_ms);
             self.health.peer_interval = interval.max(self.config.ping_interval);
         }
-        // A busy peer may never answer the older pings, and they would then count as a miss at every later ping. So
-        // this node forgets them, unless a caller waits for the answer.
+        // Forgets the pings that were sent before the answered one, unless a caller waits for them. A busy peer may
+        // never answer them, and each later health ping would then raise `missed`.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
         // The peer's reactor last ran `reactor_age_ms` before the peer answered. The peer answered after `sent_at`. So

@@ -158,8 +158,8 @@ fn is_bidirectional(stream: u64) -> bool {
 }
 
 impl Session {
-    /// Returns the streams on which the peer sends data. Leaves out the stream that this node is reading
-    /// right now.
+    /// Returns the streams on which the peer sends data. While `visit` reads a stream, it takes that stream out of
+    /// `self.streams`, so the stream is missing from the result.
     pub(super) fn incoming(&self) -> impl Iterator<Item = (u64, &Incoming)> {
         let streams = self.streams.iter();
         streams.filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
@@ -467,8 +467,8 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // If too many streams with a large request or reply are open, this stream waits. The peer need not have
-            // broken the limit: it may have finished an old stream whose last packet is still on its way.
+            // If too many streams with a large request or reply are open, this stream waits. That is no protocol error:
+            // the peer may have finished an old stream whose last packet is still on its way.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));

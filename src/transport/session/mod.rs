@@ -60,8 +60,8 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 /// at this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
 const MAX_SYNCS: usize = 4;
 
-/// How long a connection may drain if applications have never used it. The peer may not know that the connection is
-/// replaced, and then never sends `Drained`.
+/// The longest time that this node waits for the peer's `Drained`, if it knows that applications have never used the
+/// connection.
 const UNUSED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered handshake.
@@ -77,8 +77,8 @@ pub(super) enum Phase {
     Handshaking,
     /// The TLS handshake is complete. This node waits for HELLO, the frame in which the peer sends its name.
     Hello,
-    /// Both nodes have sent their names. The frame READY follows when the node that opened the connection
-    /// accepts the other node.
+    /// Both nodes have sent their names, but the frame READY is still to come. The node that opened the connection
+    /// sends READY once it has approved the other node.
     Ready,
     /// The whole handshake (TLS, HELLO and READY) is complete. Applications must still wait until the node with the
     /// lower id chooses this connection and sends the frame USE.
@@ -185,8 +185,8 @@ pub(super) struct Session {
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The peer's streams that have not arrived yet, but for which the frame `Refused` has arrived. This node will send
-    /// no data on these streams.
+    /// The streams that the peer has opened and on which it wants no data from this node. A stream is listed only if
+    /// the peer's frame `Refused` has overtaken the stream's first bytes.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
@@ -203,8 +203,8 @@ pub(super) struct Session {
     closing: Option<Refusal>,
     /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
     drained: bool,
-    /// True if the peer's `Drained` arrived after this node had queued its own. An earlier `Drained` does not count:
-    /// this node may have opened more streams since then, which give the peer new work.
+    /// True if the peer has finished too, and has said so after this node finished. An earlier `Drained` from the peer
+    /// does not count, because the peer may not have seen this node's newest streams yet.
     peer_drained: bool,
     /// A key may encrypt only a limited number of packets (the AEAD confidentiality limit). When a key has encrypted
     /// this many, as counted by [`wear_of`], this node checks whether it needs a new connection with new keys.
@@ -378,9 +378,9 @@ impl Session {
                     // stream it is.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Too many syncs are running, so this node tells the reactor that the new sync has failed. The
-                    // notice needs a stream id, but no stream was opened. The lowest bit of a QUIC stream id says which
-                    // side opened the stream, so `stream` contains only that bit.
+                    // Too many syncs are running, so this node tells the reactor that the new sync has failed. No
+                    // stream was opened, so the stream id is made up. Its lowest bit tells the reactor that this node
+                    // started the sync.
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
                         is_whole: false,
@@ -709,8 +709,8 @@ impl Session {
 
 /// Returns how much data the more heavily used key has encrypted, in packets of `FULL_PACKET_BYTES`.
 ///
-/// A connection has one key for sending and one for receiving. This node watches both keys, because the peer may be
-/// unable to dial a new connection when its own key is used up.
+/// A connection has one key for each direction, and only a new connection brings new keys. This node also watches the
+/// key with which the peer sends, because the peer cannot always dial this node. This node must then dial instead.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
     // each packet.

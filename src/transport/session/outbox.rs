@@ -129,8 +129,8 @@ pub(crate) struct Outbox {
     pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused because it lacks their application. The most recent ones may be
-    /// missing here. Their streams still count them as unacknowledged.
+    /// The number of messages that the peer has refused because it lacks their application. Leaves out refused messages
+    /// that a stream still counts as unacknowledged.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
@@ -413,7 +413,7 @@ impl Outbox {
     }
 
     /// Returns whether the send queue has room for the application's replies. If not, this node must not read more
-    /// requests for the application. Creates no stream, because the application may never reply.
+    /// requests for the application.
     pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
         let stream = self.existing(StreamKind::Replies, app);
         stream.is_none_or(|(_, stream)| {
@@ -437,8 +437,8 @@ impl Outbox {
     /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
     /// handler for `app`.
     ///
-    /// Even when the process is at its memory limit, these replies may fill a sixteenth of the queue. Otherwise, this
-    /// peer would get no answer when other peers have used up the memory.
+    /// Even when the process is at its memory limit, these replies are allowed to fill a sixteenth of the queue.
+    /// Otherwise, this peer would get no answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };

@@ -77,14 +77,14 @@ pub(crate) struct Pace {
     pub(super) talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// How many times `fill` retries if QUIC produces no packet. This works around a fault of quiche after packet
-    /// losses. The value is 0 until QUIC has lost or resent a packet, and then the number of streams.
+    /// How many times `fill` retries if QUIC produces no packet. After a packet loss, each stream that has nothing to
+    /// send can cause one such failure.
     idle_streams: usize,
-    /// The size of QUIC's unsent data, if that data is just one application datagram or one chunk of a stream. `fill`
-    /// compares this size with the length of the next packet, to see whether QUIC has sent everything.
+    /// The size of QUIC's unsent data, if that data is just one application datagram or one chunk of a stream. If the
+    /// next packet is long enough to contain that data and is not full, `fill` knows that QUIC has sent everything.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. `lone_bytes` then stays `None`. After losses, an ACK frame can be
-    /// large, so `fill` could mistake a packet with only an ACK frame for a packet with the data.
+    /// True if QUIC has ever declared a packet lost. `fill` then no longer concludes from a packet's length that the
+    /// packet carries data, because after losses an ACK alone can make a packet long.
     has_lost: bool,
 }
 
@@ -194,11 +194,12 @@ impl Session {
         {
             self.close_quic(code);
         }
-        // `size` is the size of a full datagram. It is `None` while QUIC probes the path MTU. Datagrams then differ in
-        // size, so each needs its own system call.
+        // `size` is the size of a full datagram. There are two special cases while the path MTU is unknown:
         //
-        // This node puts off the MTU probes until it has sent application data, because only that data needs larger
-        // datagrams. Until then, `size` is the minimum instead of `None`, so that no probe fits.
+        // - Before this node has sent application data, it needs no large datagrams. `size` is the minimum, so QUIC
+        //   gets too small a buffer for an MTU probe.
+        // - Afterwards, `size` is `None`, and QUIC probes the MTU. The datagrams differ in size, so each needs its own
+        //   system call.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -215,9 +216,9 @@ impl Session {
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // Saves one call of `send` if the packet's length shows that QUIC has sent everything. A packet with at least
-        // `lone_bytes` plus headers (`MIN_OVERHEAD`) is too long to be just an ACK, so it carries the waiting data. If
-        // the packet also has room to spare, QUIC had nothing more to add.
+        // Saves one call of `send` if QUIC had only one piece of data to send, of `lone_bytes` bytes. A packet that is
+        // long enough for that piece plus headers (`MIN_OVERHEAD`) is too long to be just an ACK, so it carries the
+        // piece. If the packet also has room to spare, QUIC has nothing more to send.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
