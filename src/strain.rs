@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 /// about the next seconds, so its exact length does not matter.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The timer delay at which a node slows down by a factor of two: for example, it starts only half as many things at
-/// the same time. For comparison, the delay on a host that is not busy is below 5 ms.
+/// If timers are this late, a node slows down by a factor of two. For example, it dials only half as many peers at the
+/// same time. For comparison, the delay on a host that is not busy is below 5 ms.
 const HALVES: Duration = Duration::from_millis(50);
 
 /// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual work.
