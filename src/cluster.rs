@@ -27,10 +27,11 @@
 //! connection anyway.
 //!
 //! **Events of applications** spread by gossip. A node must not deliver events that were created
-//! before it joined the cluster. So on a new connection, each node sends a [`Control::EventClock`].
-//! Each node numbers its events in rising order. The `EventClock` says which number the sender had reached when the
-//! receiver joined. The receiver delivers the sender's events only if they have a higher number. In a sync, both nodes
-//! also send their recent events, because gossip can lose events.
+//! before it joined the cluster. So each node numbers its events, and sends a [`Control::EventClock`] on each new
+//! connection. The clock contains the sender's last event number from before the receiver joined. The receiver
+//! delivers only events with a higher number.
+//!
+//! In a sync, both nodes also send their recent events, because gossip can lose events.
 //!
 //! **Start.** A new node first tries to reach its seeds, which are configured addresses. If a seed
 //! answers, the node waits up to 2 s for the first sync. Then the node reports [`Event::Started`].
@@ -394,9 +395,8 @@ impl Cluster {
         let mut records = entries.iter().map(|entry| &entry.record);
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
-        // The entries may contain the peer's own record. If this node has no record of the peer or only an older one,
-        // it passes the record to `handle_record`. Unlike `handle_sync`, that function adds a forgotten peer again even
-        // if the record is not new.
+        // The peer's own record goes to `Swim::handle_record` first. Unlike `Swim::handle_sync`, that function adds a
+        // forgotten peer again even if its incarnation has not increased.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -988,8 +988,7 @@ mod tests {
         std::iter::from_fn(|| cluster.poll_event()).collect()
     }
 
-    /// Returns the halves of syncs that the node sends now: the stream, what it knows already, and the
-    /// members in the entries.
+    /// Returns the sync questions and answers that the node sends now, each as `(stream, known, names of the entries)`.
     fn syncs(cluster: &mut Cluster, now: Instant) -> Vec<(Option<u64>, Known, Vec<NodeId>)> {
         cluster.handle_timeout(now);
         let actions = std::iter::from_fn(|| cluster.poll_action());
@@ -1067,7 +1066,7 @@ mod tests {
                 cluster.handle_sync(now, LINK, Some(4), known);
                 syncs(&mut cluster, now)[0].2.len()
             };
-            // A new node knows only itself. A node of the first released version says nothing about that.
+            // A new node sends one mark. A node of the first release sends none, and always gets all records.
             assert_eq!((told(vec![7]), told(vec![])), (told_to_new, 40));
         }
     }
@@ -1099,7 +1098,7 @@ mod tests {
         cluster.want_sync(now, LINK, false);
         cluster.want_sync(now, other, false);
         assert_eq!(syncs(&mut cluster, now), []);
-        // The longest patience is that of a busy node.
+        // Even a busy node waits at most 8 times `ANSWER_PATIENCE` before it asks another peer.
         assert_eq!(syncs(&mut cluster, now + ANSWER_PATIENCE * 8).len(), 1);
         assert_eq!(syncs(&mut cluster, now + SYNC_PATIENCE), [whole]);
     }

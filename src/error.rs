@@ -418,9 +418,8 @@ pub enum CommandError {
     /// This node has no key with this id. The keys encrypt the gossip between nodes.
     #[error("no gossip key {0}")]
     UnknownKey(KeyId),
-    /// [`Node::remove_key`](crate::Node::remove_key) failed, because it would have removed the key with which the node
-    /// still encrypts gossip. The call removes not only the given key, but also all older keys. The error contains the
-    /// id of the key in use.
+    /// The node still encrypts gossip with this key. [`Node::remove_key`](crate::Node::remove_key) can remove neither
+    /// this key nor a newer one, because removing a key also removes all older keys.
     ///
     /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
     /// the new key. Then remove the old keys.

@@ -201,7 +201,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    // ---- methods that only the reactor calls
+    // ---- methods that publish changes, mostly called by the reactor
 
     pub(crate) fn set_stage(&self, stage: Stage) {
         let mut current = self.stage.lock();
@@ -765,8 +765,8 @@ mod tests {
         }
         assert_eq!(totals.named.len(), MAX_PEERS_COUNTED);
         assert_eq!(totals.others.sent_bytes, 50);
-        // The next two connections ended during the handshake. `add` still counts their traffic. It ignores the
-        // traffic of the third connection, because the totals already contain it.
+        // `Not`: the connection ended during the handshake, and its traffic still counts. `Folded`: the totals already
+        // contain its traffic.
         totals.add(Counted::Not, &carried(0, 1));
         totals.add(Counted::Not, &carried(99_999, 1));
         totals.add(Counted::Folded, &carried(0, 1_000));

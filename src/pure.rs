@@ -1,5 +1,5 @@
 //! A seeded pseudo-random number generator, and a function that pops from a queue and frees its
-//! unused memory. The modules `membership`, `mesh` and `cluster` use both.
+//! unused memory.
 
 use std::{collections::VecDeque, time::Duration};
 

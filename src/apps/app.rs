@@ -274,8 +274,7 @@ impl App {
         // others.
         let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
         let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, timeout)).collect();
-        // First tries to send to every node. `far` collects the members that this node connects to only on demand and
-        // that have no connection yet. They get the message when their connection is up.
+        // `far` collects the on-demand members without a connection. They get the message when their connection is up.
         let mut far = Vec::new();
         for (node, is_asked) in to.iter().zip(asked) {
             match send(node) {

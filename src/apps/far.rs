@@ -48,9 +48,8 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// Destinations to which sending has just failed, as pairs of member and application name. A thread goes through the
-/// waiting requests again and again, and tries to send each one. After a failure, it skips that destination for the
-/// rest of the round, because even a failed attempt copies the payload.
+/// The pairs of member and application to which sending has failed in this round of `serve`. The rest of the round
+/// skips them, because even a failed attempt copies the payload.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {

@@ -434,9 +434,7 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));
         }
-        // `tell` is the callback that delivers the outcome. If nobody has called it yet, the requester has given up
-        // before the reply and before the deadline. Dropping the uncalled callback makes the statistics count the
-        // request as abandoned.
+        // If `tell` is still there, the requester has given up early. Dropping it counts the request as abandoned.
         let tell = self.call.tell.lock().take();
         drop(tell);
     }

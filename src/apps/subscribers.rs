@@ -34,8 +34,7 @@ struct Subscriber {
     /// sends the next event.
     subscription: Weak<()>,
     seq: u64,
-    /// How many more events the node has dropped since it warned this subscriber of a loss with the event `Lagged`.
-    /// `None` while the subscriber keeps up.
+    /// The number of events dropped since the last `Lagged`. `None` while the subscriber keeps up.
     missed: Option<u64>,
 }
 

@@ -393,10 +393,8 @@ impl Inbox {
         self.set_inline(&self.inline_requests, handler, &self.takes_requests);
     }
 
-    /// Sets an inline handler, which runs on the thread that has read the message or request. If
-    /// the inbox is closed, this function drops the handler instead of storing it. A stored handler
-    /// would stay in memory forever, because [`close`](Self::close), which removes the handlers,
-    /// has already run.
+    /// Stores an inline handler. If [`close`](Self::close) has already run, drops the handler instead, because nothing
+    /// would remove it later.
     fn set_inline<T>(&self, place: &RwLock<Option<T>>, handler: T, is_taken: &AtomicBool) {
         let senders = self.senders.read();
         let before = if senders.is_some() {

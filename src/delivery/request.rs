@@ -78,8 +78,7 @@ pub(crate) enum Answer {
     Expired,
 }
 
-/// Sends answers to requests. Each connection implements this trait, for the requests that it has
-/// received.
+/// Sends answers to the requester: over a connection, or directly if this node has sent the request to itself.
 pub(crate) trait Replier: Send + Sync {
     /// Sends the answer. The requester stops waiting at `expires_at`.
     fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant);

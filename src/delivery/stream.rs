@@ -33,7 +33,7 @@ impl AsRef<[u8]> for Given<'_> {
     }
 }
 
-/// Carries the bytes of a stream. The module `transport` implements this trait.
+/// Carries the bytes of a stream: over QUIC (module `transport`), or within one node (module `pipe`).
 pub(crate) trait Pipe: Send + Sync {
     fn peer(&self) -> &NodeId;
     /// Waits until there is at least one byte to read. Returns the number of bytes, which is 0 at

@@ -95,8 +95,7 @@ fn step(median: Duration, rtt: Duration) -> u8 {
 }
 
 /// Returns the CSS class for a pair of nodes without a connection. In a large cluster, most pairs need no connection,
-/// so their cells get no warning colour. They look like the cells on the table's diagonal, which pair a node with
-/// itself.
+/// so they get the neutral class of the diagonal (`self`) instead of a warning colour.
 fn no_link(matrix: &Matrix) -> &'static str {
     if matrix.is_sparse { "self" } else { "nolink" }
 }

@@ -284,7 +284,7 @@ mod tests {
         // The script and the style must not contain `</`. Otherwise, a browser could treat this `</` as the
         // end of the `script` or `style` element.
         assert!(!SCRIPT.contains("</") && !STYLE.contains("</"));
-        // They must not name a place in the frame either.
+        // They must not contain a placeholder such as `{{node}}` either, because `whole` would replace it.
         assert!(!SCRIPT.contains("{{") && !STYLE.contains("{{"));
     }
 }

@@ -253,7 +253,7 @@ impl Watch {
     fn matrix(&self, members: &[MemberInfo]) -> Matrix {
         let me = &self.shared.node;
         // Other nodes may still reach a member that this node considers dead. So the matrix contains dead members. If
-        // such a member does not answer, its row is empty.
+        // such a member does not answer, its row shows `?`.
         let here = members.iter();
         let here = here.filter(|member| member.status != MemberStatus::Left);
         let is_sparse = members.iter().any(|member| member.on_demand);

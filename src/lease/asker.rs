@@ -5,8 +5,8 @@ use std::{any::Any, collections::BTreeMap};
 use super::{Claim, Core, Message, Now, voter::MAX_AHEAD};
 use crate::names::NodeId;
 
-/// How many times per *lease time* this node asks the voters to renew their votes. The lease time is how long a vote
-/// lasts. With five requests, the node keeps its lease even if three in a row get lost.
+/// How many times per lease time this node asks the voters to renew their votes. The node relies on a vote for 4/5 of
+/// the lease time, so it keeps its lease even if two questions in a row get lost.
 const QUESTIONS: u64 = 5;
 
 /// How many times per lease time a node checks whether leases or votes have expired. When its lease ends, the node

@@ -130,8 +130,8 @@ pub struct Core {
     pub seen: BTreeSet<Claim>,
     /// This node's state as a voter: the claims that it has received, by the name of the lease.
     leases: BTreeMap<String, voter::Lease>,
-    /// A voter forgets a lease when the last claim to it ends. This field is the highest fence that the voter has voted
-    /// for, among all forgotten leases. A new claim to an unknown lease needs a higher fence.
+    /// The highest fence that this voter has voted for in leases that it has since forgotten. It forgets a lease when
+    /// the last claim ends. A claim to an unknown lease needs a higher fence.
     forgotten_fence: u64,
     /// This node votes for nobody before this uptime, because votes from before its restart may still be valid.
     silent_until: u64,

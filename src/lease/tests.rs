@@ -139,12 +139,12 @@ fn one_voter_can_fail_but_without_two_of_three_the_lease_is_lost() {
 #[test]
 fn of_nodes_that_ask_at_once_one_gets_the_lease_and_the_others_know_it() {
     let mut cluster = Cluster::new();
-    // Each of three nodes reaches another voter first.
+    // Three nodes ask at the same moment, so their claims have the same fence.
     let nodes = [0, 1, 2];
     let mut ids = nodes.map(|number| cluster.cores[number].claim(cluster.now, "report"));
     cluster.deliver();
     for number in nodes {
-        // The users of these claims make new ones.
+        // A node that has given up its claim makes a new one.
         if !cluster.is_open(number, ids[number]) {
             ids[number] = cluster.claim(number, "report");
         }
@@ -173,7 +173,7 @@ fn a_voter_that_has_just_started_waits_for_one_lease_time() {
     let problems: Vec<_> = cluster.cores[4].voters().map(|(_, why)| why).collect();
     let is_told = problems.iter().all(|why| why.contains("just started"));
     assert!(is_told, "{problems:?}");
-    // The first claim is older than the voters, so a new one has to follow.
+    // The restarted voters refuse the fence of `second` as too low, so the node needs a new claim.
     cluster.pass(LEASE / 2);
     assert!(!cluster.is_open(4, second));
     let third = cluster.claim(4, "report");

@@ -153,9 +153,8 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // If the asking node wants to get or keep leases (`claims`), its list of voters may differ from this node's
-        // list by one name. If it only asks which leases are held, this node refuses at any difference, so that the
-        // asking node learns that the lists differ.
+        // The two lists of voters may differ by one name. A question without claims gets no such tolerance, so that an
+        // asker that only looks at the leases learns of any difference.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

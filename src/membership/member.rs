@@ -255,7 +255,7 @@ impl Member {
         past.is_conflict_told = false;
         // Marks the stored process, `before`, as replaced. There are two exceptions, because `before` may still run:
         //
-        // - The incoming record says "left". Its author is a different process, so `before` has not said it.
+        // - The incoming record says "left". This shows only that the other process has left.
         // - The incoming record came through a third node, while this node has had a handshake with `before`.
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);

@@ -141,7 +141,8 @@ impl Body {
 pub enum Statement {
     /// The accused member does not answer the accuser.
     Suspect(Accusation),
-    /// The accused member did not refute the suspicion in time.
+    /// The accused member did not refute the suspicion in time. In a large cluster, an accuser also sends this
+    /// statement after a failed probe if the accused member's port is closed.
     Dead(Accusation),
     /// The member is dead, and an operator has forced it out of the cluster.
     ForcedLeave(ForcedLeave),

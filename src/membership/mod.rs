@@ -173,8 +173,8 @@ pub struct Swim {
     gossiped_at: Option<Instant>,
     /// The time when this node last learnt of a record with a new certificate, such as that of a new member.
     ///
-    /// Gossip has little room for certificates. So in a large cluster, this node does not gossip any member's new
-    /// certificate that arrives soon after this time. The other members get the record and its certificate in a sync.
+    /// Gossip has little room for certificates. If the next one arrives soon after this time, a node of a large cluster
+    /// does not gossip it. The other members get it in a sync.
     introduced_at: Option<Instant>,
     /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
     /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
@@ -551,9 +551,8 @@ impl Swim {
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // When a member seems dead, each of its peers decides at random whether to probe it immediately, so that only
-        // about `DOUBT_ASKERS` of them do. The member may just be slow: if all its peers probed it, some probe would
-        // likely fail and begin a suspicion. `others` estimates how many peers the member has.
+        // Only about `DOUBT_ASKERS` of the member's peers (`others`) probe it at once, chosen at random. If all of them
+        // probed a member that is merely slow, some probe would likely fail and begin a suspicion.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {

@@ -409,8 +409,8 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        // If the ping is still unanswered at `timeout`, this node also pings over the QUIC connection. On a busy host,
-        // `timeout` is later, but early enough that the second ping has its usual time.
+        // At `timeout`, this node asks helpers and pings over the connection. A busy host delays `timeout`, but by at
+        // most `spare`, so that these pings still have their usual time before the probe ends.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -427,9 +427,8 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // Asks no helpers if the other members probe the target anyway. For example, they do so if the target's port is
-        // closed (`is_refused`). Their probes help only if the cluster has enough members to confirm a suspicion
-        // (`others_confirm`).
+        // Asks no helpers if the other members probe the target anyway, for example because its port is closed. A
+        // cluster that is too small for confirmations still needs the helpers.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();

@@ -250,9 +250,8 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // This node has removed the member, and the record is no newer than the last one that it knew. The member
-            // may still be running if the record has that last incarnation, or comes from another process (`boot`).
-            // If the sender also reports it as alive, this node probes it, and lists it as dead until it answers.
+            // A removed member may still be running if the record has its last known incarnation or another boot id. If
+            // the sender reports it as alive, this node adds it as dead and probes it. An answer makes it alive.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -556,8 +555,8 @@ impl Swim {
                 suspicion.is_hearsay = true;
             }
         }
-        // If the sender says that the member is gone, `condemn` gives the member less time to refute. In plain SWIM
-        // (`rules.own` is false), `condemn` would declare the member dead at once.
+        // Gives the member less time to refute. Plain SWIM (`rules.own` is false) skips this step, because there
+        // `condemn` would declare the member dead at once.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -157,8 +157,8 @@ impl NewsQueue {
         first.is_some_and(|((transmits, ..), _)| *transmits == 0)
     }
 
-    /// Returns whether the next piece of news is urgent: it says that a member is suspect or dead, and this node has
-    /// sent it fewer than [`URGENT_TRANSMITS`] times.
+    /// Returns whether the next piece of news is urgent: it says that a member is suspect, dead or forced out, and this
+    /// node has sent it fewer than [`URGENT_TRANSMITS`] times.
     fn is_urgent(&self) -> bool {
         let first = self.pieces.keys().next();
         first.is_some_and(|rank| rank.3 == Kind::Statement && rank.0 < URGENT_TRANSMITS)
@@ -279,10 +279,8 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many transmissions to deduct when this node gossips its own statement that `node` is dead. These are
-    /// the transmissions that it has already spent on forwarding the same news from another member.
-    ///
-    /// The result is capped, so that at least [`MIN_TRANSMITS`] transmissions remain.
+    /// Returns how many times this node has already forwarded a statement that `node` is dead. The result is capped, so
+    /// that this node still sends its own statement at least [`MIN_TRANSMITS`] times.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);

@@ -15,9 +15,9 @@
 //!   have failed.
 //! - If another member declares the suspect dead, this node's suspicion lasts only for the time `min`. That other
 //!   member has already waited for its own suspicion time.
-//! - A suspicion lasts only for the time `floor`, which is even shorter than `min`, if the suspect's host has reported
-//!   a closed port (ICMP "port unreachable"). This also takes a failed probe by this node and `k` confirmations. If
-//!   this node expects no confirmations, as in a very small cluster, it takes two failed probes instead.
+//! - A closed port (ICMP "port unreachable") cuts a suspicion to the time `floor`, which is even shorter than `min`.
+//!   This rule needs one failed probe by this node and `k` confirmations. If this node expects no confirmations, as in
+//!   a very small cluster, the rule needs two failed probes.
 //! - In a large cluster, this node expects no confirmations, because few members are connected to the suspect. A
 //!   suspicion there lasts at most `min`. If another member has declared the suspect dead and a probe by this node has
 //!   failed, it lasts only `floor`, even without a closed port.
@@ -29,8 +29,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// If the suspect's host reports a closed port, this node cuts the suspicion to `Waits::floor` after this many failed
-/// probes. If this node expects confirmations from other members, it needs those and one failed probe instead.
+/// How many probes must fail before a closed port cuts a suspicion to `Waits::floor`. Applies only if this node expects
+/// no confirmations from other members.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.

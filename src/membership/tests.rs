@@ -1273,9 +1273,7 @@ fn a_forced_leave_that_cannot_act_is_not_worth_verifying() {
         ),
         (1, 1, 1)
     );
-    // Only a dead member can be forced out. But `x` is still unknown here, and `a` is still alive. The result is `true`
-    // for both, because a forced leave arrives in a sync entry. When the core handles this entry later, the entry can
-    // make the member dead.
+    // `x` is unknown and `a` is alive, but the sync entry with the forced leave may also report their death.
     assert!(bench.core.may_want_forced_leave(&forced("x", 1)));
     assert!(bench.core.may_want_forced_leave(&forced("a", 1)));
     assert!(!bench.core.may_want_forced_leave(&forced("a", 0)));
@@ -1986,7 +1984,7 @@ fn a_joining_node_accuses_only_a_member_whose_connection_it_has_lost() {
 fn in_a_large_cluster_everybody_probes_a_suspect_only_when_somebody_calls_it_dead() {
     let config = Config {
         max_connections: 3,
-        // So this node probes nobody in its turn.
+        // The long interval keeps regular probes of `a` out of this test.
         probe_interval: Duration::from_secs(100),
         ..Config::lan()
     };

@@ -385,10 +385,8 @@ impl Swim {
 
     /// Gossips that this node suspects `node`.
     ///
-    /// In a large cluster, that statement reaches only a few members, because they forward only "dead" statements. If
-    /// an ICMP "port unreachable" also suggests that `node` has crashed, all members should hear of it. In a large
-    /// cluster, this node then gossips that `node` is dead instead. A receiver still probes `node` and waits for a
-    /// refutation before it believes that.
+    /// If the cluster is large and the port of `node` is closed, gossips that `node` is dead instead. Only "dead"
+    /// statements reach all members of a large cluster. Each receiver still probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
             let statement = match self.is_large() && member.is_refused() {
@@ -536,9 +534,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // This node gossips the death of `node` only a limited number of times. In a large cluster, it may already have
-        // forwarded another member's "dead" statement during the suspicion. `sent` is the part of the limit that the
-        // forwarding has used up.
+        // In a large cluster, this node may already have forwarded another member's "dead" statement. Those
+        // transmissions (`sent`) count toward the limit for its own statement.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

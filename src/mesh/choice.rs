@@ -173,9 +173,8 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // The boot id is new, so the peer may have restarted. A slow handshake with its old process may still
-            // finish later. So `met` stores a cut-off: this node refuses connections with an id up to `met` if they
-            // show a different boot id.
+            // The peer may have restarted, and a slow handshake with its old process may still finish. `check` uses
+            // `met` to refuse such a handshake.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {
@@ -283,7 +282,7 @@ impl Mesh {
         }
     }
 
-    /// Returns true if this node would be at its limit of connections even without `fewer` of its peers.
+    /// Returns true if the number of connected peers, minus `fewer`, reaches `max_connections`.
     fn has_reached_limit(&self, fewer: usize) -> bool {
         let is_reached = |count: usize| count >= fewer && self.is_too_many(count - fewer);
         is_reached(self.up) && is_reached(self.linked().len())
@@ -384,8 +383,8 @@ impl Mesh {
         }
         self.seeds_lost(now, &node, lasted, reason);
         let pace = match reason.kind() {
-            // One of the two nodes has denied the other's certificate, which may soon be replaced. So the pause before
-            // the next dial starts short. `Pace::after` would choose the longest pause at once.
+            // A denied certificate may soon be replaced, so the backoff starts short. `Pace::after` would choose the
+            // longest pause.
             "denied" => Pace::Backoff,
             _ => Pace::after(reason),
         };

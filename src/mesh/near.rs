@@ -40,8 +40,7 @@ impl Near {
         }
     }
 
-    /// Returns true if `node` is near. Hashes of the members' names arrange the members in several circular orders, the
-    /// *rings*. `node` is near if, on at least one ring, no living member lies between this node and `node`.
+    /// Returns true if `node` is near: on at least one ring, no living member lies between this node and `node`.
     pub(super) fn contains(&self, node: &NodeId) -> bool {
         let mut sides = self.next.iter().flatten().zip(self.distances(node));
         sides.any(|(next, there)| next.as_ref().is_none_or(|(nearest, _)| there <= *nearest))

@@ -88,9 +88,8 @@ pub(super) struct Peer {
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// The id of the newest connection that may have begun before the peer's last restart. This connection and older
-    /// ones may still reach the peer's old process. So this node refuses them if their handshake shows a boot id other
-    /// than `boot`.
+    /// Connections with an id up to this one may have begun before the peer's last restart. This node refuses them if
+    /// their handshake shows a boot id other than `boot`.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -101,16 +100,14 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// The time of the peer's last USE frame on a connection that the peer dialled, and this node's highest connection
-    /// id at that time. If both nodes dial at once, an older USE can still arrive on the connection that this node
-    /// dialled. `Mesh::handle_used` recognises that older USE by these two values.
+    /// When the peer last sent USE on a connection that it had dialled, and the highest connection id at that time.
+    /// `Mesh::handle_used` needs both to recognise an older USE that arrives late.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
     /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
     /// the next such sync.
     pub(super) ask_at: Option<Instant>,
-    /// Another peer that has the same address as this peer, and is connected or counts as reachable. This node looks
-    /// for that other peer when a dial fails because the wrong node has answered.
+    /// The other peer that now has this peer's address. This node looks it up when the wrong node answers a dial.
     pub(super) taken_by: Option<NodeId>,
     /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).

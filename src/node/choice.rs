@@ -9,9 +9,10 @@ use crate::{error::NotReady, names::NodeId, node::Node, observe::rows::MemberInf
 
 impl Node {
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
-    /// members, ordered by name. This node can always reach itself. Another member counts as reachable if it is
-    /// connected, and is alive or suspected. In a large cluster, a member to which this node connects on demand also
-    /// counts as connected.
+    /// members, ordered by name.
+    ///
+    /// This node can always reach itself. It can reach an alive or suspected member if it has a connection to that
+    /// member, or would open one on demand (in a large cluster).
     ///
     /// ```
     /// # use std::time::Duration;

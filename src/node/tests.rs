@@ -170,8 +170,8 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
         });
         let valid_until = node.shared().certificate.lock().1;
         let of_tls = renewed.iter().find(|it| it.not_after() == valid_until);
-        // The main thread answers this call after it has handled both renewals. So the list of members then contains
-        // the newest record.
+        // The reactor answers this call after it has handled both renewals. So the list of members then contains the
+        // newest record.
         node.keys().unwrap();
         let members = node.members();
         let of_record = members[0].certificate;
@@ -269,8 +269,7 @@ fn a_panic_of_the_reactor_closes_every_connection() {
 #[test]
 fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
     let nodes = three();
-    // In the first round, the connection panics on the node that dialled it. In the second round, it panics on the
-    // other node.
+    // The connection panics first on `n1`, then on `n2`.
     for (here, there) in [(0, 1), (1, 0)] {
         let (node, peer) = (&nodes[here], nodes[there].id());
         let events = node.events();
@@ -299,8 +298,8 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
     }
 }
 
-/// Cuts the connection of two nodes under load. The peer lives, and every call may wait for longer than the nodes need
-/// to connect again. So only a call that was under way may fail, with an error that says so.
+/// Cuts the connection of two nodes under load. The time-outs are long enough for a reconnect. So a call may fail only
+/// if it was in flight at the cut, and its error must say that the connection ended.
 #[test]
 fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
     for asking in [0, 1] {
@@ -331,7 +330,7 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
                 assert!(!matches!(pong, Err(RequestError::Timeout { .. })));
                 None
             },
-            // These two calls have nothing under way that the end of a connection can break.
+            // These two calls wait for no answer from the peer, so they must never fail.
             &|| {
                 here.send(to, "x", PATIENCE).unwrap();
                 None
@@ -355,7 +354,7 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
                 let (snapshot, peer) = (&nodes[0].shared().snapshot, nodes[1].id());
                 let deadline = || Instant::now() + PATIENCE;
                 let connection = snapshot.await_connection(peer, deadline()).unwrap();
-                // The nodes may replace the connection at this moment. Then the request fails, like those of the others.
+                // This request may fail, because the nodes may be replacing the connection right now.
                 let _ = here.request(to, "x", PATIENCE);
                 let cut = transport::Command::Close(CloseCode::Internal);
                 assert!(connection.command(cut));

@@ -238,8 +238,8 @@ impl Reactor {
         });
     }
 
-    /// After the denial of a certificate, this node schedules a rotation of the gossip key. This function carries out
-    /// the rotation if it is due. It makes no key if this node already has one that the denied nodes do not know.
+    /// Rotates the gossip key if the scheduled `Rekey` is due, unless this node already has a key that the denied nodes
+    /// do not know.
     pub(super) fn rekey_if_due(&mut self, now: Instant) {
         let Some(rekey) = self.rekey.take_if(|rekey| rekey.at <= now) else {
             return;

@@ -110,11 +110,11 @@ pub(crate) struct Reactor {
     syncs: BTreeMap<SyncKey, Incoming>,
     /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
     overloading: BTreeSet<ConnectionId>,
-    /// The time from which each rate-limited action may be repeated; see [`is_rare`](Self::is_rare). The key of the map
-    /// is a pair: the name of the action, and the thing that the action was done for, such as a peer.
+    /// When each rate-limited action may be repeated, keyed by the action's name and its subject, such as a peer; see
+    /// [`is_rare`](Self::is_rare).
     lately: BTreeMap<(&'static str, String), Instant>,
-    /// In a large cluster, this node copies its list of applications into its record. This field holds the version of
-    /// the list at the last copy. Setting the field to 0 forces a new copy.
+    /// The version of the list of applications that this node last copied into its record. Only large clusters need the
+    /// copy. Setting 0 forces a new one.
     told_apps: u64,
     /// How many keyrings this node has received from peers.
     merges: u64,

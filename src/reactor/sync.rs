@@ -1,5 +1,5 @@
-//! Sends and receives syncs. In a *sync*, a node asks a peer for the member records that the node lacks. The question
-//! and the answer are both called a *member list* here.
+//! Sends and receives syncs. In a *sync*, a node asks a peer for the member records that the node lacks. The request
+//! and the answer are both called a *sync message* here.
 
 use std::time::Instant;
 
@@ -17,31 +17,27 @@ use crate::{
 };
 
 /// The maximum number of forced leaves (signed statements that remove dead members) that this node takes from one sync
-/// message. Both the request and the reply of a sync can carry them. This node needs some tens of milliseconds to
-/// verify 256 of them. The next sync brings the others.
+/// message. Verifying 256 takes some tens of milliseconds. The next sync brings the others.
 const MAX_FORCED: usize = 256;
 
-/// The maximum number of member lists (questions or answers of syncs) that this node receives at the same time. The
-/// limit bounds the memory for these lists. Each list can hold up to [`MAX_FORCED`] forced leaves, plus 8 bytes for
-/// each member that the peer knows.
+/// The maximum number of sync messages that this node receives at the same time. This bounds memory: each message can
+/// hold [`MAX_FORCED`] forced leaves, plus 8 bytes for each member that the peer knows.
 const MAX_SYNCS: usize = 128;
 
 /// How many unfinished syncs each of the two nodes may have started on one connection. Normally, a node has only one.
 /// But if that sync takes too long, the node starts another one.
 const MAX_SYNCS_PER_CONNECTION: usize = 2;
 
-/// The connection and the QUIC stream on which the question or the answer of a sync arrives.
+/// The connection and the QUIC stream on which a sync message arrives.
 pub(super) type SyncKey = (ConnectionId, u64);
 
-/// A member list that is arriving: the question or the answer of a sync. This node handles each entry immediately. If
-/// it handled thousands of entries together, it would delay gossip.
+/// A sync message that has begun to arrive. Its entries are not stored here, because this node handles each at once.
 #[derive(Default)]
 pub(super) struct Incoming {
-    /// True if this node ignores this list, because too many lists were arriving at the same time.
+    /// True if this node ignores this message, because too many were arriving at the same time.
     is_untaken: bool,
     members: usize,
-    /// The forced leaves that this node has not verified yet. A forced leave is a signed statement that removes a dead
-    /// member. This node verifies the statements when the whole list has arrived, because a later entry can contain the
+    /// This node verifies these forced leaves only at the end of the message, because a later entry can contain the
     /// certificate of a signer.
     forced: Vec<membership::ForcedLeave>,
     /// The records that the peer already has. The peer lists them when it asks this node for a sync, and this node
@@ -208,9 +204,8 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // The message that has just ended is the peer's request for a sync, or its answer to this node's request.
-        // `is_untaken` means that this node had no room for the message and ignored its content. An ignored answer
-        // breaks the sync. An ignored request does not: this node answers as if the peer knew no members.
+        // An ignored answer (`is_untaken`) breaks the sync. An ignored request does not: this node answers as if the
+        // peer knew no members.
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -102,8 +102,8 @@ fn rest() {
     }
 }
 
-/// An epoll set with all descriptors that can wake one thread. Each descriptor has a key. The key says to which
-/// connection the descriptor belongs, or that it belongs to the thread itself.
+/// An epoll set with all descriptors that can wake one thread. Each descriptor has a key, which identifies its
+/// connection.
 #[derive(Debug, Clone)]
 pub(crate) struct PollSet {
     epoll: Arc<OwnedFd>,

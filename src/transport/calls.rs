@@ -189,14 +189,13 @@ impl Connection {
         })
     }
 
-    /// Waits until this connection is idle, so that the node can shut down gracefully. `soon` is the earlier of the two
-    /// deadlines. The function waits:
+    /// Waits until this connection is idle, so that the node can shut down gracefully. `soon` is the earlier deadline.
+    /// The function waits for:
     ///
-    /// - Until `deadline` at most, for the peer to acknowledge all raw streams that this node has finished writing.
-    /// - Until `soon` at most, for the peer to acknowledge all messages.
-    /// - Until `soon` at most, for the replies to all requests in both directions. If the peer has reported that it
-    ///   expects replies, the limit is `deadline` instead. Requests that this node sends after the call began do not
-    ///   count.
+    /// - Acknowledgements of finished raw streams, until `deadline`.
+    /// - Acknowledgements of messages, until `soon`.
+    /// - Replies in both directions, until `soon`, or until `deadline` if the peer has reported that it expects
+    ///   replies. Requests that this node sends after the call began do not count.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
         self.await_session(deadline, |Session { phase, outbox, .. }| {
@@ -270,9 +269,8 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages. `send_confirmed`, which passes a `slot`, tries again anyway,
-                // because the slot will tell it the outcome of its own message. The earlier messages are recorded as
-                // lost, for `flush` to report.
+                // The peer has refused earlier messages. Records them as lost, for `flush` to report. This message is
+                // sent anyway, because `slot` gets its outcome.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -340,8 +338,8 @@ impl Connection {
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
-            // This closure can run many times. `awaited` keeps the value of `sent` from the first run. Otherwise, other
-            // threads could prolong the wait by sending more and more messages.
+            // Waits only for the messages sent before the first run of this closure, so that other senders cannot
+            // prolong the wait.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
                 && loss.messages > told
@@ -439,9 +437,8 @@ impl Connection {
         })
     }
 
-    /// Sends a request without waiting for the reply. The argument `then` holds a callback, which the thread that reads
-    /// the reply will call. This function takes the callback out of the `Option` only if the connection accepts the
-    /// request.
+    /// Sends a request without waiting. The thread that reads the reply calls the callback in `then`. If the connection
+    /// does not accept the request, the callback stays in `then`.
     pub(crate) fn request_then(
         &self,
         payload: &[u8],
@@ -467,8 +464,7 @@ impl Connection {
             };
             session.outbox.has_changed = true;
             counters.note_given_up(withdrawal);
-            // Updates the request statistics. After the deadline, the request counts as timed out. Before the deadline,
-            // this code drops `flight` without calling `end`, so the request counts as abandoned.
+            // Before the deadline, `flight` is dropped without `end`, so the statistics count the request as abandoned.
             if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
                 flight.end(RequestEnd::Timeout, now);
             }

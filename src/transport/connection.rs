@@ -57,7 +57,7 @@ const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// How long after its deadline a call still waits for the lock of a connection. The lock is held that long only if
-/// quiche calls a logger, and the logger blocks.
+/// application code blocks under it, such as a logger that quiche calls.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) fn clock() -> Instant {
@@ -115,9 +115,8 @@ pub(crate) struct Connection {
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of
     /// nodosum never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
-    /// Tells the reactor which connection is the least recently used. Each use by an application sets the value to 0.
-    /// Each time the node has too many connections, the reactor adds 1 to the value of each connection that it could
-    /// close, and closes the one with the highest value.
+    /// The age for LRU eviction. Each use by an application resets it to 0. When the node has too many connections, the
+    /// reactor adds 1 to the age of each one that it could close, and closes the one with the highest age.
     pub(crate) unused_for: AtomicU64,
     /// The time at which the timer must check this connection.
     pub(super) due: Due,

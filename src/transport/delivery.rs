@@ -114,9 +114,8 @@ impl Connection {
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
-            // If other threads have left data in the outbox, sends that data now, so that it does not wait for a
-            // handler. Also sends after every `EFFECTS_AT_ONCE` handler calls or other queued jobs (effects), so that
-            // the peer gets its first replies early.
+            // Sends what other threads have queued, so that it does not wait for a handler. Also sends after every
+            // `EFFECTS_AT_ONCE` effects, so that the peer gets its first replies early.
             if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
                 self.finish_turn(&mut state, buffer, now);
             }

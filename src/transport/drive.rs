@@ -55,8 +55,7 @@ const MAX_RECEIVED_BYTES: usize = 32 * 1_024;
 /// limit, a caller could miss its deadline while it sends the data of other threads.
 const MAX_SENDS: usize = 64;
 
-/// A turn normally stops reading the socket if only a few bytes have arrived, because the socket is probably empty.
-/// After this many turns, one turn reads again anyway, to check whether more data is waiting.
+/// After a small read, a turn assumes that the socket is empty. A check with an extra read comes after this many turns.
 const LOOK_FOR_MORE: u32 = 16;
 
 /// A peer counts as quiet if it has sent no message, request or application datagram for this long.
@@ -440,8 +439,7 @@ impl Connection {
         if is_done(&mut state, now) {
             let is_quiet = !state.delivery.is_asked(QUIET_AFTER, now);
             let is_alone = self.waiting.load(SeqCst) == 1;
-            // Reads the clock again, because `leave` records when the caller stops reading. `now` is too early: it is
-            // from before this thread handled the data.
+            // Reads the clock again, because handling the data has taken time.
             state.reading.leave(clock(), is_quiet && is_alone);
         } else if !has_received || !self.may_block(&state, now, deadline) {
             state.reading.give_back();
@@ -509,8 +507,8 @@ impl Connection {
                 },
             }
         }
-        // `is_curious` means that this turn has made an extra read, to check that the socket was really empty. If the
-        // extra read found data, the next turn checks too. If not, the next `LOOK_FOR_MORE` turns skip the check.
+        // If `is_curious`, an extra read has checked that the socket is empty. If it found data, the next turn checks
+        // too.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -578,9 +576,8 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
         self.finish_turn(&mut state, buffer, now);
-        // `is_guest` means that this is an `nd-idle` thread, where no application code may run. So a connection that
-        // applications use needs a thread of its own. Even a closed connection does: `self.end()` below runs
-        // application code, namely the callbacks of unanswered requests.
+        // An `nd-idle` thread (`is_guest`) must not run application code. So a used connection needs its own thread,
+        // even if it is closed: `end` runs the callbacks of unanswered requests.
         let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
         // If `state.sender` is `None`, another thread is sending right now, and the connection must not end yet. That
         // thread sends the closing datagram, and then wakes this worker thread for another turn.

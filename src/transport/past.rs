@@ -89,9 +89,8 @@ impl Connection {
             loss.was_refused = was_refused;
         }
         if losses.len() > MAX_REFUSALS {
-            // Forgets the losses of applications that are no longer registered. An application learns of its losses
-            // from `flush`, which only a registered application can call. The event about the end of the connection
-            // still reports the number of lost messages.
+            // Keeps only registered applications, because no other can call `flush`. The event about the end of the
+            // connection still reports the number of lost messages.
             losses.retain(|app, _| self.context.registry.get(app).is_some());
         }
     }

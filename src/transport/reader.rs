@@ -64,8 +64,8 @@ impl Reading {
         };
     }
 
-    /// Notes that a thread has just written to a stream. Returns `true` if no thread is reading the socket. The writing
-    /// thread must then read what has arrived, so this function stores `now` as the time of the last read.
+    /// Notes a write to a stream. Returns `true` if the socket is vacant. The writer must then read the socket, and
+    /// `now` counts as the time of the last read.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
         (self.left_at, self.trusted_turns) = (Some(now), 0);
         if let Reader::Vacant(since) = &mut self.by {
@@ -91,8 +91,7 @@ impl Reading {
 
     /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
     ///
-    /// If a thread that sends requests in a loop is reading the socket, a check is planned too. That thread can then
-    /// stop reading at any moment, without having to tell the timer.
+    /// A caller in a loop gets a check too, so that it can leave the socket vacant without waking the timer.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

@@ -10,8 +10,8 @@ pub(super) enum Role {
     /// The thread runs an inline handler, or other code that must not wait. The value is the memory address of the
     /// connection that has called the handler, if there is such a connection.
     Inline(Option<usize>),
-    /// The thread holds the lock of a connection. The only application code that can run now is a logger, which quiche
-    /// calls.
+    /// The thread holds the lock of a connection. The only application code that can run now is a logger that quiche
+    /// calls, or the `Drop` of bytes lent to a stream.
     Locked,
 }
 

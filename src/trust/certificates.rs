@@ -154,9 +154,8 @@ impl Certificates {
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps this node's
     /// own certificate.
     ///
-    /// Returns the new deny-list, which can be longer than the argument. A certificate's signature can have two valid
-    /// forms, and each form gives the certificate a different fingerprint (see `leaf::is_denied`). So for each denied
-    /// certificate in the table, this function also lists the fingerprint of the stored form.
+    /// Returns `denied` plus the fingerprints of the denied certificates that were in the table. A certificate can have
+    /// two fingerprints (see `leaf::is_denied`), and `denied` may contain only the other one.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));

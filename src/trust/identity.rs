@@ -854,7 +854,7 @@ mod tests {
             let error = Identity::from_dir(&scratch.0).unwrap_err();
             assert!(matches!(error, IdentityError::KeyReadable { mode: m, .. } if m == mode));
         }
-        // systemd and Kubernetes hand over keys like that, and only root can.
+        // systemd and Kubernetes provide keys with this mode. The group may read a key only if root owns the file.
         scratch.write("node.key", &issued.key.serialize_pem(), 0o440);
         let is_root = rustix::process::geteuid().is_root();
         assert_eq!(Identity::from_dir(&scratch.0).is_ok(), is_root);

@@ -160,9 +160,8 @@ pub struct Keyring {
     floor: Option<(u32, KeyId)>,
     /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// The highest key generation that this node knows of. A merge refuses keys more than one generation above this
-    /// number, and raises the number by at most one. But a merge into an empty keyring accepts all generations up to
-    /// [`MAX_FIRST_GENERATION`], and can raise the number that far.
+    /// The highest generation that this node has seen, except that a merge raises it by at most one. A merge refuses
+    /// keys above `seen_generation + 1`. For an empty keyring, both limits are [`MAX_FIRST_GENERATION`] instead.
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -256,8 +255,7 @@ impl Keyring {
         })
     }
 
-    /// Returns true if `ring` might change when `self`, the keyring of a peer, is merged into it. A change of
-    /// `ring.seen_generation` counts too.
+    /// Returns true if `ring.merge(self)` might change the keys, the floor or the `seen_generation` of `ring`.
     ///
     /// If the result is true, the caller must rate-limit the merge. Without a rate limit, a member could keep all nodes
     /// busy with new keyrings. The member could also raise the generation to its maximum, which would prevent all later
@@ -287,9 +285,8 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // Raises `seen_generation` to the offered generation, but at most to `limit`. If `self` was empty, only
-        // accepted keys count. Without this exception, one refused key would raise `seen_generation` all the way to
-        // `MAX_FIRST_GENERATION`.
+        // If the keyring was empty, only accepted keys count. Otherwise, one refused key would raise `seen_generation`
+        // to `MAX_FIRST_GENERATION`.
         let seen = if was_empty {
             self.highest_generation()
         } else {

@@ -170,8 +170,7 @@ pub enum Control {
     /// The sender has too many connections and wants to end this one. Neither node starts new work on it.
     #[prost(bool, tag = "18")]
     GivesWay(bool),
-    /// Tells the receiver which of the sender's application events were created before the receiver joined, and so must
-    /// not be delivered; see [`EventClock`].
+    /// Tells the peer which application events the sender created before the peer joined; see [`EventClock`].
     #[prost(message, tag = "20")]
     EventClock(EventClock),
     /// A recent event of an application. The node that created the event has signed it.
@@ -348,9 +347,8 @@ impl Hello {
         self.protocol.1 >= 2
     }
 
-    /// Returns true if the peer understands [`Control::GivesWay`]. A node that has too many connections sends this
-    /// frame to end one that it does not need. A peer with protocol version 1 ignores the frame. Such a peer wants a
-    /// connection to every member, so it dials again after each close.
+    /// Returns true if the peer understands [`Control::GivesWay`]. A peer with protocol version 1 ignores that frame,
+    /// and dials again after each close, because it wants a connection to every member.
     pub fn gives_way(&self) -> bool {
         self.protocol.1 >= 2
     }

@@ -346,7 +346,7 @@ mod tests {
         };
         assert_eq!(mode(0o750, &dir.0), 0o660);
         assert_eq!(mode(0o700, &dir.0), 0o600);
-        // Nobody knows why another directory is open.
+        // Outside the default directory, the group gets no access, even if it may enter the directory.
         assert_eq!(mode(0o750, Path::new("/run/nodosum")), 0o600);
         // In the packaged unit, the default directory is `SYSTEM_DIR`, and the group may enter it.
         let unit = include_str!("../../../docs/deployment/nodosum.service");

@@ -489,8 +489,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // An unreachable seed is a failure if the node has no connection, and otherwise a warning. If all seeds point to
-    // the node itself, a warning is enough: the node is normally the first of its cluster.
+    // An unreachable seed is a failure only if the node has no connection and some seed is another node. A node that is
+    // its own only seed is normally the first of its cluster.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());
@@ -625,8 +625,7 @@ fn leases(admin: &Admin) -> Vec<Finding> {
     let mut voters = view.list("voters").to_vec();
     let all = voters.len();
     voters.retain(|voter| !voter["problem"].is_null());
-    // `voters` now contains only the voters that cannot vote. If they are half of all voters or more, the rest is no
-    // majority and no node gets a lease. That is a failure rather than a warning.
+    // If at least half of the voters cannot vote, no node can get a lease.
     let finding = if 2 * voters.len() < all { warn } else { fail };
     let told = |voter: &Json| format!("voter {}: {}", voter.text("node"), voter.text("problem"));
     let mend = "start it with the same 'voters' and 'lease_time' as all nodes";

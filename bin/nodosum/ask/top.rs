@@ -119,10 +119,10 @@ fn with_rates(conn: &Json, before: &[Json]) -> Json {
         .with("out_rate", rate("out_rate", "sent_bytes"))
 }
 
-/// Returns how much the counter `now[key]` has increased per second since the sample `before`.
+/// Returns the increase per second of a counter between the samples `before` and `now`.
 ///
-/// `now[clock]` is the time of the sample, in seconds. If no time has passed, returns the previous result, which is
-/// stored in `before[rate]`.
+/// The array holds three JSON keys: `rate` for the previous result, `key` for the counter, and `clock` for the time of
+/// the sample in seconds. If no time has passed, returns the previous result.
 fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
     let before = before?;
     let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);

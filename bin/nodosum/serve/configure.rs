@@ -290,7 +290,7 @@ mod tests {
         };
         assert_eq!(mend(loopback, loopback, addr("127.0.0.2:7946")), "");
         assert!(mend(loopback, loopback, elsewhere).starts_with("add --bind"));
-        // A router can translate the address that the node tells.
+        // Behind NAT, the advertised address need not be an address of this host.
         assert_eq!(mend(addr("0.0.0.0:7946"), elsewhere, elsewhere), "");
         assert!(mend(elsewhere, elsewhere, elsewhere).starts_with("bring the address back"));
     }

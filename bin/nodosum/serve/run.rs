@@ -70,9 +70,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     // unreadable, or if a seed in the settings is invalid.
     let (seeds, _) = seeds_of(args).map_err(Failure::configuration)?;
     let builder = configure(Node::builder(identity.clone()), args, &seeds)?;
-    // Creates the admin socket before the node starts. The default path of the socket contains the name of the node. So
-    // if the socket is in use, another node with the same name is probably running. Two nodes with one name would
-    // disturb the cluster, so this command must fail here.
+    // The default socket path contains the node's name. So a second node with the same name fails here, before it can
+    // disturb the cluster.
     let socket = bind(&place(args.admin.path.as_deref(), identity.node())?)?;
     settings::publish(&settings);
     let (node, _echo) = start_with_echo(builder, start_failure)?;

@@ -58,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Resets each setting for whose key `is_kept` returns true to its value in `before`. Returns the keys of the reset
-    /// settings that had a different value. Resets only the text in `self.rows`: `self.run` still has the new values.
+    /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the keys of the rows that
+    /// differed. `self.run` keeps the new values.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {
@@ -141,9 +141,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     Ok(Settings { run, rows })
 }
 
-/// Makes the values in `entries` the defaults of their flags, in `command` and in all its subcommands. This also
-/// changes flags of the same name in unrelated subcommands. That does no harm, because the returned `Command` parses
-/// only command lines of `run` and `config show`.
+/// Makes the values in `entries` the defaults of their flags, in all subcommands. Use the result only to parse `run`
+/// and `config show`, because other subcommands have unrelated flags of the same name.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
         // If the value is a path from an environment variable, reads that variable again. The copy in `entry.values`

@@ -139,9 +139,8 @@ impl Upkeep {
         }
     }
 
-    /// Warns if other nodes cannot reach this node at the addresses that it advertises. The upkeep calls this function
-    /// only when the status text for systemd changes. That is enough: the text contains the numbers of members and
-    /// connections, and one of them changes when this node becomes reachable or unreachable.
+    /// Warns if other nodes cannot reach this node at the addresses that it advertises. Runs only when the status text
+    /// changes, because a change in reachability also changes the member or peer count in that text.
     fn judge_address(&mut self, node: &Node) {
         let run = &self.settings.run;
         let seeds = run.seeds.iter().chain(&self.seeds);
@@ -252,7 +251,6 @@ impl Upkeep {
         self.settings = new;
         self.wrong_seeds = None;
         self.take_seeds(node);
-        // If a part of the reload has failed, an earlier log line says why. The line below only adds "in part".
         let is_whole = is_loaded && kept.is_empty() && self.wrong_seeds.is_none();
         let extent = if is_whole { "" } else { " in part" };
         log::info!(target: "node", node:% = node.id(); "reloaded{extent}");

@@ -118,10 +118,8 @@ impl Session {
         if self.peer.as_ref() != Some(&hello.node) || hello.cluster != own.cluster {
             return wrong(format!("HELLO says {}.{}", hello.node, hello.cluster));
         }
-        // The boot id identifies a process. If the peer has this node's name and this node's boot id, this
-        // node has connected to itself. It closes the connection with `SelfDial`, and does not connect to
-        // this address again. Another node cannot pretend to be this node, because the code above has
-        // compared the name with the certificate.
+        // The same name and boot id mean that this node has dialled itself. After `SelfDial`, it does not dial this
+        // address again. Another node cannot fake this, because the name matches the certificate.
         match (hello.node == own.node, hello.boot == own.boot) {
             (true, true) => close(CloseCode::SelfDial),
             (true, false) => wrong("another process has this node's name and certificate".into()),

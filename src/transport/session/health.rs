@@ -180,9 +180,8 @@ impl Session {
 
     /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
     pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
-        // `health.refused` records an ICMP "port unreachable" or a stateless reset with a wrong token. Anybody can
-        // forge those, so this node waits for `REFUSED_PATIENCE` before it closes the connection. If the cluster also
-        // considers the peer dead, this node does not wait.
+        // The signs in `health.refused` can be forged. So the connection closes only after `REFUSED_PATIENCE`, unless
+        // the cluster also considers the peer dead.
         let is_over = self.refused_until().is_some_and(|at| now >= at);
         if (is_over || self.health.is_doubtful)
             && let Some((_, reason)) = self.health.refused.clone()
@@ -270,8 +269,7 @@ impl Session {
         // never answer them, and each later health ping would then raise `missed`.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
-        // The peer's reactor last ran `reactor_age_ms` before the peer answered. The peer answered after `sent_at`. So
-        // the reactor last ran at the time `at` or later.
+        // The peer answered after `sent_at`, so `at` is a lower bound for the time when its reactor last ran.
         if let Some(at) = sent_at.checked_sub(Duration::from_millis(pong.reactor_age_ms)) {
             self.notices.push_back(Notice::Answered { at });
         }

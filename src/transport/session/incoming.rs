@@ -215,9 +215,8 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Also reads bidirectional streams, because syncs use them and can already run in this phase. An
-            // application's byte stream is bidirectional too. `Session::open` recognises a byte stream by its first
-            // bytes, and holds that stream back until the next phase.
+            // Syncs can already run, and use bidirectional streams. Raw streams are bidirectional too, but
+            // `Session::open` holds them back until the next phase.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -510,9 +509,8 @@ impl Session {
             host.take_datagram(datagram);
         }
         self.datagrams_seen += count;
-        // Counts the datagrams that quiche has dropped because its receive queue was full: all that have arrived, minus
-        // those that this node has seen. Reading quiche's statistics takes time, so this code does so only if the queue
-        // was full.
+        // Counts the datagrams that quiche has dropped. Its statistics are slow to read, so this runs only if its
+        // receive queue was full.
         if count >= DATAGRAM_QUEUE {
             let received = self.quic.stats().dgram_recv;
             let dropped = received.saturating_sub(self.datagrams_seen);

@@ -185,8 +185,7 @@ pub(super) struct Session {
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The streams that the peer has opened and on which it wants no data from this node. A stream is listed only if
-    /// the peer's frame `Refused` has overtaken the stream's first bytes.
+    /// The peer's streams whose `Refused` frame has arrived before their first bytes. The peer wants no data on them.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
@@ -206,8 +205,8 @@ pub(super) struct Session {
     /// True if the peer has finished too, and has said so after this node finished. An earlier `Drained` from the peer
     /// does not count, because the peer may not have seen this node's newest streams yet.
     peer_drained: bool,
-    /// A key may encrypt only a limited number of packets (the AEAD confidentiality limit). When a key has encrypted
-    /// this many, as counted by [`wear_of`], this node checks whether it needs a new connection with new keys.
+    /// The packet count ([`wear_of`]) at which this node next checks whether it needs a new connection. A key may
+    /// encrypt only a limited number of packets (the AEAD confidentiality limit).
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -378,9 +377,8 @@ impl Session {
                     // stream it is.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Too many syncs are running, so this node tells the reactor that the new sync has failed. No
-                    // stream was opened, so the stream id is made up. Its lowest bit tells the reactor that this node
-                    // started the sync.
+                    // Reports the sync as failed. It has no stream, so the id is a dummy whose lowest bit says that
+                    // this node started the sync.
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
                         is_whole: false,

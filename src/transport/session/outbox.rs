@@ -129,15 +129,13 @@ pub(crate) struct Outbox {
     pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused because it lacks their application. Leaves out refused messages
-    /// that a stream still counts as unacknowledged.
+    /// The number of messages that the peer has refused and that no `SendStream` counts as unacknowledged any more.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
-    /// When an application finishes a raw stream, the last piece of the stream's data holds a clone of this `Arc`. QUIC
-    /// drops the piece when the peer has acknowledged it. So the reference count shows whether any finished stream
-    /// still has unacknowledged data.
+    /// The reference count shows whether a finished raw stream has unacknowledged data. The last piece of each such
+    /// stream holds a clone, which QUIC drops when the peer acknowledges the piece.
     ending: Arc<()>,
     /// The id of the stream that last gave data to QUIC. Streams are served round robin, beginning after this id.
     last_served: u64,
@@ -286,9 +284,8 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Notes that the local application `app` has been told about one refused message. The peer always refuses a whole
-    /// stream of messages. Once `app` has been told about all of them, this function removes the stream, so that the
-    /// next message opens a new one.
+    /// Notes that `app` has been told about one refused message. After the last one, removes the refused stream, so
+    /// that the next message opens a new stream.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
         let Some((_, stream)) = self.refused(app) else {
@@ -795,8 +792,7 @@ impl Outbox {
         self.is_written_out() && self.has_answered(u64::MAX)
     }
 
-    /// Returns true if no request of either node waits for a reply. Of this node's requests, only those with `id <
-    /// next` count. So a caller can ignore the requests that were sent after it began to wait.
+    /// Returns true if no request of either node waits for a reply. Ignores this node's requests with `id >= next`.
     pub(crate) fn has_answered(&self, next: u64) -> bool {
         self.requests.iter().all(|it| it.id >= next)
             && self.answering == 0

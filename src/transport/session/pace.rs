@@ -25,9 +25,8 @@ const ACK_AFTER: Duration = Duration::from_millis(8);
 /// part of a large transfer, in which each acknowledgement allows the peer to send more.
 pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 
-/// QUIC may be unable to send a large amount of data at once. Each acknowledgement from the peer may then allow QUIC to
-/// send more. So after a write of more than `MUCH_BYTES`, this node polls QUIC for outgoing packets in every turn until
-/// `AFTER_MUCH` has passed.
+/// After a write of more than `MUCH_BYTES`, every turn polls QUIC for packets until `AFTER_MUCH` has passed. QUIC may
+/// hold such data back until acknowledgements arrive.
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
@@ -80,8 +79,8 @@ pub(crate) struct Pace {
     /// How many times `fill` retries if QUIC produces no packet. After a packet loss, each stream that has nothing to
     /// send can cause one such failure.
     idle_streams: usize,
-    /// The size of QUIC's unsent data, if that data is just one application datagram or one chunk of a stream. If the
-    /// next packet is long enough to contain that data and is not full, `fill` knows that QUIC has sent everything.
+    /// The size of QUIC's unsent data, if it is a single datagram or stream chunk. With it, `fill` can tell from a
+    /// packet's length that QUIC has nothing more to send.
     lone_bytes: Option<usize>,
     /// True if QUIC has ever declared a packet lost. `fill` then no longer concludes from a packet's length that the
     /// packet carries data, because after losses an ACK alone can make a packet long.
@@ -216,9 +215,8 @@ impl Session {
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // Saves one call of `send` if QUIC had only one piece of data to send, of `lone_bytes` bytes. A packet that is
-        // long enough for that piece plus headers (`MIN_OVERHEAD`) is too long to be just an ACK, so it carries the
-        // piece. If the packet also has room to spare, QUIC has nothing more to send.
+        // Saves one call of `send`. A packet that is long enough for QUIC's only piece of data is more than an ACK, so
+        // it carries that piece. If it also has room to spare, QUIC has nothing more to send.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max

@@ -191,8 +191,7 @@ impl SendStream {
     /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
     /// wait, and can handle other requests.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // A stream with at most `little` queued bytes accepts data of any size. `little` is never 0, because a new
-        // stream already has a header in its queue and must still count as empty.
+        // Up to `little` queued bytes count as empty, because even a new stream has its preamble in the queue.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),

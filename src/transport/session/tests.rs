@@ -142,7 +142,7 @@ mod of_two {
             act(&mut self.session, &mut turn);
         }
 
-        /// Gives QUIC what waits, as after a datagram from the peer.
+        /// Gives QUIC the queued data, as if a datagram had just arrived from the peer.
         fn write(&mut self, now: Instant) {
             self.session.pace.has_received = true;
             self.session.write(now);
@@ -189,7 +189,7 @@ mod of_two {
         panic!("they never have enough");
     }
 
-    /// Lets both ends exchange datagrams. The main thread of the first node accepts the connection.
+    /// Lets both ends exchange datagrams, and gives the first end the reactor's command `Accept`.
     fn settle(ends: &mut [End; 2], now: Instant) {
         exchange(ends, now);
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Accept));
@@ -541,7 +541,7 @@ mod of_two {
         let (mut ends, id) = with_a_stream(now);
         let (mut total, mut piece) = (0, [0; 65_536]);
         while !ends[0].session.is_over() {
-            // If this test is interrupted, quiche believes that packets are lost, and repeats them on time.
+            // If the test thread stalls, quiche declares packets lost. It needs its timer to retransmit them.
             let now = Instant::now();
             for end in &mut ends {
                 end.on_time(now);
