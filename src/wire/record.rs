@@ -223,9 +223,8 @@ pub fn decode_addr(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = bytes.split_last_chunk::<2>()?;
     let v4 = <[u8; 4]>::try_from(ip).map(IpAddr::from);
     let ip = v4.or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
-    let ip = ip.ok()?;
-    let port = u16::from_be_bytes(*port);
-    (port != 0 && !ip.is_unspecified()).then(|| canonical(SocketAddr::new(ip, port)))
+    let addr = canonical(SocketAddr::new(ip.ok()?, u16::from_be_bytes(*port)));
+    (addr.port() != 0 && !addr.ip().is_unspecified()).then_some(addr)
 }
 
 #[cfg(test)]
@@ -288,14 +287,11 @@ mod tests {
             let addr: SocketAddr = addr.parse().unwrap();
             assert_eq!(decode_addr(&encode_addr(addr)), Some(addr));
         }
-        assert_eq!(
-            decode_addr(&encode_addr("127.0.0.1:0".parse().unwrap())),
-            None
-        );
-        assert_eq!(
-            decode_addr(&encode_addr("0.0.0.0:5".parse().unwrap())),
-            None
-        );
+        for addr in ["127.0.0.1:0", "0.0.0.0:5", "[::]:5"] {
+            assert_eq!(decode_addr(&encode_addr(addr.parse().unwrap())), None);
+        }
+        let mapped = std::net::Ipv4Addr::UNSPECIFIED.to_ipv6_mapped().octets();
+        assert_eq!(decode_addr(&[&mapped[..], &[0, 5]].concat()), None);
         assert_eq!(decode_addr(&[1, 2, 3]), None);
     }
 }
