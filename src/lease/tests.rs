@@ -219,8 +219,8 @@ fn a_node_cannot_fill_a_voter_and_a_long_name_is_refused() {
         fence: cluster.now.wall + 1 + number,
         ..Claim::default()
     };
-    // Three questions, of which the first one has too many claims.
-    for numbers in [0..10_000, 4_000..5_000, 5_000..6_000] {
+    // Three questions, of which the first one almost fills the voter.
+    for numbers in [0..4_000, 3_000..10_000, 10_000..11_000] {
         let question = Message {
             voters: vec!["n0".to_owned(), "n1".to_owned(), "n2".to_owned()],
             time: LEASE,

@@ -59,7 +59,7 @@ impl Core {
     pub(super) fn handle_question(&mut self, now: Now, from: &NodeId, question: &Message) {
         let refusal = self.refusal(now, question);
         let all = self.leases.values().flat_map(|lease| lease.claims.values());
-        let is_full = all.filter(|it| it.node == *from).count() >= MAX_CLAIMS;
+        let mut stored = all.filter(|it| it.node == *from).count();
         let count = MAX_CLAIMS * usize::from(refusal.is_none());
         let claims = question.claims.iter().take(count);
         let claims: Vec<&Claim> = claims
@@ -74,7 +74,7 @@ impl Core {
             // While the voter votes for nobody, it accepts any fence from a node that says that it holds the lease.
             // Otherwise, a restarted voter could refuse the current holder's fence as too low.
             let is_holder = claim.held_since > 0 && lease.choice.0 == 0;
-            let is_new = !is_full && (is_holder || claim.fence > lease.fence);
+            let is_new = stored < MAX_CLAIMS && (is_holder || claim.fence > lease.fence);
             let known = lease.claims.get(&claim.fence);
             let is_known = known.map(|it| it.process == question.process);
             if is_known.unwrap_or(is_new) {
@@ -85,7 +85,7 @@ impl Core {
                     until: now.uptime + question.time,
                     held_since: claim.held_since,
                 };
-                lease.claims.insert(claim.fence, waiting);
+                stored += usize::from(lease.claims.insert(claim.fence, waiting).is_none());
             }
         }
         self.settle(now);
