@@ -86,6 +86,7 @@ impl Lines {
             waiting.is_writing = true;
             let mut text = mem::take(&mut waiting.text);
             let lost = mem::take(&mut waiting.lost);
+            let length = text.len();
             let written = MutexGuard::unlocked(&mut waiting, || {
                 if lost > 0 {
                     text.extend_from_slice(report(lost).as_bytes());
@@ -93,7 +94,7 @@ impl Lines {
                 write(&text)
             });
             if written.is_err() {
-                let ends = text.iter().filter(|byte| **byte == b'\n').count();
+                let ends = text[..length].iter().filter(|it| **it == b'\n').count();
                 waiting.lost += lost + ends as u64;
             }
             waiting.is_writing = false;
@@ -126,6 +127,20 @@ mod tests {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         write_by_mark(b"<6>a\n<4>b\n<7>c\nd\n<3>e\n", &mut out, &mut err).unwrap();
         assert_eq!((&*out, &*err), (&b"a\nc\n"[..], &b"b\nd\ne\n"[..]));
+    }
+
+    #[test]
+    fn a_report_of_lost_lines_that_cannot_be_written_is_no_lost_line() {
+        let lines = Arc::new(Lines::default());
+        let writer = Arc::clone(&lines);
+        let write = |_: &[u8]| Err(io::ErrorKind::StorageFull.into());
+        let body = move || writer.write_by(write, |lost| format!("{lost} lost\n"));
+        spawn_for_app("nd-log", body).unwrap();
+        for _ in 0..3 {
+            lines.add(b"line\n");
+            lines.flush(Duration::from_secs(60));
+        }
+        assert_eq!(lines.waiting.lock().lost, 3);
     }
 
     #[test]
