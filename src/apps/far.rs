@@ -56,10 +56,10 @@ impl App {
     /// Returns true if a request to `to` should wait for a connection, because `to` is a far member that has none yet.
     /// Returns false if the list of waiting requests is full, or if this thread must not wait.
     ///
-    /// For a far member without a connection, this function also asks the reactor to dial, whatever the result.
+    /// If this thread may wait, this function also asks the reactor to dial such a member.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let home = &self.0.home;
-        home.snapshot.ask(to, timeout) && !must_not_wait() && home.far.lock().bytes < MAX_BYTES
+        !must_not_wait() && home.snapshot.ask(to, timeout) && home.far.lock().bytes < MAX_BYTES
     }
 
     /// Sends a request as soon as there is a connection. Then calls `then` with the reply or an error.

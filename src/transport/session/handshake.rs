@@ -146,15 +146,9 @@ impl Session {
         if tls::wears_out(&mut self.quic) {
             self.worn_at = self.config.max_packets / 32;
         }
-        let left = self
-            .deadline
-            .take()
-            .map(|at| at.saturating_duration_since(now));
-        let (limit, left) = (self.config.dial_timeout, left.unwrap_or_default());
-        self.counters
-            .handshakes
-            .lock()
-            .add(limit.saturating_sub(left));
+        let left = self.deadline.take().unwrap_or(now).duration_since(now);
+        let took = self.config.dial_timeout.saturating_sub(left);
+        self.counters.handshakes.lock().add(took);
         self.health.begin_anew(now);
     }
 

@@ -558,9 +558,8 @@ impl Session {
                     self.count(|counts| counts.requests_withdrawn += 1);
                     return Ok(Taken::Yes);
                 }
-                return turn
-                    .host
-                    .take_request(&preamble.app, unit, &mut self.outbox);
+                let outbox = &mut self.outbox;
+                return turn.host.take_request(&preamble.app, unit, outbox);
             }
             StreamKind::Replies | StreamKind::LargeReply => {
                 self.take_reply(turn, incoming.app(), unit)?;
@@ -629,8 +628,7 @@ impl Session {
                 // The peer wants no data on this stream. If the peer has opened the stream itself, this frame may
                 // overtake the stream's first bytes. This node then remembers the refusal, and applies it when the
                 // stream arrives.
-                let is_to_come =
-                    !self.outbox.streams.contains_key(&stream) && self.is_theirs(stream);
+                let is_to_come = self.outbox.get(stream).is_none() && self.is_theirs(stream);
                 self.outbox.refuse(stream, &mut self.quic, NOBODY_TAKES_IT);
                 if is_to_come && self.early_refusals.len() < outbox::MAX_RAW_STREAMS {
                     self.early_refusals.insert(stream);

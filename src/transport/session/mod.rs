@@ -329,7 +329,7 @@ impl Session {
             let length = datagram.get(5).copied().unwrap_or(0).into();
             datagram.get(6..).and_then(|rest| rest.get(..length))
         };
-        id.is_none_or(|id| self.quic.source_ids().any(|own| own.as_ref() == id))
+        id.is_none_or(|id| self.quic.source_id().as_ref() == id)
     }
 
     /// Carries out a command from the reactor.
@@ -515,7 +515,8 @@ impl Session {
     #[cold]
     fn drain(&mut self, now: Instant) {
         let has_raws = self.has_raws();
-        let is_settled = self.outbox.is_idle() && self.syncs() == 0;
+        let is_idle = self.outbox.is_written_out() && self.outbox.has_answered(u64::MAX);
+        let is_settled = is_idle && self.syncs() == 0;
         if is_settled && !has_raws && !self.drained {
             self.drained = true;
             self.outbox.push_control(Control::Drained(true));
@@ -678,7 +679,7 @@ impl Session {
             Phase::Ended => ConnectionState::Down,
         };
         let stats = self.quic.stats();
-        let outgoing = self.outbox.streams.keys();
+        let outgoing = self.outbox.streams.iter().map(|it| &it.id);
         let streams: BTreeSet<_> = outgoing.chain(self.streams.keys()).collect();
         let mut info = ConnectionInfo {
             peer: self.peer.clone().or_else(|| self.expected.clone()),

@@ -117,8 +117,8 @@ pub(crate) struct Outbox {
     is_dialer: bool,
     next_uni: u64,
     next_bidi: u64,
-    /// The streams on which this node sends, by id. Among streams of the same QUIC stream type, the oldest comes first.
-    pub(super) streams: BTreeMap<u64, SendStream>,
+    /// The streams on which this node sends, oldest first. They are usually few, so a list is faster than a map.
+    pub(super) streams: Vec<SendStream>,
     /// The unanswered large requests that have their own streams. The key is the id of the request. The value
     /// contains the id of the stream and the size of the request.
     pub(super) large: BTreeMap<u64, (u64, usize)>,
@@ -184,21 +184,43 @@ impl Outbox {
         }
     }
 
+    /// Returns true if this node has opened the stream. Bit 0 of the id says so (RFC 9000 §2.1).
+    fn is_ours(&self, id: u64) -> bool {
+        (id & 1 == 0) == self.is_dialer
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&SendStream> {
+        self.streams.iter().find(|it| it.id == id)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<SendStream> {
+        self.streams.extract_if(.., |it| it.id == id).next()
+    }
+
+    /// Returns the stream `id`. If it is missing, adds it without the name of an application.
+    fn find_or_add(&mut self, id: u64, kind: StreamKind) -> &mut SendStream {
+        let known = self.streams.iter().position(|it| it.id == id);
+        let at = known.unwrap_or_else(|| match self.is_ours(id) {
+            true => self.add(SendStream::open(id, kind, &Arc::default())),
+            false => self.add(SendStream::answer(id, kind, &Arc::default())),
+        });
+        &mut self.streams[at]
+    }
+
+    /// Adds a stream, and returns its index.
+    fn add(&mut self, stream: SendStream) -> usize {
+        self.streams.push(stream);
+        self.streams.len() - 1
+    }
+
     /// Queues a frame on the control stream.
     pub(crate) fn push_control(&mut self, frame: Control) {
-        let begin = if self.is_dialer {
-            SendStream::open
-        } else {
-            SendStream::answer
-        };
-        let control = self.streams.entry(CONTROL);
-        let stream = control.or_insert_with(|| begin(StreamKind::Control, &Arc::default()));
+        let stream = self.find_or_add(CONTROL, StreamKind::Control);
         framing::encode_unit(&[], &frame.encode_to_vec(), |frame| stream.push(frame));
     }
 
     pub(super) fn control_bytes(&self) -> usize {
-        let control = self.streams.get(&CONTROL);
-        control.map_or(0, |control| control.queued_bytes)
+        self.get(CONTROL).map_or(0, |control| control.queued_bytes)
     }
 
     /// Returns whether the connection must close, because the peer does not read its control frames.
@@ -218,24 +240,22 @@ impl Outbox {
         }
     }
 
-    fn existing(&mut self, kind: StreamKind, app: &Arc<str>) -> Option<(u64, &mut SendStream)> {
-        let mut streams = self.streams.iter_mut();
-        let found = streams.find(|(_, stream)| stream.is_of(kind, app));
-        found.map(|(id, stream)| (*id, stream))
+    fn existing(&mut self, kind: StreamKind, app: &Arc<str>) -> Option<&mut SendStream> {
+        self.streams.iter_mut().find(|it| it.is_of(kind, app))
     }
 
     /// Returns the stream on which the application sends data of this kind. Creates the stream if there is
     /// none.
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
-        let existing = self.existing(kind, app).map(|(id, _)| id);
-        let id = existing.unwrap_or_else(|| {
+        let known = self.streams.iter().position(|it| it.is_of(kind, app));
+        let at = known.unwrap_or_else(|| {
             // Opens the stream even if that exceeds `MAX_APP_STREAMS`. That can happen while an application that has
             // ended still has busy streams.
             self.make_place();
-            take_id(&mut self.next_uni)
+            let id = take_id(&mut self.next_uni);
+            self.add(SendStream::open(id, kind, app))
         });
-        let stream = self.streams.entry(id);
-        stream.or_insert_with(|| SendStream::open(kind, app))
+        &mut self.streams[at]
     }
 
     /// Makes room for one more application stream. If there are already `MAX_APP_STREAMS`, ends the oldest idle one.
@@ -243,7 +263,7 @@ impl Outbox {
     #[cold]
     fn make_place(&mut self) -> bool {
         use StreamKind::{Messages, Replies, Requests};
-        let streams = self.streams.values_mut().filter(|stream| {
+        let streams = self.streams.iter_mut().filter(|stream| {
             let is_of_app = matches!(stream.kind, Messages | Requests | Replies);
             is_of_app && !stream.fin && stream.stopped.is_none()
         });
@@ -257,17 +277,17 @@ impl Outbox {
 
     /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
     /// if it has no such application.
-    fn refused(&mut self, app: &Arc<str>) -> Option<(u64, &mut SendStream)> {
+    fn refused(&mut self, app: &Arc<str>) -> Option<&mut SendStream> {
         let stream = self.existing(StreamKind::Messages, app);
-        stream.filter(|(_, stream)| stream.stopped.is_some())
+        stream.filter(|stream| stream.stopped.is_some())
     }
 
     /// Forgets that the peer has refused messages from the local application `app`. The next message then opens a new
     /// stream. Returns the number of refused messages that are not yet reported to `app`, or `None` if there was no
     /// refusal.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
-        let (id, _) = self.refused(app)?;
-        let untold = self.streams.remove(&id)?.unacknowledged();
+        let id = self.refused(app)?.id;
+        let untold = self.remove(id)?.unacknowledged();
         self.refused += untold;
         Some(untold)
     }
@@ -277,7 +297,7 @@ impl Outbox {
     /// stream of `app`.
     #[cold]
     pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
-        let (_, stream) = self.refused(app)?;
+        let stream = self.refused(app)?;
         let messages = stream.unacknowledged();
         stream.sent = stream.acknowledged;
         self.refused += messages;
@@ -288,7 +308,7 @@ impl Outbox {
     /// that the next message opens a new stream.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
-        let Some((_, stream)) = self.refused(app) else {
+        let Some(stream) = self.refused(app) else {
             return;
         };
         let untold = stream.unacknowledged();
@@ -304,14 +324,14 @@ impl Outbox {
     /// Returns how many messages of the application the peer has acknowledged, and how many this node has sent.
     pub(crate) fn messages_of(&mut self, app: &Arc<str>) -> (u64, u64) {
         let stream = self.existing(StreamKind::Messages, app);
-        stream.map_or((0, 0), |(_, stream)| (stream.acknowledged, stream.sent))
+        stream.map_or((0, 0), |stream| (stream.acknowledged, stream.sent))
     }
 
     /// Registers `slot` to receive the outcome of the application's last queued message, for example that the peer has
     /// received or refused it.
     #[cold]
     pub(crate) fn confirm(&mut self, app: &Arc<str>, slot: &Arc<Slot<Confirmation>>) {
-        if let Some((_, stream)) = self.existing(StreamKind::Messages, app) {
+        if let Some(stream) = self.existing(StreamKind::Messages, app) {
             let last = (stream.sent, Arc::clone(slot));
             stream.confirmations.push(last);
         }
@@ -319,7 +339,7 @@ impl Outbox {
 
     /// Notes that the first `count` messages of a stream have reached the application's inbox at the peer.
     pub(crate) fn acknowledge(&mut self, id: u64, count: u64) {
-        if let Some(stream) = self.streams.get_mut(&id) {
+        if let Some(stream) = find(&mut self.streams, id) {
             // A faulty peer can acknowledge more messages than this node has sent. The excess does not count.
             stream.acknowledged = stream.acknowledged.max(count.min(stream.sent));
             stream.confirm(stream.acknowledged, Confirmation::Received);
@@ -332,8 +352,7 @@ impl Outbox {
     /// streams.
     #[cold]
     pub(crate) fn refuse(&mut self, id: u64, quic: &mut Quic, code: u64) {
-        let kind = self.streams.get(&id).map(|stream| stream.kind);
-        if let Some(StreamKind::Messages | StreamKind::Raw) = kind {
+        if let Some(StreamKind::Messages | StreamKind::Raw) = self.get(id).map(|it| it.kind) {
             // This call fails if this node has not sent anything on the stream. Then there is nothing to
             // reset.
             let _ = quic.stream_shutdown(id, quiche::Shutdown::Write, code);
@@ -345,7 +364,7 @@ impl Outbox {
     /// not, keeps the stream, so that the next write returns an error.
     #[cold]
     fn stop(&mut self, id: u64, code: u64) {
-        let Some(stream) = self.streams.get_mut(&id) else {
+        let Some(stream) = find(&mut self.streams, id) else {
             return;
         };
         stream.clear();
@@ -354,7 +373,7 @@ impl Outbox {
         stream.stopped = Some(code);
         self.has_room = true;
         if stream.fin || stream.kind.is_single() {
-            self.streams.remove(&id);
+            self.remove(id);
         } else {
             self.forget_refused();
         }
@@ -365,7 +384,7 @@ impl Outbox {
     fn forget_refused(&mut self) {
         let is_refused =
             |it: &&SendStream| it.kind == StreamKind::Messages && it.stopped.is_some() && !it.fin;
-        let mut refused = self.streams.values().filter(is_refused);
+        let mut refused = self.streams.iter().filter(is_refused);
         let oldest = refused.next().map(|stream| Arc::clone(&stream.app));
         if refused.count() >= MAX_REFUSALS {
             oldest.and_then(|app| self.take_refusal(&app));
@@ -413,7 +432,7 @@ impl Outbox {
     /// requests for the application.
     pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
         let stream = self.existing(StreamKind::Replies, app);
-        stream.is_none_or(|(_, stream)| {
+        stream.is_none_or(|stream| {
             let has_room = stream.queued_bytes <= MAX_QUEUED_BYTES && fits_process(0);
             stream.is_awaited |= !has_room;
             has_room
@@ -441,7 +460,7 @@ impl Outbox {
         let part = if fits_process(bytes) { 1 } else { 16 };
         let max = MAX_QUEUED_BYTES / part;
         match self.existing(StreamKind::Replies, app) {
-            Some((_, stream)) => stream.queued_bytes + bytes <= max,
+            Some(stream) => stream.queued_bytes + bytes <= max,
             None => self.make_place(),
         }
     }
@@ -458,7 +477,7 @@ impl Outbox {
             }
             StreamKind::Replies => {
                 let is_reply = |stream: &&SendStream| stream.kind == StreamKind::LargeReply;
-                let replies = self.streams.values().filter(is_reply);
+                let replies = self.streams.iter().filter(is_reply);
                 let sizes = replies.clone().map(|stream| stream.unit_bytes);
                 (replies.count(), sizes.sum())
             }
@@ -476,11 +495,11 @@ impl Outbox {
         } else {
             StreamKind::LargeReply
         };
-        let mut stream = SendStream::open(kind, app);
+        let mut stream = SendStream::open(id, kind, app);
         stream.unit_bytes = unit.bytes();
         stream.push_unit(unit, request);
         stream.fin = true;
-        self.streams.insert(id, stream);
+        self.add(stream);
     }
 
     /// Notes who waits for the reply to a request.
@@ -505,8 +524,6 @@ impl Outbox {
     #[cold]
     pub(crate) fn start_sync(&mut self, frames: &[Vec<u8>]) -> u64 {
         let id = take_id(&mut self.next_bidi);
-        let stream = SendStream::open(StreamKind::Sync, &Arc::default());
-        self.streams.insert(id, stream);
         self.finish_sync(id, frames);
         id
     }
@@ -514,9 +531,7 @@ impl Outbox {
     /// Queues `frames` on the sync stream `id`, and ends this node's direction of the stream after them.
     #[cold]
     pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
-        let stream = self.streams.entry(id);
-        let stream =
-            stream.or_insert_with(|| SendStream::answer(StreamKind::Sync, &Arc::default()));
+        let stream = self.find_or_add(id, StreamKind::Sync);
         for frame in frames {
             framing::encode_unit(&[], frame, |frame| stream.push(frame));
         }
@@ -526,7 +541,7 @@ impl Outbox {
     /// Returns the ids of the sync streams on which this node sends.
     pub(crate) fn syncs(&self) -> impl Iterator<Item = u64> + '_ {
         let streams = self.streams.iter();
-        streams.filter_map(|(id, stream)| (stream.kind == StreamKind::Sync).then_some(*id))
+        streams.filter_map(|stream| (stream.kind == StreamKind::Sync).then_some(stream.id))
     }
 
     /// Opens a stream on which an application sends plain bytes. Returns `None` if this node already has
@@ -538,16 +553,13 @@ impl Outbox {
         self.open_raws += 1;
         self.had_raws = true;
         let id = take_id(&mut self.next_bidi);
-        self.streams
-            .insert(id, SendStream::open(StreamKind::Raw, app));
+        self.add(SendStream::open(id, StreamKind::Raw, app));
         Some(id)
     }
 
     /// Notes that the application has dropped a raw stream, which then no longer counts towards `MAX_RAW_STREAMS`.
     pub(crate) fn give_back_raw(&mut self, id: u64) {
-        // Bit 0 of the id shows which node has opened the stream. `open_raws` counts only the streams that
-        // this node has opened.
-        if (id & 1 == 0) == self.is_dialer {
+        if self.is_ours(id) {
             self.open_raws = self.open_raws.saturating_sub(1);
         }
     }
@@ -555,14 +567,12 @@ impl Outbox {
     /// Returns true if this node can still send on a raw stream. Also returns true if a finished raw stream still has
     /// unacknowledged data.
     pub(crate) fn has_raws(&self) -> bool {
-        let mut streams = self.streams.values();
-        self.is_ending() || streams.any(|stream| stream.kind == StreamKind::Raw)
+        self.is_ending() || self.streams.iter().any(|it| it.kind == StreamKind::Raw)
     }
 
     /// Adds a stream that the peer has opened, so that this node can send on it.
     pub(crate) fn adopt_raw(&mut self, id: u64) {
-        let stream = self.streams.entry(id);
-        stream.or_insert_with(|| SendStream::answer(StreamKind::Raw, &Arc::default()));
+        self.find_or_add(id, StreamKind::Raw);
         self.had_raws = true;
     }
 
@@ -570,7 +580,7 @@ impl Outbox {
     /// that part, or `None` if there is no room now.
     pub(crate) fn write_raw(&mut self, id: u64, bytes: Given<'_>) -> io::Result<Option<usize>> {
         let broken = |why: String| io::Error::new(io::ErrorKind::BrokenPipe, why);
-        let Some(stream) = self.streams.get_mut(&id).filter(|it| !it.fin) else {
+        let Some(stream) = find(&mut self.streams, id).filter(|it| !it.fin) else {
             return Err(broken("this end of the stream is finished".to_owned()));
         };
         if let Some(code) = stream.stopped {
@@ -598,11 +608,10 @@ impl Outbox {
 
     /// Ends this node's direction of a raw stream. The bytes that are already queued are still sent.
     pub(crate) fn finish_raw(&mut self, id: u64) {
-        let is_stopped = |stream: &SendStream| stream.stopped.is_some();
-        if self.streams.get(&id).is_some_and(is_stopped) {
+        if self.get(id).is_some_and(|stream| stream.stopped.is_some()) {
             // `refuse` has already reset this stream.
-            self.streams.remove(&id);
-        } else if let Some(stream) = self.streams.get_mut(&id).filter(|it| !it.fin) {
+            self.remove(id);
+        } else if let Some(stream) = find(&mut self.streams, id).filter(|it| !it.fin) {
             let last: &[u8] = if self.marks_ends { &[0] } else { &[] };
             stream.push(buffers::end(last, &self.ending));
             stream.fin = true;
@@ -619,7 +628,7 @@ impl Outbox {
 
     /// Ends this node's direction of a stream immediately. Drops the bytes that wait.
     pub(crate) fn reset_raw(&mut self, id: u64, code: u64) {
-        if self.streams.remove(&id).is_some() {
+        if self.remove(id).is_some() {
             self.resets.push((id, code));
         }
         self.has_room = true;
@@ -627,13 +636,13 @@ impl Outbox {
 
     /// Returns true if no bytes wait on the stream.
     pub(crate) fn is_written(&self, id: u64) -> bool {
-        let stream = self.streams.get(&id);
+        let stream = self.get(id);
         stream.is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
     }
 
     /// Returns whether anything waits to be sent.
     pub(crate) fn has_work(&self) -> bool {
-        let mut streams = self.streams.values();
+        let mut streams = self.streams.iter();
         streams.any(SendStream::has_work) || !self.resets.is_empty() || !self.datagrams.is_empty()
     }
 
@@ -679,8 +688,8 @@ impl Outbox {
         }
         // Starts with the stream after `last_served`. So all streams with the same urgency are served, even if QUIC
         // accepts only a little data in each call.
-        let ready = self.streams.iter().filter(|(_, it)| it.has_work());
-        let ready = ready.map(|(id, it)| (urgency(it.kind), *id <= self.last_served, *id));
+        let ready = self.streams.iter().filter(|it| it.has_work());
+        let ready = ready.map(|it| (urgency(it.kind), it.id <= self.last_served, it.id));
         let mut order = std::mem::take(&mut self.order);
         order.extend(ready);
         order.sort_unstable();
@@ -702,7 +711,7 @@ impl Outbox {
 
     /// Gives QUIC at most one piece of a stream's data. Returns `true` if QUIC might take more data in another call.
     fn write_frame(&mut self, quic: &mut Quic, id: u64, written: &mut Written) -> bool {
-        let Some(stream) = self.streams.get_mut(&id).filter(|s| s.has_work()) else {
+        let Some(stream) = find(&mut self.streams, id).filter(|s| s.has_work()) else {
             return false;
         };
         if !stream.opened {
@@ -764,7 +773,7 @@ impl Outbox {
         }
         let has_more = !stream.is_empty();
         if fin {
-            self.streams.remove(&id);
+            self.remove(id);
         }
         has_more
     }
@@ -773,23 +782,14 @@ impl Outbox {
     /// the control stream, because it keeps getting new health pings.
     pub(crate) fn is_written_out(&self) -> bool {
         let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
-        self.streams
-            .values()
-            .filter(ours)
-            .all(SendStream::is_settled)
+        self.streams.iter().filter(ours).all(SendStream::is_settled)
     }
 
     /// Returns true if the outbox holds no data of this `kind` for `app`. For messages, the peer must also have
     /// acknowledged them all.
     pub(crate) fn has_written_out(&mut self, kind: StreamKind, app: &Arc<str>) -> bool {
         let stream = self.existing(kind, app);
-        stream.is_none_or(|(_, stream)| stream.is_settled())
-    }
-
-    /// Returns true if nothing waits to be sent and no request waits for a reply. Ignores raw streams and the control
-    /// stream.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.is_written_out() && self.has_answered(u64::MAX)
+        stream.is_none_or(|stream| stream.is_settled())
     }
 
     /// Returns true if no request of either node waits for a reply. Ignores this node's requests with `id >= next`.
@@ -802,7 +802,7 @@ impl Outbox {
 
     /// Returns how many messages the peer has not acknowledged.
     pub(crate) fn unacknowledged(&self) -> u64 {
-        let waiting = self.streams.values().map(SendStream::unacknowledged);
+        let waiting = self.streams.iter().map(SendStream::unacknowledged);
         self.refused + waiting.sum::<u64>()
     }
 
@@ -811,7 +811,7 @@ impl Outbox {
     #[cold]
     pub(crate) fn unacknowledged_by_app(&self) -> Vec<(Arc<str>, u64)> {
         // The filter need not check the kind of stream, because only streams of messages have a count above 0.
-        let streams = self.streams.values().filter(|it| it.unacknowledged() > 0);
+        let streams = self.streams.iter().filter(|it| it.unacknowledged() > 0);
         streams
             .map(|it| (Arc::clone(&it.app), it.unacknowledged()))
             .collect()
@@ -822,7 +822,7 @@ impl Outbox {
     pub(crate) fn close(&mut self) -> VecDeque<Awaited> {
         self.has_room = true;
         // Drops the waiting data now, because it counts towards the memory limit of the process.
-        self.streams.clear();
+        self.streams = Vec::new();
         self.large.clear();
         self.resets.clear();
         self.datagrams.clear();
@@ -832,7 +832,6 @@ impl Outbox {
 
     /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply, because that thread
     /// handles the time-out itself.
-    #[cold]
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {
         if self.next_expiry.is_none_or(|at| now < at) {
             return Vec::new();
@@ -858,6 +857,11 @@ pub(crate) struct Written {
     pub(crate) has_spoken: bool,
     /// The number of datagrams that were dropped because they no longer fit into a packet on this network path.
     pub(crate) lost_datagrams: u64,
+}
+
+/// Returns the stream `id`. A method of [`Outbox`] would borrow all fields, and callers need the other ones too.
+fn find(streams: &mut [SendStream], id: u64) -> Option<&mut SendStream> {
+    streams.iter_mut().find(|it| it.id == id)
 }
 
 /// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000 §2.1).

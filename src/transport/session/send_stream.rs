@@ -60,6 +60,7 @@ pub(crate) enum Confirmation {
 
 /// One stream on which this node sends, with the bytes that QUIC has not taken yet.
 pub(super) struct SendStream {
+    pub(super) id: u64,
     pub(super) kind: StreamKind,
     /// The application that sends on the stream. The name is empty for control streams, for sync streams, and for
     /// streams that the peer has opened.
@@ -96,8 +97,9 @@ pub(super) struct SendStream {
 impl SendStream {
     /// Prepares this node's direction of a stream that the peer has opened. This direction needs no preamble (the
     /// header that names the kind of the stream), because the peer has already sent one.
-    pub(super) fn answer(kind: StreamKind, app: &Arc<str>) -> Self {
+    pub(super) fn answer(id: u64, kind: StreamKind, app: &Arc<str>) -> Self {
         Self {
+            id,
             kind,
             app: Arc::clone(app),
             queue: VecDeque::new(),
@@ -118,8 +120,8 @@ impl SendStream {
     }
 
     /// Opens a stream and queues its preamble, which names the kind of the stream and the application.
-    pub(super) fn open(kind: StreamKind, app: &Arc<str>) -> Self {
-        let mut stream = Self::answer(kind, app);
+    pub(super) fn open(id: u64, kind: StreamKind, app: &Arc<str>) -> Self {
+        let mut stream = Self::answer(id, kind, app);
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
         if let Some(line) = &mut stream.line {

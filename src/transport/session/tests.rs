@@ -907,8 +907,7 @@ mod of_two {
                         session.outbox.offer(StreamKind::Messages, &app, &unit, 0);
                     }
                     for (id, script) in &mut scripts {
-                        let is_known =
-                            opened_by(*id) == side || session.outbox.streams.contains_key(id);
+                        let is_known = opened_by(*id) == side || session.outbox.get(*id).is_some();
                         if !script[side].is_over && (is_known || script[side].written_at.is_some())
                         {
                             script[side].play(session, *id, now);

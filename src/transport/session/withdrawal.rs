@@ -43,7 +43,7 @@ impl Outbox {
         let large = self.large.get(&request).map(|(id, _)| *id);
         let awaited = self.answered(request)?;
         if let Some(id) = large {
-            if let Some(stream) = self.streams.get(&id) {
+            if let Some(stream) = self.get(id) {
                 let withdrawal = match stream.opened {
                     true => Withdrawal::UnderWay,
                     false => Withdrawal::Unsent,
@@ -51,7 +51,7 @@ impl Outbox {
                 self.reset_raw(id, WITHDRAWN);
                 return Some((awaited, withdrawal));
             }
-        } else if self.streams.values_mut().any(|s| s.withdraw(request)) {
+        } else if self.streams.iter_mut().any(|s| s.withdraw(request)) {
             return Some((awaited, Withdrawal::Unsent));
         }
         if self.control_bytes() <= MAX_COURTESY_BYTES {
