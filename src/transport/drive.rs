@@ -43,13 +43,14 @@ use crate::{
     wire::close::{CloseCode, CloseReason},
 };
 
-/// In one turn, a thread can read the socket several times before it processes the data. `MAX_RECEIVES` limits the
-/// number of these system calls, and `MAX_RECEIVED_BYTES` the number of bytes.
-///
-/// Without the limits, a peer that never stops sending could keep the thread reading forever. The limit for bytes is
-/// low, so that the peer gets its first replies early and does not sit idle.
+/// A turn makes at most this many receive calls, and reads at most this many bytes. Without the limits, a peer that
+/// never stops sending could keep the thread reading forever.
 const MAX_RECEIVES: usize = 64;
-const MAX_RECEIVED_BYTES: usize = 32 * 1_024;
+const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
+
+/// While requests are under way, a turn reads at most this many bytes, so that the peer gets its first replies early.
+/// A bulk transfer would be slower with this limit, because each turn sends an acknowledgement.
+const MAX_URGENT_BYTES: usize = 32 * 1_024;
 
 /// The maximum number of batches of datagrams that a thread sends in one turn. The worker sends the rest. Without the
 /// limit, a caller could miss its deadline while it sends the data of other threads.
@@ -70,6 +71,13 @@ const IDLE_LOOK: Duration = Duration::from_secs(60);
 /// The timer tries again after this time if the socket has no room for a datagram, or the reactor's queue has no room
 /// for a notice.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
+
+impl State {
+    /// Returns true if the peer is quiet ([`QUIET_AFTER`]) and no request of this node waits for a reply.
+    fn is_quiet(&self, now: Instant) -> bool {
+        !self.delivery.is_asked(QUIET_AFTER, now) && self.session.outbox.requests.is_empty()
+    }
+}
 
 impl Connection {
     /// Runs `act`, which takes the connection's lock or already holds it. If `act` panics, logs the panic and ends the
@@ -121,7 +129,7 @@ impl Connection {
     /// reads the peer's acknowledgements. Waking the worker for each of them would slow the transfer by a tenth.
     pub(super) fn send_written(&self, mut state: Guard<'_>, bytes: usize) {
         let now = clock();
-        let is_bulk = bytes > LITTLE_BYTES && !state.delivery.is_asked(QUIET_AFTER, now);
+        let is_bulk = bytes > LITTLE_BYTES && state.is_quiet(now) && self.waiting.load(SeqCst) == 0;
         if !is_bulk || !state.reading.touch(now) {
             return self.send_queued(state);
         }
@@ -265,11 +273,10 @@ impl Connection {
 
     /// Reports to the reactor, makes sure that a thread reads the socket, and sets the timer.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
-        let retry = now + RETRY_AFTER;
-        // If data is still unsent, the timer tries again soon. The worker might be busy, or might not be watching the
-        // socket.
-        let full = (state.is_socket_full() || state.has_more).then_some(retry);
-        let untold = self.tell_reactor(&mut state.session).then_some(retry);
+        // If data or notices are still unsent, the timer tries again soon. The worker might be busy, or might not be
+        // watching the socket.
+        let is_untold = self.tell_reactor(&mut state.session);
+        let must_retry = is_untold || state.is_socket_full() || state.has_more;
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
         self.watch(state);
@@ -282,10 +289,12 @@ impl Connection {
         if self.wants_info.load(Relaxed) {
             self.publish_info(session);
         }
-        let urgent = [state.reading.deadline(now), full, untold];
-        let urgent = urgent.into_iter().flatten().min();
-        let is_idle = urgent.is_none() && session.is_idle(now);
-        let latest = urgent.unwrap_or(now + IDLE_LOOK);
+        // With a reader's deadline, the timer comes back within about a tick. It then checks the other deadlines too.
+        if let Some(due) = state.reading.deadline(now) {
+            return self.context.timer.set(self, due.max(now), false);
+        }
+        let is_idle = !must_retry && session.is_idle(now);
+        let latest = now + if must_retry { RETRY_AFTER } else { IDLE_LOOK };
         let due = session.next_deadline().map_or(latest, |it| it.min(latest));
         self.context.timer.set(self, due.max(now), is_idle);
     }
@@ -437,12 +446,11 @@ impl Connection {
         let mut state = self.run_effects(state, buffer, now);
         self.make_room(&mut state.session, now);
         if is_done(&mut state, now) {
-            let is_quiet = !state.delivery.is_asked(QUIET_AFTER, now);
-            let is_alone = self.waiting.load(SeqCst) == 1;
+            let may_stay_vacant = state.is_quiet(now) && self.waiting.load(SeqCst) == 1;
             // Reads the clock again, because handling the data has taken time.
-            state.reading.leave(clock(), is_quiet && is_alone);
+            state.reading.leave(clock(), may_stay_vacant);
         } else if !has_received || !self.may_block(&state, now, deadline) {
-            state.reading.give_back();
+            state.reading.by = Reader::Worker;
         }
         let reads = matches!(state.reading.by, Reader::Caller { .. });
         self.finish_turn(&mut state, buffer, now);
@@ -469,28 +477,25 @@ impl Connection {
         buffer: &mut [u8],
         now: Instant,
     ) -> bool {
+        let Some(socket) = self.path.own() else {
+            return false;
+        };
         let is_curious = state.reading.trusted_turns == 0;
         let (mut bytes, mut count) = (0, 0);
-        while let Some(socket) = self
-            .path
-            .own()
-            .filter(|_| count < MAX_RECEIVES && !state.is_over())
-        {
-            match first
-                .take()
-                .unwrap_or_else(|| udp::receive(socket, buffer, false))
-            {
+        while count < MAX_RECEIVES && !state.is_over() {
+            let received = first.take();
+            match received.unwrap_or_else(|| udp::receive(socket, buffer, false)) {
                 Ok(it) => {
                     count += 1;
                     bytes += it.bytes;
                     let mut host = Here::new(self, &mut state.delivery, now);
-                    let datagrams = &mut buffer[..it.bytes];
-                    state
-                        .session
-                        .receive(datagrams, it.segment, it.from, &mut host, now);
+                    let (session, datagrams) = (&mut state.session, &mut buffer[..it.bytes]);
+                    session.receive(datagrams, it.segment, it.from, &mut host, now);
                     // If only a few bytes have arrived, the socket is probably empty now. Checking this with another
                     // system call would take as much time as handling the data.
-                    if bytes >= MAX_RECEIVED_BYTES || (bytes <= LITTLE_BYTES && !is_curious) {
+                    let is_empty = bytes <= LITTLE_BYTES && !is_curious;
+                    let is_enough = bytes >= MAX_URGENT_BYTES && !state.is_quiet(now);
+                    if is_empty || is_enough || bytes >= MAX_RECEIVED_BYTES {
                         break;
                     }
                 }
@@ -561,7 +566,7 @@ impl Connection {
         let was_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
         let buffer = &mut buffers::take().0;
         if woken.by_socket && !matches!(state.reading.by, Reader::Caller { .. }) {
-            state.reading.give_back();
+            state.reading.by = Reader::Worker;
             self.receive(&mut state, None, buffer, now);
         }
         let commands = match woken.by_waker {

@@ -13,6 +13,8 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
+//! A thread that writes much to a stream in a loop also keeps the socket vacant. It reads the socket at each write.
+//!
 //! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives.
 //! [`Reader::Caller`] stands for any thread that blocks on the socket, so it covers this worker too.
 
@@ -50,7 +52,7 @@ impl Reading {
     /// Notes that the calling thread now reads the socket, normally to wait for a reply. No other thread may be waiting
     /// on the socket.
     pub(super) fn take(&mut self, now: Instant) {
-        let in_loop = self.left_at.is_some_and(|at| now <= at + LOOP_PAUSE);
+        let in_loop = self.is_in_loop(now);
         self.by = Reader::Caller { in_loop };
     }
 
@@ -64,19 +66,19 @@ impl Reading {
         };
     }
 
-    /// Notes a write to a stream. Returns `true` if the socket is vacant. The writer must then read the socket, and
-    /// `now` counts as the time of the last read.
+    /// Notes that a thread has just written much data to a stream. Returns `true` if this thread must now read what has
+    /// arrived. That is so if the socket is vacant, or if the thread writes in a loop and so takes it from the worker.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
-        (self.left_at, self.trusted_turns) = (Some(now), 0);
-        if let Reader::Vacant(since) = &mut self.by {
-            *since = now;
+        let in_loop = self.is_in_loop(now);
+        self.left_at = Some(now);
+        if let (Reader::Vacant(_), _) | (Reader::Worker, true) = (self.by, in_loop) {
+            self.by = Reader::Vacant(now);
         }
         self.by == Reader::Vacant(now)
     }
 
-    /// Gives the socket back to the connection's worker thread.
-    pub(super) fn give_back(&mut self) {
-        self.by = Reader::Worker;
+    fn is_in_loop(&self, now: Instant) -> bool {
+        self.left_at.is_some_and(|at| now <= at + LOOP_PAUSE)
     }
 
     /// If no thread is reading the socket, gives it to the worker thread in two cases: the last read was at least
@@ -132,12 +134,15 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_keeps_a_vacant_socket_but_takes_none_from_the_worker() {
+    fn only_a_writer_in_a_loop_takes_the_socket_from_the_worker_and_none_from_a_caller() {
         let now = Instant::now();
         let mut reading = Reading::default();
         assert!(!reading.touch(now));
-        reading.take(now);
-        reading.leave(now, true);
+        assert!(!reading.touch(now + 2 * LOOP_PAUSE));
+        assert!(reading.touch(now + 3 * LOOP_PAUSE));
+        reading.take(now + 3 * LOOP_PAUSE);
+        assert!(!reading.touch(now + 3 * LOOP_PAUSE));
+        reading.leave(now + 3 * LOOP_PAUSE, true);
         let later = now + 10 * LOOP_PAUSE;
         assert!(reading.touch(later));
         reading.look(later, false);
