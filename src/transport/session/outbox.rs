@@ -117,7 +117,7 @@ pub(crate) struct Outbox {
     is_dialer: bool,
     next_uni: u64,
     next_bidi: u64,
-    /// The streams on which this node sends, oldest first. They are usually few, so a list is faster than a map.
+    /// The streams on which this node sends, sorted by id. They are usually few, so a list is faster than a map.
     pub(super) streams: Vec<SendStream>,
     /// The unanswered large requests that have their own streams. The key is the id of the request. The value
     /// contains the id of the stream and the size of the request.
@@ -190,17 +190,16 @@ impl Outbox {
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&SendStream> {
-        self.streams.iter().find(|it| it.id == id)
+        self.streams.get(index(&self.streams, id).ok()?)
     }
 
     fn remove(&mut self, id: u64) -> Option<SendStream> {
-        self.streams.extract_if(.., |it| it.id == id).next()
+        Some(self.streams.remove(index(&self.streams, id).ok()?))
     }
 
     /// Returns the stream `id`. If it is missing, adds it without the name of an application.
     fn find_or_add(&mut self, id: u64, kind: StreamKind) -> &mut SendStream {
-        let known = self.streams.iter().position(|it| it.id == id);
-        let at = known.unwrap_or_else(|| match self.is_ours(id) {
+        let at = index(&self.streams, id).unwrap_or_else(|_| match self.is_ours(id) {
             true => self.add(SendStream::open(id, kind, &Arc::default())),
             false => self.add(SendStream::answer(id, kind, &Arc::default())),
         });
@@ -209,8 +208,9 @@ impl Outbox {
 
     /// Adds a stream, and returns its index.
     fn add(&mut self, stream: SendStream) -> usize {
-        self.streams.push(stream);
-        self.streams.len() - 1
+        let (Ok(at) | Err(at)) = index(&self.streams, stream.id);
+        self.streams.insert(at, stream);
+        at
     }
 
     /// Queues a frame on the control stream.
@@ -861,7 +861,11 @@ pub(crate) struct Written {
 
 /// Returns the stream `id`. A method of [`Outbox`] would borrow all fields, and callers need the other ones too.
 fn find(streams: &mut [SendStream], id: u64) -> Option<&mut SendStream> {
-    streams.iter_mut().find(|it| it.id == id)
+    streams.get_mut(index(streams, id).ok()?)
+}
+
+fn index(streams: &[SendStream], id: u64) -> Result<usize, usize> {
+    streams.binary_search_by_key(&id, |it| it.id)
 }
 
 /// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000 §2.1).
