@@ -93,7 +93,7 @@ pub(crate) struct Connection {
     pub(super) waker: Arc<Waker>,
     /// The worker thread. `None` if the thread also serves other connections.
     pub(super) worker: Mutex<Option<threads::Handle>>,
-    commands: Mutex<Vec<Command>>,
+    pub(super) commands: Mutex<Vec<Command>>,
     pub(super) peer: OnceLock<NodeId>,
     /// Each stream of an application also holds this `Arc`. So the application can still read received bytes after the
     /// connection is gone.
@@ -299,14 +299,6 @@ impl Connection {
         has_room
     }
 
-    pub(super) fn has_commands(&self) -> bool {
-        !self.commands.lock().is_empty()
-    }
-
-    pub(super) fn take_commands(&self) -> Vec<Command> {
-        std::mem::take(&mut *self.commands.lock())
-    }
-
     /// Returns the statistics for the public API without waiting. If another thread is using the
     /// connection, the statistics may be old. The other thread then updates them.
     pub(crate) fn info(&self) -> Arc<ConnectionInfo> {
@@ -372,6 +364,9 @@ impl Connection {
             if now >= deadline || must_not_wait() {
                 return None;
             }
+            // This thread waits for the peer but does not read the socket. So the socket must not stay vacant.
+            state.reading.look(now, true);
+            self.watch(&mut state);
             let until = deadline.min(now + LOOK_AGAIN);
             self.changed.wait_until(&mut state, until);
         }

@@ -277,6 +277,7 @@ impl Connection {
         // watching the socket.
         let is_untold = self.tell_reactor(&mut state.session);
         let must_retry = is_untold || state.is_socket_full() || state.has_more;
+        let retry = must_retry.then(|| now + RETRY_AFTER);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
         self.watch(state);
@@ -289,19 +290,20 @@ impl Connection {
         if self.wants_info.load(Relaxed) {
             self.publish_info(session);
         }
-        // With a reader's deadline, the timer comes back within about a tick. It then checks the other deadlines too.
-        if let Some(due) = state.reading.deadline(now) {
-            return self.context.timer.set(self, due.max(now), false);
-        }
-        let is_idle = !must_retry && session.is_idle(now);
-        let latest = now + if must_retry { RETRY_AFTER } else { IDLE_LOOK };
-        let due = session.next_deadline().map_or(latest, |it| it.min(latest));
+        let urgent = state.reading.deadline(now).or(retry);
+        let is_idle = urgent.is_none() && session.is_idle(now);
+        let latest = urgent.unwrap_or(now + IDLE_LOOK);
+        let due = match state.reading.by {
+            // A vacant socket gets a full turn within a few milliseconds, and that turn checks the other deadlines.
+            Reader::Vacant(_) => latest,
+            _ => session.next_deadline().map_or(latest, |it| it.min(latest)),
+        };
         self.context.timer.set(self, due.max(now), is_idle);
     }
 
     /// Sets the socket events that wake the worker. If the worker is not the socket's reader, switches these events
     /// off.
-    fn watch(&self, state: &mut State) {
+    pub(super) fn watch(&self, state: &mut State) {
         let interest = match state.reading.by {
             Reader::Worker if state.is_socket_full() => Interest::IN | Interest::OUT,
             Reader::Worker => Interest::IN,
@@ -375,7 +377,7 @@ impl Connection {
         let deadline = clock() + 2 * RECEIVE_PATIENCE;
         self.send_and_read(self.state.lock(), is_alone, deadline, |state, now| {
             let is_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
-            !is_asked || state.session.is_stalled() || self.has_commands()
+            !is_asked || state.session.is_stalled() || !self.commands.lock().is_empty()
         });
         self.waiting.fetch_sub(1, SeqCst);
     }
@@ -570,7 +572,7 @@ impl Connection {
             self.receive(&mut state, None, buffer, now);
         }
         let commands = match woken.by_waker {
-            true => self.take_commands(),
+            true => std::mem::take(&mut *self.commands.lock()),
             false => Vec::new(),
         };
         if commands.iter().any(|it| matches!(it, Command::Abandon)) {

@@ -27,6 +27,10 @@ const LOOP_PAUSE: Duration = Duration::from_millis(1);
 /// makes the worker thread read the socket again. The timer may be up to 2 ms late, so data waits at most about 3 ms.
 const VACANT: Duration = Duration::from_micros(500);
 
+/// After this many large writes in a row, the writer takes the socket from the worker. A shorter burst leaves it to the
+/// worker, which can then send the rest of the burst without delay.
+const BULK_WRITES: u32 = 16;
+
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     #[default]
@@ -43,6 +47,8 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
+    /// The number of large writes in a row, each within [`LOOP_PAUSE`] of the one before.
+    writes: u32,
     /// The number of turns until a turn again checks that the socket is really empty. Until then, a turn that receives
     /// only a few bytes assumes that the socket is empty, and so saves a system call.
     pub(super) trusted_turns: u32,
@@ -66,12 +72,13 @@ impl Reading {
         };
     }
 
-    /// Notes that a thread has just written much data to a stream. Returns `true` if this thread must now read what has
-    /// arrived. That is so if the socket is vacant, or if the thread writes in a loop and so takes it from the worker.
+    /// Notes that a thread has just written much data to a stream. Returns `true` if the socket is now vacant. The
+    /// thread must then read what has arrived.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
-        let in_loop = self.is_in_loop(now);
-        self.left_at = Some(now);
-        if let (Reader::Vacant(_), _) | (Reader::Worker, true) = (self.by, in_loop) {
+        let writes = self.writes.saturating_add(1);
+        self.writes = if self.is_in_loop(now) { writes } else { 1 };
+        (self.left_at, self.trusted_turns) = (Some(now), 0);
+        if let (Reader::Vacant(_), _) | (Reader::Worker, BULK_WRITES..) = (self.by, self.writes) {
             self.by = Reader::Vacant(now);
         }
         self.by == Reader::Vacant(now)
@@ -82,7 +89,7 @@ impl Reading {
     }
 
     /// If no thread is reading the socket, gives it to the worker thread in two cases: the last read was at least
-    /// [`VACANT`] ago, or a request is waiting for its reply (`is_awaited`).
+    /// [`VACANT`] ago, or a request or a thread waits for the peer (`is_awaited`).
     pub(super) fn look(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
@@ -137,8 +144,9 @@ mod tests {
     fn only_a_writer_in_a_loop_takes_the_socket_from_the_worker_and_none_from_a_caller() {
         let now = Instant::now();
         let mut reading = Reading::default();
-        assert!(!reading.touch(now));
-        assert!(!reading.touch(now + 2 * LOOP_PAUSE));
+        for at in [now, now + 2 * LOOP_PAUSE] {
+            assert!((1..BULK_WRITES).all(|_| !reading.touch(at)));
+        }
         assert!(reading.touch(now + 3 * LOOP_PAUSE));
         reading.take(now + 3 * LOOP_PAUSE);
         assert!(!reading.touch(now + 3 * LOOP_PAUSE));
