@@ -47,7 +47,7 @@ pub(super) enum Reader {
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// The number of large writes in a row, each within [`LOOP_PAUSE`] of the one before.
+    /// Counts the large writes in a row. A pause only halves the count, because it may be a stall of the host.
     writes: u32,
     /// The number of turns until a turn again checks that the socket is really empty. Until then, a turn that receives
     /// only a few bytes assumes that the socket is empty, and so saves a system call.
@@ -75,8 +75,8 @@ impl Reading {
     /// Notes that a thread has just written much data to a stream. Returns `true` if the socket is now vacant. The
     /// thread must then read what has arrived.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
-        let writes = self.writes.saturating_add(1);
-        self.writes = if self.is_in_loop(now) { writes } else { 1 };
+        let divisor = if self.is_in_loop(now) { 1 } else { 2 };
+        self.writes = (self.writes / divisor + 1).min(4 * BULK_WRITES);
         (self.left_at, self.trusted_turns) = (Some(now), 0);
         if let (Reader::Vacant(_), _) | (Reader::Worker, BULK_WRITES..) = (self.by, self.writes) {
             self.by = Reader::Vacant(now);
@@ -144,13 +144,13 @@ mod tests {
     fn only_a_writer_in_a_loop_takes_the_socket_from_the_worker_and_none_from_a_caller() {
         let now = Instant::now();
         let mut reading = Reading::default();
-        for at in [now, now + 2 * LOOP_PAUSE] {
-            assert!((1..BULK_WRITES).all(|_| !reading.touch(at)));
-        }
-        assert!(reading.touch(now + 3 * LOOP_PAUSE));
-        reading.take(now + 3 * LOOP_PAUSE);
-        assert!(!reading.touch(now + 3 * LOOP_PAUSE));
-        reading.leave(now + 3 * LOOP_PAUSE, true);
+        assert!((1..BULK_WRITES).all(|_| !reading.touch(now)));
+        let again = now + 2 * LOOP_PAUSE;
+        assert!((0..BULK_WRITES / 2).all(|_| !reading.touch(again)));
+        assert!(reading.touch(again));
+        reading.take(again);
+        assert!(!reading.touch(again));
+        reading.leave(again, true);
         let later = now + 10 * LOOP_PAUSE;
         assert!(reading.touch(later));
         reading.look(later, false);
