@@ -211,7 +211,7 @@ impl Authority {
         self.sign(&params)
     }
 
-    /// Returns the content of a certificate for a node. Does not check the names.
+    /// Returns the parameters for a node's certificate. Does not validate `node` or `cluster`.
     fn params(
         &self,
         node: &str,
@@ -253,8 +253,8 @@ impl Authority {
         };
         let cluster = &self.cluster;
         verified(cluster.as_str())?.map_err(CaError::NotAnAuthority)?;
-        // `not_{cluster}` can never name a real cluster, because cluster names contain no underscore. If the authority
-        // is limited to its own cluster, a certificate for this name is invalid.
+        // If the authority is limited to its own cluster, a certificate for `not_{cluster}` is invalid.
+        // No real cluster has this name, because cluster names contain no underscore.
         if verified(&format!("not_{cluster}"))?.is_ok() {
             let why = format!("its certificate is not limited to {cluster}.{NAME_SUFFIX}");
             return Err(CaError::NotAnAuthority(why));

@@ -105,9 +105,10 @@ pub enum Action {
     SendSync {
         /// The connection.
         connection: ConnectionId,
-        /// The stream on which the peer has asked. `None` if this node asks. In that case, pass the
-        /// peer's answer to [`Cluster::handle_entries`] and [`Cluster::handle_sync`]. If no answer
-        /// comes, call [`Cluster::handle_sync_broken`].
+        /// For an answer: the stream on which the peer's question arrived. For a question: `None`.
+        ///
+        /// After sending a question, pass the peer's answer to [`Cluster::handle_entries`] and
+        /// [`Cluster::handle_sync`]. If no answer comes, call [`Cluster::handle_sync_broken`].
         stream: Option<u64>,
         /// In a question: which records this node already has. Empty in an answer.
         known: Known,
@@ -133,8 +134,8 @@ pub enum Event {
     Member(membership::Event),
     /// An event about a peer or a seed.
     Peer(mesh::Event),
-    /// It is time to tell applications about the connection to this peer. `Met` comes when the peer is in the list of
-    /// members, where applications may look it up, or after 2 s at the latest. It always comes after `Connected` and
+    /// A peer has connected and is now in the member list, so applications can be told about it. If the
+    /// peer is not in the list after 2 s, the event comes anyway. It always comes after `Connected` and
     /// before `Disconnected`.
     Met {
         /// The peer.
@@ -151,15 +152,15 @@ pub struct LeaveProgress {
     /// Peers that have not confirmed yet that this node leaves. Some of them may be disconnected. A
     /// peer that has shut down is not in this set.
     pub unconfirmed: BTreeSet<NodeId>,
-    /// Peers that have confirmed, in the order in which they confirmed.
+    /// The peers that have confirmed that this node leaves, in the order of their confirmations.
     pub confirmed: Vec<NodeId>,
     /// The incarnation (version number) of the record with which this node leaves. `None` until
     /// this node has signed the record.
     pub incarnation: Option<u64>,
 }
 
-/// The steps of a node's start. `round` identifies the attempt to reach the seeds, and is 0 before
-/// the call of [`Cluster::start`].
+/// The phases of a node's start. `round` is the id of the attempt to reach the seeds, or 0 before
+/// [`Cluster::start`] is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
     Joining { round: u64 },
@@ -180,11 +181,11 @@ pub struct Cluster {
     pub mesh: Mesh,
     /// The peer of each connection that is up. The entry stays until the connection has ended.
     peers: BTreeMap<ConnectionId, NodeId>,
-    /// Connected peers for which [`Event::Met`] has not been reported yet, each with the deadline
-    /// for reporting it.
+    /// Connected peers whose [`Event::Met`] is still to be reported, each with a deadline. The event
+    /// waits until the peer is in the member table, or until the deadline.
     unmet: BTreeMap<NodeId, Instant>,
-    /// For each connection on which this node waits for the complete answer to a sync: the time at
-    /// which it asked. A connection has at most one such sync.
+    /// The connections on which this node waits for the complete answer to a sync, and when it started
+    /// that sync. A connection has at most one such sync.
     asked: BTreeMap<ConnectionId, Instant>,
     /// The syncs that this node plans to start, by connection. Each entry has the time at which the
     /// sync was planned, and the flag [`Known::is_asked_back`]. The flag is true if this node syncs
@@ -262,8 +263,8 @@ impl Cluster {
     ) -> bool {
         self.peers.insert(connection, peer.clone());
         self.mesh.handle_up(now, connection, peer, boot, side, addr);
-        // This node sends nothing on a connection that it does not keep. For example, it does not
-        // keep a connection from an earlier process of the peer.
+        // The mesh may have rejected the connection, for example because it comes from an earlier process
+        // of the peer. This node then sends nothing on it.
         let is_kept = self.is_link(connection, peer);
         let was_alive = self.status(peer) == Some(MemberStatus::Alive);
         if is_kept {
@@ -313,7 +314,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a sign that the peer on this connection may be dead; see [`Doubt`].
+    /// Handles a sign that the peer may be dead; see [`Doubt`]. Ignores the sign unless `connection` is
+    /// the one on which this node sends to the peer.
     pub fn handle_doubted(&mut self, now: Instant, connection: ConnectionId, doubt: Doubt) {
         if let Some(peer) = self.peers.get(&connection)
             && self.mesh.connection_to(peer) == Some(connection)
@@ -342,8 +344,8 @@ impl Cluster {
             // old connection and may be from before the peer restarted.
             self.swim.handle_heard(now, &peer, record);
         }
-        // Acknowledges a record in which the peer says that it is leaving, if this node believes the record. It does if
-        // the peer is unknown, is stored as `Left`, or is stored with a different boot id.
+        // Acknowledges the peer's leave only if the member table agrees with it: the peer is unknown, is
+        // marked as left, or has another boot id there.
         let is_believed = self.swim.member(&peer).is_none_or(|member| {
             member.status == MemberStatus::Left || member.record.record.boot != boot
         });
@@ -370,8 +372,8 @@ impl Cluster {
             Control::Probe(seq) => self.queue(connection, vec![Control::ProbeAck(seq)]),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
-                // The peer has too many connections and will soon close this one. So a sync that is planned on this
-                // connection starts now. Otherwise, a new node could lose its only source of the member list.
+                // The peer has too many connections and will soon close this one. If a sync is planned on
+                // it, start that sync now: for a new node, it may be the only source of the member list.
                 self.start_sync(now, connection);
                 let reason = CloseReason::Peer(CloseCode::Duplicate);
                 self.mesh.give_way(now, connection, reason);
@@ -395,8 +397,9 @@ impl Cluster {
         let mut records = entries.iter().map(|entry| &entry.record);
         let known = self.swim.member(&peer);
         let known = known.map(|member| member.record.record.incarnation);
-        // The peer's own record goes to `Swim::handle_record` first. Unlike `Swim::handle_sync`, that function adds a
-        // forgotten peer again even if its incarnation has not increased.
+        // Handles the peer's own record first, in case this node has removed the peer from its member
+        // table. `Swim::handle_record` adds the peer again. `Swim::handle_sync` alone would normally
+        // refuse the record, unless its incarnation has risen since the removal.
         if let Some(own) = records.find(|record| record.record.node == peer)
             && known < Some(own.record.incarnation)
             && self.is_link(connection, &peer)
@@ -422,13 +425,13 @@ impl Cluster {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
         };
-        // The records of this sync may have caused events about members. This call queues those
-        // events now, so that they come before `Event::Started`.
+        // The records of this sync may have caused membership events. `pass_on` queues them now, so that
+        // they come before the `Event::Started` that this sync may trigger.
         self.pass_on(now);
         self.note_who_left(now);
         let mut has_learnt = true;
         if stream.is_some() {
-            // The peer has sent one mark (a fingerprint) for each member that it knows. A new peer
+            // `known.marks` has one hash for each member that the peer knows. A peer that has just started
             // knows only itself.
             let is_new = known.marks.len() == 1;
             let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
@@ -442,7 +445,7 @@ impl Cluster {
                     near.contains(node) || *node == self.swim.me().record.node
                 });
             }
-            // This node needs no sync of its own if it already has all of the peer's records.
+            // If this node already has all of the peer's records, it counts as synced without asking the peer.
             has_learnt = !is_behind;
             if !known.is_asked_back {
                 self.queue_events(now, connection);
@@ -471,8 +474,8 @@ impl Cluster {
         self.asked.remove(&connection);
     }
 
-    /// Returns when and on which connection this node starts its next sync. After asking one peer, this node waits a
-    /// while for the answer before it asks another peer. Otherwise, both would send it the same missing records.
+    /// Returns when and on which connection this node starts its next sync. An unanswered sync delays
+    /// the next one, so that two peers do not both send the same missing records.
     fn next_sync(&self) -> Option<(Instant, ConnectionId)> {
         let patience = self.swim.strain().longer(ANSWER_PATIENCE);
         let last = self.asked.values().max().map(|at| *at + patience);
@@ -751,9 +754,8 @@ impl Cluster {
                     mesh.member_remembered(now, node, addr, gone_for);
                 }
             }
-            // If another member raised the suspicion, this node pings the suspect now and does not
-            // wait for the next regular ping. If the suspect's port is closed, this node thus
-            // notices it at once.
+            // If another member raised the suspicion, this node pings the suspect over its connection at once.
+            // The ping reveals a closed port sooner than the next regular ping would.
             membership::Event::Suspect { node, by } => {
                 if *by != swim.me().record.node
                     && let Some(connection) = mesh.connection_to(node)
@@ -765,8 +767,8 @@ impl Cluster {
         }
     }
 
-    /// Tells the roster which members left the cluster while this node was not running. `Swim` reports no event about
-    /// those members, so the roster would keep waiting for them.
+    /// Marks members as left if the roster lists them as dead, but `Swim` knows that they left. This
+    /// happens if they left while this node was not running: `Swim` then reports no event about them.
     fn note_who_left(&mut self, now: Instant) {
         let has_left = |node: &&NodeId| self.status(node) == Some(MemberStatus::Left);
         let left: Vec<NodeId> = self.roster.missed().filter(has_left).cloned().collect();
@@ -788,8 +790,8 @@ impl Cluster {
         }
     }
 
-    /// Reports [`Event::Met`] for a connected peer if the peer is already a member, with the same
-    /// boot id as on the connection.
+    /// Reports [`Event::Met`] for a connected peer if the member table lists the peer as alive or
+    /// suspect, with the same boot id as on the connection.
     fn report_if_met(&mut self, node: &NodeId) {
         let is_there = self.swim.member(node).is_some_and(|member| {
             member.status.is_here() && Some(member.record.record.boot) == self.mesh.life(node)
@@ -799,7 +801,7 @@ impl Cluster {
         }
     }
 
-    /// Reports [`Event::Met`] for a connected peer, once for each time that the peer connects.
+    /// Reports [`Event::Met`] for `node`, but only once after each time that the peer connects.
     fn report_met(&mut self, node: &NodeId) {
         if let Some((node, _)) = self.unmet.remove_entry(node) {
             self.events.push_back(Event::Met { node });
@@ -868,8 +870,8 @@ impl Cluster {
         }
     }
 
-    /// Plans a sync on this connection. `is_asked_back` is true if this node syncs only because the
-    /// peer's own sync request showed that this node lacks records.
+    /// Plans a sync on this connection. `is_asked_back` is true for a counter-request: the peer has
+    /// asked for a sync, and its request showed that it has records that this node lacks.
     fn want_sync(&mut self, now: Instant, connection: ConnectionId, is_asked_back: bool) {
         let (_, is_back) = self.to_ask.entry(connection).or_insert((now, true));
         *is_back &= is_asked_back;
@@ -901,9 +903,8 @@ impl Cluster {
     }
 }
 
-/// Returns a [`Doubt`] if the reason for the end of a connection suggests that
-/// the peer is dead. Returns `None` for other reasons, for example if a node closed the connection
-/// on purpose.
+/// Returns a [`Doubt`] if `reason` suggests that the peer is dead. Otherwise returns `None`, for
+/// example if a node closed the connection on purpose.
 fn doubt_after(reason: &CloseReason) -> Option<Doubt> {
     match reason {
         CloseReason::Refused | CloseReason::Reset => Some(Doubt::Refused),
@@ -1066,7 +1067,9 @@ mod tests {
                 cluster.handle_sync(now, LINK, Some(4), known);
                 syncs(&mut cluster, now)[0].2.len()
             };
-            // A new node sends one mark. A node of the first release sends none, and always gets all records.
+            // `told` returns how many records a peer gets for its list of marks (hashes of known records). A
+            // new node sends one mark, for its own record. A node of the first release sends none, and always
+            // gets all 40 records.
             assert_eq!((told(vec![7]), told(vec![])), (told_to_new, 40));
         }
     }
@@ -1132,8 +1135,8 @@ mod tests {
             .handle_message(now, &name(2), says(Body::Gossip), vec![before]);
         told(&mut cluster, now);
         connect(&mut cluster, now, 3);
-        // The old process has already used a higher incarnation (version number). So the cluster
-        // does not accept this record of the new process.
+        // The peer has restarted. Its old process had reached incarnation 5, so the cluster ignores the new
+        // process's record with incarnation 1. It accepts the one with incarnation 6.
         cluster.handle_record(now, LINK, record(2, 1, 3));
         assert!(!told(&mut cluster, now).contains(&met()));
         cluster.handle_record(now, LINK, record(2, 6, 3));

@@ -97,8 +97,8 @@ pub enum IdentityError {
         /// The name in the certificate.
         name: String,
     },
-    /// The given certificate authority has not issued the certificate. Or the certificate is valid
-    /// only for TLS clients or only for TLS servers, but a node is both.
+    /// The given certificate authority did not issue the certificate. Or the certificate is only for
+    /// TLS clients or only for TLS servers, but a node must act as both.
     #[error("certificate of {name} does not lead to the given authority: {why}")]
     Untrusted {
         /// The name in the certificate.
@@ -347,8 +347,8 @@ pub enum RegisterError {
     /// The name is invalid. A name has 1 to 64 characters: `a-z`, `A-Z`, `0-9`, `.`, `_` and `-`.
     #[error("{0:?} is not an application name: 1 to 64 of letters, digits, '.', '_' and '-'")]
     Invalid(String),
-    /// The application already has a handler of this kind. A second handler would take some of the
-    /// messages or requests away from the first handler.
+    /// The application already has a handler of this kind. Two handlers would compete for the same
+    /// messages or requests.
     #[error("application {0:?} has a handler for these already")]
     HasHandler(String),
     /// The node already has the maximum number of applications or query handlers.
@@ -401,8 +401,8 @@ pub enum CommandError {
     /// A seed, which is the address of another node, does not have the form `HOST:PORT`.
     #[error("{0:?} is not HOST:PORT")]
     InvalidSeed(String),
-    /// The node would have too many seeds after this call, so it has kept its old seeds. A seed is
-    /// the address of another node.
+    /// The call would exceed the maximum number of seeds (addresses of other nodes). The node keeps its
+    /// old seeds.
     #[error("more than {0} seeds")]
     TooManySeeds(usize),
     /// No seed answered. A seed is the address of another node. The list says why each seed failed.
@@ -483,7 +483,7 @@ pub enum EventError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The time-out of the query must be at least 1 ms, and at most this duration.
+    /// The query's time-out is shorter than 1 ms or longer than the maximum. The value is the maximum.
     #[error("answers can be waited for between 1 ms and {0:?}")]
     InvalidTimeout(Duration),
     /// Too many earlier events of this node are waiting to be sent. Try again later.

@@ -17,7 +17,7 @@ pub(crate) const MAX_LABEL_BYTES: usize = 63;
 /// The last part of every certificate name: `<node>.<cluster>.nodosum`.
 pub(crate) const NAME_SUFFIX: &str = "nodosum";
 
-/// Returns the name that the certificate of a node contains.
+/// Returns `<node>.<cluster>.nodosum`, the name in a node's certificate.
 pub(crate) fn full_name(node: &NodeId, cluster: &ClusterName) -> String {
     format!("{node}.{cluster}.{NAME_SUFFIX}")
 }

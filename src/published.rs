@@ -45,10 +45,11 @@ pub enum Ready {
     Peers(usize),
     /// At least this number of members is alive, including this node.
     Members(usize),
-    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is alive. If the
-    /// node has seeds, it must also be connected to at least one peer. If the cluster has more members than
-    /// [`max_connections`](crate::Builder::max_connections), the node needs only its permanent connections, not those
-    /// that it opens on demand.
+    /// The node has reached [`Started`](Self::Started), and is connected to every other member that is
+    /// alive. If the node has seeds, it must also be connected to at least one peer.
+    ///
+    /// In a cluster with more members than [`max_connections`](crate::Builder::max_connections), the
+    /// node does not wait for the members to which it connects only on demand.
     FullMesh,
 }
 
@@ -89,7 +90,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Returns true if the node is a member for which `holds` returns true.
+    /// Returns true if this row describes a member, and the predicate `holds` is true for it.
     fn is_member(&self, holds: impl Fn(&MemberInfo) -> bool) -> bool {
         self.member.as_ref().is_some_and(holds)
     }
@@ -123,8 +124,8 @@ const MAX_PEERS_COUNTED: usize = 1_000;
 /// A thread that waits for a connection also repeats its request to the reactor at this interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// The minimum time for which this node tries to open an on-demand connection that an application needs. The node keeps
-/// trying even if the application's call has already returned. So the next call can find the connection open.
+/// When an application needs a connection to an on-demand member, this node tries to connect for at
+/// least this long, even if the call returns earlier. The next call may then find it connected.
 const ASKED_FOR: Duration = Duration::from_secs(5);
 
 /// The maximum number of ended connections that this node remembers. At this limit, a new entry replaces the
@@ -150,7 +151,7 @@ impl Totals {
         Counted::Peer
     }
 
-    /// Moves the traffic of a peer from its separate counters to the shared counters.
+    /// Removes the separate traffic counters of `peer`, and adds their values to `others`.
     fn dismiss(&mut self, peer: &NodeId) {
         if let Some(figures) = self.named.remove(peer) {
             self.others.merge(&figures);
@@ -181,7 +182,8 @@ pub(crate) struct Snapshot {
     stage: Mutex<Stage>,
     /// Wakes waiting threads when the stage, a row or a connection in `peers` changes.
     changed: Condvar,
-    /// How often `changed` has been notified. A waiting thread compares this number to detect a change.
+    /// The number of notifications of `changed`. A waiting thread detects a change by comparing this
+    /// number with the value that it saw earlier.
     changes: AtomicU64,
     rows: RwLock<Arc<Rows>>,
     /// The number of members in `rows` that are alive, including this node. A thread that waits for `Ready::Members`
@@ -193,7 +195,8 @@ pub(crate) struct Snapshot {
     peers: RwLock<BTreeMap<NodeId, Arc<Connection>>>,
     totals: Mutex<Totals>,
     closed: Mutex<VecDeque<ClosedConnection>>,
-    /// The members to which applications need a connection, and until when.
+    /// The members that applications have asked to connect to, each with the time until which the
+    /// connection is wanted. The reactor takes the entries and dials the members.
     asked: Mutex<BTreeMap<NodeId, Instant>>,
     /// Wakes the reactor, so that it dials the members in `asked`. The reference is weak, because an application can
     /// outlive the reactor, and must not keep the waker's file descriptor open.
@@ -300,8 +303,8 @@ impl Snapshot {
         self.wake();
     }
 
-    /// Wakes all waiting threads. Increments `changes` under the lock `stage` to prevent a lost wake-up: a waiting
-    /// thread holds that lock from its check of `changes` until it sleeps.
+    /// Wakes all waiting threads. Locks `stage` while it increments `changes`, to prevent a lost
+    /// wake-up: a waiter holds the same lock from its check of `changes` until it sleeps.
     pub(crate) fn wake(&self) {
         let stage = self.stage.lock();
         self.changes.fetch_add(1, Relaxed);
@@ -333,8 +336,8 @@ impl Snapshot {
         self.closed.lock().iter().cloned().collect()
     }
 
-    /// Returns the traffic counters. The first thousand peers have counters of their own, and all further peers
-    /// share one set. Never waits for a busy connection.
+    /// Returns the traffic counters of each peer that has its own (at most `MAX_PEERS_COUNTED` peers),
+    /// and the sum for all other peers. Never waits for a busy connection.
     pub(crate) fn peer_figures(&self) -> (BTreeMap<NodeId, PeerFigures>, PeerFigures) {
         let links = self.links();
         let infos: Vec<_> = links.iter().map(|link| link.info()).collect();
@@ -394,7 +397,8 @@ impl Snapshot {
         on_demand.chain(self.peers().into_keys()).collect()
     }
 
-    /// Returns the connection on which this node sends to a peer, or the reason why there is none.
+    /// Returns the connection on which this node sends to `to`, or the reason why there is none. If
+    /// `to` is a far member without a connection, also asks the reactor to dial it.
     pub(crate) fn connection(&self, to: &NodeId) -> Result<Arc<Connection>, SendErrorKind> {
         self.peer(to).ok_or_else(|| match self.stage() {
             Stage::Stopped | Stage::Failed(_) => SendErrorKind::Stopped,
@@ -530,8 +534,9 @@ impl Snapshot {
         counts
     }
 
-    /// Returns one row for each connection. Adds one row for each member without a connection, unless that member is
-    /// this node, has left, or is dialled only on demand. `info` reads the statistics of a connection.
+    /// Returns one row for each connection, and one for each member that should be connected but is
+    /// not. That excludes this node, members that have left, and members that are dialled only on
+    /// demand. `info` reads the statistics of a connection.
     pub(crate) fn connections(&self, info: ReadInfo) -> Vec<ConnectionInfo> {
         let known = self.rows();
         let links = self.links();
@@ -567,8 +572,9 @@ impl Snapshot {
         self.wait_until(reached, || self.missing(ready), timeout)
     }
 
-    /// Returns true if more than half of all nodes are alive. Nodes that have left are not part of the total. Nodes
-    /// that this node knows only from its state directory are part of the total, but do not count as alive.
+    /// Returns true if more than half of all nodes are alive. Always false while this node is joining.
+    /// Nodes that have left do not count at all. Nodes that this node knows only from its state
+    /// directory count towards the total, but not as alive.
     pub(crate) fn has_majority(&self) -> bool {
         let is_joining = self.stage() == Stage::Joining;
         let rows = self.rows();
@@ -765,8 +771,8 @@ mod tests {
         }
         assert_eq!(totals.named.len(), MAX_PEERS_COUNTED);
         assert_eq!(totals.others.sent_bytes, 50);
-        // `Not`: the connection ended during the handshake, and its traffic still counts. `Folded`: the totals already
-        // contain its traffic.
+        // `add` counts the traffic of a connection that ended during its handshake (`Counted::Not`). It
+        // ignores traffic that is already in the totals (`Counted::Folded`).
         totals.add(Counted::Not, &carried(0, 1));
         totals.add(Counted::Not, &carried(99_999, 1));
         totals.add(Counted::Folded, &carried(0, 1_000));

@@ -1,11 +1,11 @@
 //! Measures whether the host of this node is short of processor time. If so, this node does less.
 //!
-//! On a busy host, answers are late. A member whose answer is late looks dead, and each such member causes more work.
-//! So the host would become even busier. To prevent this, a busy node starts fewer things at the same time. It also
-//! waits longer before it repeats something, and longer for answers.
+//! On a busy host, answers from members are handled late, so the members look dead. Checking them
+//! is more work, which makes the host even busier. To break this cycle, a busy node starts fewer
+//! dials and handshakes at once, pings less often, and waits longer for answers.
 //!
-//! The measure is called *strain*: the longest delay with which a timer has fired recently. Every node has timers, so
-//! the measurement costs nothing.
+//! The measure is called *strain*: the longest delay with which a timer has fired recently. Every
+//! node has timers, so the measurement costs nothing.
 
 use std::time::{Duration, Instant};
 
@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 /// about the next seconds, so its exact length does not matter.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// If timers are this late, a node slows down by a factor of two. For example, it dials only half as many peers at the
-/// same time. For comparison, the delay on a host that is not busy is below 5 ms.
+/// The timer delay at which a node slows down by a factor of two. It then dials half as many peers
+/// at the same time, for example. On a host that is not busy, the delay is below 5 ms.
 const HALVES: Duration = Duration::from_millis(50);
 
 /// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual work.
@@ -65,14 +65,12 @@ impl Strain {
         self.delay() >= HALVES
     }
 
-    /// Returns how many things this node may do at the same time. On a host that is not busy, the result is `most`. On
-    /// a busy host, the result can be smaller, but is never 0.
+    /// Scales the concurrency limit `most` down while the host is busy. The result is at least 1.
     pub fn fewer(&self, most: usize) -> usize {
         most.saturating_mul(1_000).div_ceil(self.slowdown()).max(1)
     }
 
-    /// Returns how long this node must wait. On a host that is not busy, the result is `pause`. On a busy host, the
-    /// result is up to 8 times as long.
+    /// Lengthens `pause` by a factor from 1 to 8. The busier the host is, the higher is the factor.
     pub fn longer(&self, pause: Duration) -> Duration {
         pause.saturating_mul(self.slowdown() as u32) / 1_000
     }

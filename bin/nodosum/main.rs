@@ -34,8 +34,8 @@ use crate::{
     },
 };
 
-/// The time limit for an answer of a running node. The admin client adds its `PATIENCE` to this. Commands that wait for
-/// other nodes have their own time limits.
+/// The default time limit for a running node to answer a command. The admin client adds a margin
+/// (`PATIENCE` in `admin::client`). Commands that wait for other nodes have their own time limits.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {

@@ -89,8 +89,8 @@ pub(crate) fn addr(text: &str) -> Result<SocketAddr, String> {
     addr.ok_or_else(|| wrong.to_owned())
 }
 
-/// Converts a seed to the format that the library accepts. A seed is the address of another node. The user can write a
-/// host name with a port, or any address that [`addr`] accepts.
+/// Converts a seed (the address of another node) to the format that the library accepts. The user
+/// can write a host name with a port, or any address that [`addr`] accepts.
 #[expect(clippy::unnecessary_wraps, reason = "clap takes only such functions")]
 pub(crate) fn seed(text: &str) -> Result<String, Infallible> {
     let text = text.trim();

@@ -179,8 +179,8 @@ impl App {
             .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Sends a message and counts it. For a peer, calls `send` with the connection to that peer. For this node itself,
-    /// puts the message into the inbox before returning.
+    /// Sends a message and increments the application's `sent` counter. If `to` is a peer, calls `send`
+    /// with the connection to it. If `to` is this node, puts the message directly into the inbox.
     fn send_bytes(
         &self,
         to: &NodeId,
@@ -354,7 +354,8 @@ impl App {
         self.ask(to, payload.as_ref(), &terms, terms.deadline)
     }
 
-    /// Sends a request and waits for the reply. Waits for a connection only until `connect_by`.
+    /// Sends a request and waits for the reply until `terms.deadline`. If there is no connection to
+    /// `to`, waits for one only until `connect_by`.
     fn ask(
         &self,
         to: &NodeId,
@@ -518,10 +519,11 @@ impl App {
         self.request_then_on(to, payload, timeout, &mut Some(then))
     }
 
-    /// Sends a request from the calling thread, even if the node must first dial a far member.
+    /// Sends a request from the calling thread. Unlike `request_far`, this function blocks while the
+    /// node dials a far member.
     ///
-    /// Takes the callback out of the `Option` in `then`. If sending to a peer fails, the `Option` still holds the
-    /// callback, so the caller can try again.
+    /// Takes the callback out of `then`. If sending to a peer fails, the callback stays in `then`, so
+    /// the caller can try again.
     pub(super) fn request_then_on(
         &self,
         to: &NodeId,
@@ -571,14 +573,15 @@ impl App {
         &self.0.inbox.streams
     }
 
-    /// Sends a datagram to the application with the same name on the node `to`. This call does not wait. A datagram can
-    /// be lost, and datagrams can arrive in any order (RFC 9221). No datagram arrives twice. If there is no connection
-    /// yet, this call fails, but the node connects, so that later datagrams arrive.
+    /// Sends a datagram to the application with the same name on the node `to`. This call does not
+    /// wait. A datagram can be lost, and datagrams can arrive in any order (RFC 9221). No datagram
+    /// arrives twice. If there is no connection yet, this call fails, but the node starts to connect,
+    /// so that a later call can succeed.
     ///
     /// # Errors
     ///
-    /// [`DatagramError`] if the node could not send the datagram. After `Ok`, the network can lose the datagram. The
-    /// peer also drops the datagram if its application reads too slowly.
+    /// [`DatagramError`] if the node could not send the datagram. `Ok` does not guarantee delivery: the
+    /// network can lose the datagram, and the peer drops it if its application reads too slowly.
     pub fn send_datagram(&self, to: &NodeId, payload: &[u8]) -> Result<(), DatagramError> {
         let name = &self.0.inbox.name;
         if *to == self.0.home.node {
@@ -678,7 +681,8 @@ impl App {
     ) -> Result<(), RegisterError> {
         let handle = move |inbox: &Inbox, pending: PendingRequest| {
             if let Some((request, responder)) = pending.begin() {
-                // If the handler panics, `contain` counts the panic before the requester gets the error.
+                // `contain` catches a panic of the handler and counts it. This happens before the reply, so the
+                // panic is already counted when the requester gets the error.
                 let outcome = contain(inbox, || handler(&request));
                 // Frees the request's memory first, because `reply` can block if the requester reads slowly.
                 drop(request);
@@ -777,8 +781,8 @@ impl App {
             return Err(RegisterError::HasHandler(self.name().to_owned()));
         }
         let (workers, handle) = (workers.clamp(1, MAX_WORKERS), Arc::new(handle));
-        // Each thread waits for a signal from `begin`, which comes only after all threads have started. If one cannot
-        // start, this function returns and drops `begin`, so the others end.
+        // Either all threads run or none does. Each thread first waits for a signal from `begin`. If one
+        // thread cannot start, this function returns and drops `begin`, which ends the others.
         let (begin, begun) = crossbeam_channel::bounded(workers);
         for _ in 0..workers {
             let (inbox, handle) = (Arc::clone(&self.0.inbox), Arc::clone(&handle));

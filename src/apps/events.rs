@@ -96,8 +96,8 @@ pub enum EventKind {
     /// This subscriber reads too slowly, so the node has dropped some events. To get the current state, call
     /// [`Node::members`](crate::Node::members) and [`Node::peers`](crate::Node::peers).
     Lagged {
-        /// The number of dropped events that no earlier `Lagged` has reported. If the node drops more events before you
-        /// read this `Lagged`, the next `Lagged` reports them.
+        /// The number of dropped events that no earlier `Lagged` has reported. The node may have dropped
+        /// more since it queued this `Lagged`. The next `Lagged` reports those.
         missed: u64,
     },
     /// The node already has 256 subscribers, so this subscription gets no events and ends.

@@ -25,8 +25,8 @@ const MAX_BYTES: usize = 64 << 20;
 /// The memory that a waiting request needs beside its payload, rounded up.
 const OVERHEAD_BYTES: usize = 1_024;
 
-/// If a connection exists but does not accept a request yet, the thread in `serve` tries again after this time. That
-/// thread cannot block on one connection, because it also sends the requests to all other members.
+/// The pause before `serve` retries a request that a connection has not accepted yet. `serve` must
+/// not block on one connection, because its thread sends the requests to all other members too.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// The requests that wait for a connection.
@@ -48,15 +48,17 @@ struct Waiting {
     then: Option<Then>,
 }
 
-/// The pairs of member and application to which sending has failed in this round of `serve`. The rest of the round
-/// skips them, because even a failed attempt copies the payload.
+/// The pairs of member and application for which a send has failed in the current pass of `serve`'s
+/// loop. The pass skips further requests of these pairs, because a failed send copies the payload
+/// for nothing.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
 impl App {
-    /// Returns true if a request to `to` should wait for a connection, because `to` is a far member that has none yet.
-    /// Returns false if the list of waiting requests is full, or if this thread must not wait.
+    /// Returns true if a request to `to` should wait for a connection. That is the case if `to` is a
+    /// far (on-demand) member without a connection, and the list of waiting requests has room. Asks the
+    /// reactor to dial such a member, even if the list is full.
     ///
-    /// If this thread may wait, this function also asks the reactor to dial such a member.
+    /// On a thread that must not wait, returns false and does nothing.
     pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
         let home = &self.0.home;
         !must_not_wait() && home.snapshot.ask(to, timeout) && home.far.lock().bytes < MAX_BYTES
@@ -95,7 +97,8 @@ impl App {
     }
 }
 
-/// Sends the waiting requests, until there are no more.
+/// The main function of the thread that sends each waiting request once its peer is connected.
+/// Returns when no request is waiting.
 fn serve(home: &Home) {
     let (mut waiting, mut freed) = (Vec::new(), 0);
     loop {
@@ -127,8 +130,8 @@ impl Waiting {
         self.payload.len() + OVERHEAD_BYTES
     }
 
-    /// Sends the request if its connection is up. The request fails if its deadline has passed, or if another attempt
-    /// cannot fix the error. In all other cases, the request continues to wait.
+    /// Tries to send the request. The request keeps waiting if the connection is missing or busy. It
+    /// fails at its deadline, or after an error that a retry cannot fix.
     fn advance(&mut self, blocked: &mut Blocked) {
         let (snapshot, to) = (&self.app.0.home.snapshot, &self.to);
         if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
@@ -143,7 +146,7 @@ impl Waiting {
             match (self.app).request_then_on(to, &self.payload, left, &mut self.then) {
                 Ok(()) => return,
                 Err(error @ RequestError::Busy(_)) => (error, true),
-                // The connection has just ended. It did not accept the request, so another attempt is safe.
+                // The connection ended before it accepted the request. So a retry cannot deliver the request twice.
                 Err(RequestError::NotConnected(_) | RequestError::Disconnected { .. }) => (
                     RequestError::NotConnected(to.clone()),
                     snapshot.may_connect(to),

@@ -67,8 +67,8 @@ impl Home {
         self.check_name(name)?;
         let app = App::new(self.snapshot.registry.register(name)?, self);
         if self.is_stopped() {
-            // The node has stopped since `check_name`, and may have closed its inboxes before this new one existed.
-            // Dropping `app` closes the new inbox.
+            // The node has stopped since `check_name` saw it running. It may have closed all inboxes before
+            // `register` added this one. Dropping `app` closes the new inbox.
             return Err(RegisterError::Stopped);
         }
         self.tell_peers();

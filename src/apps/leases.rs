@@ -107,8 +107,8 @@ impl Leases {
         }
         let deadlines = [patience.max(MOMENT), patience].map(|it| deadline_after(now(), it));
         let (sender, lost) = crossbeam_channel::bounded(0);
-        // Creates the `Lease` value before this node has won the vote. If this function returns an error, dropping the
-        // value withdraws this node's claim (its request for votes).
+        // `lease` serves as a drop guard until the vote is won. If this function returns an error,
+        // dropping `lease` withdraws this node's request for votes.
         let mut lease = Lease {
             leases: Arc::clone(self),
             fence: 0,
@@ -176,8 +176,8 @@ impl Lease {
         !self.remaining().is_zero()
     }
 
-    /// Returns the time until the lease expires, unless it is renewed. The node renews the lease regularly, so the
-    /// result is normally between half and four fifths of the lease's full duration.
+    /// Returns how long the lease stays valid if it is not renewed. The node renews it regularly, so
+    /// the result is normally between half and four fifths of the lease's full duration.
     pub fn remaining(&self) -> Duration {
         let core = self.leases.core.lock();
         let until = core.claims.get(&self.fence).map_or(0, |it| it.until);

@@ -52,26 +52,28 @@ enum Job {
     Request(Arc<InlineRequests>, Arc<Inbox>, PendingRequest),
     /// Tells the thread to fail the request with a time-out if there is no reply by this deadline.
     Watch(Instant, Weak<Call>),
-    /// Calls an application's callback with the outcome of its request. This is a separate job because the code that
-    /// replies may hold a lock that the callback needs.
+    /// Calls an application's callback with the outcome of its request. The replying thread does not
+    /// call the callback itself, because that thread may hold a lock that the callback needs.
     Outcome(Then, Outcome, Started),
 }
 
 #[derive(Default)]
 pub(super) struct Loopback {
-    /// The two channels to the thread that runs inline handlers. The first one carries the jobs. The second one carries
-    /// nothing: dropping its sender ends the thread. The thread starts when it is first needed.
+    /// The channels to the thread that runs inline handlers. `None` until that thread is first needed.
+    /// The first channel carries the jobs. The second is a stop signal: dropping its sender ends the
+    /// thread.
     jobs: Mutex<Option<(Sender<Job>, Sender<Infallible>)>>,
     streams: Mutex<Vec<Weak<Flows>>>,
-    /// Tracks the open requests with tokens, so that [`Home::await_idle`] can ignore requests that begin while it
-    /// waits. Contains the current token and a list of earlier tokens.
+    /// The current token and a list of earlier tokens. Each new request holds a clone of the current
+    /// token.
     ///
-    /// When a request begins, it clones the current token. `await_idle` moves the current token to the list and creates
-    /// a new one. It then waits until no request holds a token from the list.
+    /// [`Home::await_idle`] moves the current token to the list and creates a new one. It then waits
+    /// until no request holds a token from the list. So it ignores requests that begin while it waits.
     rounds: Mutex<(Started, Vec<Started>)>,
 }
 
-/// A token that a request holds until its requester knows the outcome. A shutdown waits until the request drops it.
+/// A token that each request of this node to itself holds until the requester knows the outcome.
+/// A shutdown waits until the request drops the token.
 type Started = Arc<()>;
 
 /// The interval at which a shutdown checks whether the requests of this node to itself are over.
@@ -106,7 +108,7 @@ impl Home {
         !open.is_empty()
     }
 
-    /// Returns the error for an application that does not exist.
+    /// Returns the error for a missing application: `NoApplication`, or `Stopped` after a shutdown.
     fn nobody(&self, app: &str) -> SendErrorKind {
         if self.is_stopped() {
             return SendErrorKind::Stopped;
@@ -314,7 +316,8 @@ impl Job {
     }
 }
 
-/// Runs inline handlers, and ends requests at their deadlines.
+/// The thread that runs the inline handlers for the messages and requests that this node sends to
+/// itself. It also runs the callbacks of such requests, and fails a request at its deadline.
 fn serve(stopped: &Receiver<Infallible>, jobs: &Receiver<Job>) {
     let mut watched = BTreeMap::new();
     let mut number = 0_u64;
@@ -434,7 +437,8 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.late()));
         }
-        // If `tell` is still there, the requester has given up early. Dropping it counts the request as abandoned.
+        // If the callback `tell` has not run yet, the requester has given up early. Dropping the callback
+        // counts the request as abandoned.
         let tell = self.call.tell.lock().take();
         drop(tell);
     }

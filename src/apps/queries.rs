@@ -147,14 +147,13 @@ struct SlotState {
 }
 
 impl Slot {
-    /// Sets the nodes that should answer. The caller sends the question only afterwards.
+    /// Sets the nodes that should answer the query. Call this before sending the query.
     pub(crate) fn expect(&self, nodes: BTreeSet<NodeId>) {
         self.state.lock().waiting = nodes;
     }
 
-    /// Stores the answer or the refusal of a node. Each node can answer only once. Also accepts
-    /// answers from nodes that are not in the list of [`expect`](Self::expect), because they may
-    /// have joined a moment ago.
+    /// Stores the answer or the refusal of a node. Each node can answer only once. A node that was not
+    /// passed to [`expect`](Self::expect) may answer too, because it may have just joined.
     fn take(&self, from: &NodeId, outcome: Outcome) -> Result<(), &'static str> {
         let mut state = self.state.lock();
         if state.answered.contains(from) || state.refused.contains_key(from) {
@@ -255,8 +254,8 @@ impl Iterator for Answers {
 /// Counts lost questions and answers.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// The number of questions that this node has neither answered nor refused. Usually, the queue
-    /// of the handler was full, or the query had reached its time-out.
+    /// The number of incoming queries that this node has neither answered nor refused. Usually, the
+    /// handler's queue was full, or the query had timed out.
     pub(crate) unanswered: AtomicU64,
     /// The number of answers whose delivery to the asking node has failed or timed out.
     pub(crate) answers_lost: AtomicU64,
@@ -282,8 +281,8 @@ pub(crate) struct Queries {
 #[derive(Default)]
 struct Handlers {
     by_name: BTreeMap<String, Sender<Question>>,
-    /// The channel to the thread that refuses a question if the node has no handler for it. The
-    /// thread starts when the first such question arrives.
+    /// The channel to the thread that refuses queries for which this node has no handler. The thread
+    /// starts when the first such query arrives.
     refuser: Option<Sender<Question>>,
 }
 
@@ -325,7 +324,8 @@ impl Queries {
         asked.len() < MAX_QUERIES
     }
 
-    /// Starts a thread that answers questions with this name. The thread runs until the node stops.
+    /// Starts a thread that runs `handler` for each query with this name. The thread runs until the
+    /// node stops.
     pub(crate) fn on_query(
         self: &Arc<Self>,
         name: &str,
@@ -344,7 +344,8 @@ impl Queries {
         Ok(())
     }
 
-    /// Passes a question to its handler. This function never waits.
+    /// Queues an incoming query for the thread of its handler. If there is no handler, another thread
+    /// refuses the query. If the queue is full, the query stays unanswered: this function never waits.
     pub(crate) fn deliver(self: &Arc<Self>, question: Question) {
         let sender = match self.handler_of(&question.query.name) {
             Ok(sender) => sender,
@@ -409,7 +410,7 @@ impl Queries {
         }
     }
 
-    /// Stores the answer of a node. If this function returns an error, the peer gets this error.
+    /// Stores a peer's answer to a query of this node. The result is the reply to that peer.
     fn take_answer(&self, request: &Request) -> Result<Vec<u8>, String> {
         if request.payload.len() > MAX_ANSWER_BYTES + MAX_ENVELOPE_BYTES {
             return Err("answer too large".to_owned());

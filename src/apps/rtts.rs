@@ -34,7 +34,8 @@ struct AnswerWire {
 pub(crate) struct Rtts(App);
 
 impl Rtts {
-    /// Answers requests from other nodes until the returned value is dropped.
+    /// Registers a handler that answers other nodes' requests for this node's round-trip times. The
+    /// handler stays registered until the returned value is dropped.
     pub(crate) fn serve(home: &Arc<Home>) -> Self {
         let app = home.register_internal(APP);
         // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak,

@@ -29,12 +29,12 @@ const MAX_SUBSCRIBERS: usize = 256;
 #[derive(Debug)]
 struct Subscriber {
     events: Sender<Event>,
-    /// Shows whether the subscriber has dropped its [`Events`], which holds the strong reference.
-    /// The channel alone is not enough, because the node notices a closed channel only when it
-    /// sends the next event.
+    /// The subscriber's [`Events`] holds the strong reference. So this field shows at once that
+    /// `Events` was dropped, while the channel `events` would show it only at the next send.
     subscription: Weak<()>,
     seq: u64,
-    /// The number of events dropped since the last `Lagged`. `None` while the subscriber keeps up.
+    /// The number of dropped events that no `EventKind::Lagged` has reported to the subscriber yet.
+    /// `None` while the subscriber keeps up.
     missed: Option<u64>,
 }
 
@@ -65,7 +65,8 @@ impl Subscriber {
     fn push(&mut self, at: SystemTime, kind: EventKind) {
         self.seq += 1;
         let seq = self.seq;
-        // `deliver` has made sure that there is room. An error means that nobody reads any more.
+        // The channel always has room here: it has one spare slot for `Lagged`. So an error means
+        // that the receiver was dropped.
         let _ = self.events.try_send(Event { seq, at, kind });
     }
 }
@@ -87,13 +88,13 @@ impl Subscribers {
         }
     }
 
-    /// Adds a subscriber. If the node has stopped or has too many subscribers, the returned channel
-    /// is already closed. In the second case, it contains [`EventKind::TooManySubscribers`].
+    /// Adds a subscriber. If the node has stopped, the returned channel is already closed. If there are
+    /// too many subscribers, it contains [`EventKind::TooManySubscribers`] and is then closed.
     pub(crate) fn subscribe(&self) -> Events {
         self.replay().1
     }
 
-    /// Returns the events that the node remembers, and subscribes to all later ones.
+    /// Returns the most recent events, oldest first, and a subscription to all later events.
     #[expect(clippy::disallowed_methods, reason = "an event for one subscriber")]
     pub(crate) fn replay(&self) -> (VecDeque<Arc<Event>>, Events) {
         let (sender, receiver) = crossbeam_channel::bounded(EVENT_CAPACITY + 1);

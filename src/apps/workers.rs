@@ -1,5 +1,5 @@
-//! The threads on which a node runs the handlers of applications. The thread that sends queued requests to far members
-//! is also managed here.
+//! The threads on which a node runs the handlers of applications. This module also manages the
+//! thread that sends the requests that wait for an on-demand connection.
 
 use std::{cell::Cell, time::Instant};
 

@@ -47,13 +47,13 @@ use crate::{
 /// limit.
 pub(crate) const MAX_INBOX_BYTES: usize = 1 << 20;
 
-/// Each message or request takes up the size of its payload plus this number of bytes. Otherwise,
-/// an inbox could contain any number of empty messages.
+/// The bytes that each message or request counts against the inbox's capacity, in addition to its
+/// payload. Without them, an inbox could hold any number of empty messages.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// Connections wait in a queue for room in an inbox. The inbox removes the first connection from
-/// the queue after waking it this many times. Without this limit, a connection that no longer needs
-/// room would stay first and hold up the others.
+/// Connections wait in a queue for room in an inbox. After the inbox has woken the first one this
+/// many times, it removes that connection from the queue. Otherwise, a connection that no longer
+/// needs room would stay first and block the others.
 const MAX_TURNS: u32 = 8;
 
 /// The error code with which this node resets a stream that no application accepts.
@@ -91,10 +91,9 @@ struct BudgetState {
 #[derive(Debug)]
 struct Waiter {
     waker: Weak<Waker>,
-    /// The size in bytes of the largest item for which the connection needs room.
+    /// The size in bytes of the largest message or request that the connection waits to deliver.
     bytes: usize,
-    /// The number of times that the inbox has woken this connection while it was the first in the
-    /// queue.
+    /// How often the inbox has woken this connection while it was first in the `waiting` queue.
     turns: u32,
 }
 
@@ -109,7 +108,7 @@ impl BudgetState {
         self.held == 0 || self.held + bytes <= MAX_INBOX_BYTES
     }
 
-    /// Returns the first connection in the queue. Removes connections that have ended.
+    /// Removes the connections that have ended from `waiting`, and returns the first remaining one.
     fn first(&mut self) -> Option<&Waiter> {
         self.waiting
             .retain(|waiter| waiter.waker.strong_count() > 0);
@@ -118,11 +117,11 @@ impl BudgetState {
 }
 
 impl Budget {
-    /// Reserves room for an item with `payload` bytes. `waker` belongs to the connection that has
-    /// read the item. If there is not enough room, this function returns `None` and adds the
-    /// connection to the queue. The inbox later wakes the connection, which must then try again.
+    /// Reserves room in the inbox for an item with `payload` bytes. `waker` belongs to the connection
+    /// that has read the item. Returns `None` if there is no room. The connection is then added to
+    /// `waiting`, and must try again when it is woken.
     ///
-    /// An item that is larger than the limit gets room if the inbox is empty.
+    /// An empty inbox accepts even an item that is larger than `MAX_INBOX_BYTES`.
     pub(crate) fn take(self: &Arc<Self>, payload: usize, waker: &Arc<Waker>) -> Option<Permit> {
         let bytes = payload + ITEM_OVERHEAD_BYTES;
         let mut state = self.state.lock();
@@ -145,8 +144,8 @@ impl Budget {
         }
         if let Some(place) = place {
             state.waiting.remove(place);
-            // Other streams of this connection may still need room, but the connection is no longer in the queue.
-            // Wakes the connection, so that it asks again.
+            // The connection is no longer in `waiting`, but some of its other streams may still need room in
+            // the inbox. The wake-up makes the connection try those streams again.
             waker.wake();
         }
         Some(self.reserve(&mut state, bytes))
@@ -158,8 +157,8 @@ impl Budget {
         Permit { budget, bytes }
     }
 
-    /// Reserves room for an item that this node sends to itself. If there is not enough room, waits
-    /// until `deadline`. Returns `None` at the deadline, and if the inbox is closed (`is_gone`).
+    /// Reserves room for an item that this node sends to itself. If there is not enough room, waits for
+    /// it. Gives up and returns `None` at `deadline`, or when `is_gone` says that the inbox is closed.
     pub(crate) fn await_room(
         self: &Arc<Self>,
         payload: usize,
@@ -193,8 +192,8 @@ impl Budget {
     fn give_back(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.held -= bytes;
-        // Wakes nobody if there is still too little room for the first connection in the queue. This
-        // function runs again when the application drops the next item from the inbox.
+        // The waiting connections are woken only once the first one's item fits. This check runs each time
+        // the application drops an item from the inbox.
         let first = state.first().map(|first| first.bytes);
         if first.is_none_or(|first| !state.fits(first)) {
             return;
@@ -288,8 +287,8 @@ pub(crate) struct Inbox {
     pub(crate) streams: Receiver<Stream>,
     pub(crate) datagrams: Receiver<Datagram>,
     pub(crate) dropped_datagrams: AtomicU64,
-    /// `None` after the inbox was closed. Without senders, the channels end, so no receiver waits
-    /// forever.
+    /// The sending ends of the inbox's channels. Closing the inbox sets this to `None`. That
+    /// disconnects the channels, so no receiver waits forever.
     senders: RwLock<Option<Senders>>,
     inline_messages: RwLock<Option<Arc<InlineMessages>>>,
     inline_requests: RwLock<Option<Arc<InlineRequests>>>,
@@ -320,7 +319,7 @@ impl Inbox {
     pub(crate) fn deliver(&self, message: Message) {
         self.figures.received.fetch_add(1, Relaxed);
         if let Some(senders) = &*self.senders.read() {
-            // This call cannot fail, because this inbox also contains the receiver.
+            // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
             let _ = senders.messages.send(message);
         }
     }
@@ -531,7 +530,7 @@ impl Registry {
         (self.version(), names)
     }
 
-    /// Returns the version of the list of applications; see [`names`](Self::names).
+    /// Returns a number that increases whenever the list of applications changes. It is never 0.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Relaxed) + 1
     }
@@ -556,8 +555,7 @@ impl Registry {
         let was_registered = apps.len() < before;
         self.version.fetch_add(was_registered.into(), Relaxed);
         drop(apps);
-        // `close` waits for other locks. To prevent a deadlock, the line above has already released
-        // the lock of `apps`.
+        // `close` takes other locks. To prevent a deadlock, call it only after `apps` is unlocked.
         inbox.close();
         was_registered
     }

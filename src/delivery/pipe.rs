@@ -75,7 +75,7 @@ impl Flows {
     }
 }
 
-/// Returns the two ends of a new stream on the node `node`.
+/// Creates an in-memory stream from `node` to itself. Returns the shared state and the two ends.
 pub(crate) fn pair(node: &NodeId) -> (Arc<Flows>, [Stream; 2]) {
     let flows = Arc::new(Flows::default());
     let ends = [0, 1].map(|side| {

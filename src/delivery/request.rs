@@ -40,8 +40,8 @@ impl fmt::Debug for WayBack {
 }
 
 impl Request {
-    /// Creates a request without a `way_back`. An inline handler needs none, because the code that calls it sends the
-    /// reply. For other handlers, [`PendingRequest::new`] sets `way_back` later.
+    /// Creates a request that has no reply path (`way_back`). An inline handler needs none, because its
+    /// caller sends the reply. For other handlers, [`PendingRequest::new`] adds the path later.
     pub(crate) fn inline(from: NodeId, payload: Vec<u8>, expires_at: Instant) -> Self {
         Self {
             from,

@@ -184,7 +184,7 @@ impl Stream {
         self.shared.pipe.reset(code);
     }
 
-    /// Ends the receiving direction. The writes of the peer fail.
+    /// Ends the receiving direction. The peer's further writes to this stream fail.
     pub fn stop(&self) {
         self.shared.pipe.stop();
     }

@@ -88,8 +88,9 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
         let named = named.filter(move |header| header.name.eq_ignore_ascii_case(name));
         named.map(|header| str::from_utf8(header.value).unwrap_or("\u{fffd}").trim())
     };
-    // RFC 9112, 3.2: a request must have exactly one `Host` header, but an HTTP/1.0 request can omit it. Some
-    // health checks do so. Browsers always send the header, so the check against DNS rebinding still works.
+    // RFC 9112, 3.2: a request must have exactly one `Host` header. An HTTP/1.0 request may omit it, as
+    // some health checks do. That does not weaken the protection against DNS rebinding, because
+    // browsers always send the header.
     let mut named = values("host");
     let host = match (named.next(), named.next()) {
         (host, None) if host.is_some() || version == 0 => host,

@@ -1,8 +1,8 @@
-//! Describes the state of the cluster in a few sentences at the top of the page. If the cluster is healthy,
-//! people need to read only this part.
+//! Describes the state of the cluster in a few sentences at the top of the status page. If the
+//! cluster is healthy, people need to read only this part.
 //!
-//! Each sentence describes one problem: the node, how long the problem has existed, the reason, and the next
-//! step. The worst problems come first. If there is no problem, one sentence says so. The sentences use only
+//! Each sentence describes one problem: which node has it, for how long, why, and what to do. The
+//! worst problems come first. If there is no problem, one sentence says so. The sentences use only
 //! data that the page has already collected.
 
 use std::time::Duration;
@@ -453,8 +453,8 @@ mod tests {
             "{:?}",
             said(&page)
         );
-        // This certificate is valid for three days, and two days are left. The page warns only during the
-        // last day.
+        // The page warns only in the last third of a certificate's validity. This certificate has two of
+        // its three days left, so there is no warning.
         page.status.certificate_begins = page.wall - DAY;
         page.status.certificate_ends = page.wall + 2 * DAY;
         assert_eq!(said(&page).len(), 1);

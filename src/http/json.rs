@@ -344,8 +344,8 @@ fn verdict(verdict: &Verdict, clock: &dyn Fn(Instant) -> String) -> Json {
         .with("evidence", evidence(&verdict.evidence, clock))
 }
 
-/// Returns a time in UTC with microseconds. If the year is before −9999 or after 9999, returns the Unix
-/// epoch.
+/// Formats `at` as RFC 3339, in UTC and with microseconds. If the year is before −9999 or after
+/// 9999, formats the Unix epoch instead.
 pub(crate) fn rfc3339(at: SystemTime) -> String {
     let at = Timestamp::try_from(at).unwrap_or(Timestamp::UNIX_EPOCH);
     format!("{at:.6}")

@@ -14,8 +14,8 @@ use crate::names::NodeId;
 /// With this number of nodes or more, the page draws the matrix with smaller cells.
 const MANY_NODES: usize = 13;
 
-/// The maximum length of a node's name above a column. If one name is longer, all columns have numbers
-/// instead. Each row then shows the name and the number of its node.
+/// The maximum length of a node name in a column heading. If any name is longer, all headings are
+/// numbers instead. Each row then shows both the name and the number of its node.
 const MAX_HEADING: usize = 12;
 
 impl Page<'_> {
@@ -80,8 +80,8 @@ fn median(matrix: &Matrix) -> Duration {
     all.get(all.len() / 2).copied().unwrap_or_default()
 }
 
-/// Grades `rtt` against the median, from 0 (fast) to 4 (slowest). `slack` keeps tiny differences from getting a bad
-/// grade, because a busy processor alone can cause them.
+/// Grades `rtt` against the median, from 0 (fast) to 4 (slowest). Adds 2 ms to both times first, so
+/// that a tiny delay from a busy processor does not cause a bad grade.
 fn step(median: Duration, rtt: Duration) -> u8 {
     let slack = Duration::from_millis(2);
     let ratio = (rtt + slack).as_secs_f64() / (median + slack).as_secs_f64();

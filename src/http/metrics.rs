@@ -31,7 +31,8 @@ use crate::{
 /// The type, the name and the description of each metric, one metric in each line.
 const FAMILIES: &str = include_str!("metrics.txt");
 
-/// The maximum number of peers for which the metrics contain per-peer gauges. Per-peer counters have the same limit.
+/// The maximum number of peers that get their own gauges, such as `nodosum_quic_peer_up`. The
+/// counters for single peers have the same limit.
 const MAX_PEERS: usize = 1_000;
 
 /// Returns all metrics of a node, in the OpenMetrics format if `is_open` is true. Otherwise, the text has the
@@ -74,14 +75,15 @@ impl Out {
         kind
     }
 
-    /// Writes one value of a metric. `labels` contains the results of [`label`], one after the other.
+    /// Writes one value of a metric. `labels` is a concatenation of results of [`label`], such as
+    /// `,a="1",b="2"`.
     fn sample(&mut self, name: &str, suffix: &str, labels: &str, value: &str) {
         let labels = labels.strip_prefix(',');
         let labels = labels.map_or_else(String::new, |labels| format!("{{{labels}}}"));
         let _ = writeln!(self.text, "{name}{suffix}{labels} {value}");
     }
 
-    /// Writes a counter or a gauge with its values. Each value has its labels.
+    /// Writes one counter or gauge. Each item of `values` is one sample: its labels and its value.
     fn values<V: ToString>(&mut self, name: &str, values: impl IntoIterator<Item = (String, V)>) {
         let is_counter = self.describe(name) == "counter";
         for (labels, value) in values {
@@ -98,7 +100,7 @@ impl Out {
         self.known(name, Some(value));
     }
 
-    /// Does the same as [`value`](Self::value). If the value is `None`, writes only the description of the metric.
+    /// Writes a counter or a gauge with a single value. For `None`, writes only its description.
     fn known<V: ToString>(&mut self, name: &str, value: Option<V>) {
         self.values(name, value.map(|value| (String::new(), value)));
     }
@@ -120,7 +122,7 @@ impl Out {
     }
 }
 
-/// Returns a number with a decimal point, so that a gauge does not look like a counter.
+/// Formats a number, and appends `.0` if it is whole. So a gauge does not look like a counter.
 fn decimal(value: impl ToString) -> String {
     let value = value.to_string();
     let is_whole = value.bytes().all(|digit| digit.is_ascii_digit());
@@ -259,8 +261,8 @@ fn applications(out: &mut Out, figures: &Figures) {
     each("nodosum_requests_received", |of| of.requests_received);
     each("nodosum_requests_in_flight", |of| of.in_flight);
     each("nodosum_handler_panics", |of| of.handler_panics);
-    // Messages to unknown applications count as dropped, under the label `OTHERS`. These counters are listed even while
-    // they are 0. Otherwise, an alert that looks for an increase would miss the first dropped message.
+    // Messages to unknown applications count as dropped under the name `OTHERS`. The output shows
+    // these counters even if they are 0. Otherwise, an alert on an increase would miss the first drop.
     let nobody = (OTHERS.to_owned(), AppFigures::default());
     let nobody = (!apps.contains_key(OTHERS)).then_some((&nobody.0, &nobody.1));
     let dropped = apps.iter().chain(nobody).flat_map(|(app, of)| {
@@ -296,8 +298,8 @@ fn queues(out: &mut Out, figures: &Figures) {
         ] {
             let queue = format!("{app}/{kind}");
             lengths.push((queue.clone(), length));
-            // These queues have a limit in bytes, and no separate limit for the number of entries. That number is still
-            // bounded, because each entry counts as its payload plus a fixed overhead.
+            // An inbox is limited in bytes, not in entries, so its capacity in entries is reported as `+Inf`.
+            // The byte limit still bounds the entries, because each one also counts a fixed overhead.
             capacities.push((queue.clone(), "+Inf".to_owned()));
             bytes.push((queue.clone(), held));
             limits.push((queue, inbox.capacity_bytes));

@@ -54,8 +54,8 @@ impl Watch {
             let closed = shared.snapshot.closed().into_iter().rev();
             return object(&connections.with_all("closed", closed.map(|it| json::ended(&it))));
         }
-        // A trailing slash would break the page's relative links, so the server redirects to the path without the
-        // slash. The links are relative so that a reverse proxy can put a prefix before all paths.
+        // Redirects to the path without the trailing slash, which would break the page's relative links.
+        // The links are relative so that a reverse proxy can put a prefix before all paths.
         if head.path.ends_with('/') {
             return elsewhere("../quic");
         }
@@ -82,8 +82,8 @@ impl Watch {
         Response::new(OK, kind, metrics::encode(&self.shared, is_open))
     }
 
-    /// Returns the results of all health checks. `/livez` uses the first check, `/readyz` uses the first
-    /// three, and `/healthz` uses all of them.
+    /// Returns the results of the health checks `reactor`, `joined`, `member` and `quic`. `/livez` uses
+    /// only `reactor`, `/readyz` uses the first three, and `/healthz` uses all four.
     fn checks(&self) -> [Check; 4] {
         let (mut reactor, mut joined, mut member) = (Ok(()), Ok(()), Ok(()));
         match self.shared.snapshot.stage() {

@@ -241,7 +241,7 @@ impl Sockets {
             return;
         }
         if self.clients.len() >= MAX_CONNECTIONS {
-            // The oldest client is the least likely to send another request.
+            // Closes the oldest connection to make room. It is the least likely to carry another request.
             self.clients.remove(0);
             log::debug!(target: "http", "too many clients; the slowest made room");
         }
@@ -255,7 +255,8 @@ impl Sockets {
         });
     }
 
-    /// Continues the work on a connection. Returns an error if the connection has ended.
+    /// Makes progress with one client: reads its request and writes the answer, as far as the socket
+    /// allows. Returns an error if the connection has ended.
     fn turn(&mut self, client: &mut Client) -> io::Result<()> {
         if client.output.is_empty() {
             if !client.keep_alive {
@@ -306,9 +307,8 @@ fn ended() -> io::Error {
 }
 
 impl Client {
-    /// Appends the bytes that have arrived to `input`. Stops when `input` exceeds the maximum size of a request's head.
-    /// Returns true at the end of the stream. The client may have only half-closed the connection, so it may still read
-    /// an answer.
+    /// Appends the received bytes to `input`, until `input` exceeds `MAX_HEAD_BYTES`. Returns true if
+    /// the client has closed its sending half. Such a client may still read an answer.
     fn read(&mut self) -> io::Result<bool> {
         let room = MAX_HEAD_BYTES + 1 - self.input.len();
         let mut stream = (&self.stream).take(room as u64);
@@ -335,7 +335,8 @@ impl Client {
         self.stream.shutdown(Shutdown::Write)
     }
 
-    /// Drops what the client still sends, at most `left` bytes.
+    /// Reads and discards what the client still sends. Returns an error, which closes the connection,
+    /// at the end of the stream or when `self.left` bytes are used up.
     fn drain(&mut self) -> io::Result<()> {
         let mut rest = (&self.stream).take(self.left);
         let has_ended = if_ready(io::copy(&mut rest, &mut io::sink()))?.is_some();

@@ -400,7 +400,7 @@ fn look_of_connection(state: ConnectionState) -> (u8, &'static str, &'static str
     }
 }
 
-/// Does the same as [`look_of_connection`] for a member.
+/// Returns the sort rank, the CSS class and the symbol for the status of a member.
 fn look_of_member(status: MemberStatus) -> (u8, &'static str, &'static str) {
     match status {
         MemberStatus::Suspect => (0, "warn", "▲"),
@@ -415,7 +415,7 @@ fn status_pill(status: MemberStatus) -> Markup {
     pill(class, mark, status.as_str())
 }
 
-/// Returns a share as text, or `–` if the share is unknown.
+/// Formats a fraction as a percentage, such as `2.5 %` for 0.025. Returns `–` for `None`.
 fn percent(share: Option<f64>) -> String {
     match share.map(|share| share * 100.0) {
         None => "–".to_owned(),

@@ -38,7 +38,7 @@ pub(crate) const MINUTE: usize = 60;
 /// The maximum number of connections in a sample.
 const MAX_PEERS: usize = 1_024;
 
-/// The maximum number of explanations for the page. Each explanation says why a member is suspect or dead.
+/// The page `/debug/quic` explains why a member is suspect or dead for at most this many members.
 const MAX_EXPLAINED: usize = 16;
 
 /// The maximum number of nodes in the table of round-trip times. People could not read a larger table.
@@ -123,7 +123,8 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Takes one sample from the data that the node already publishes.
+    /// Stores `figures` and the peers' round-trip times as a sample. Keeps one minute of samples. Also
+    /// notes since when each peer has been disconnected.
     fn sample(&mut self, at: Instant, figures: Figures, rows: &[ConnectionInfo]) {
         let peers = by_peer(rows).into_iter().take(MAX_PEERS);
         let rtt = |row: &ConnectionInfo| row.rtt.filter(|_| row.is_up());
@@ -192,8 +193,8 @@ impl Watch {
         if now >= self.next_sample {
             let (figures, rows) = (self.shared.figures(), self.shared.connections());
             self.memory.sample(now, figures, &rows);
-            // If the process was paused, the thread skips the samples that it missed, instead of taking them in a
-            // burst.
+            // `max(now)` skips the samples that were missed while the process was paused. They would otherwise
+            // be taken in a burst.
             self.next_sample = (self.next_sample + SECOND).max(now);
         }
     }

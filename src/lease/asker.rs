@@ -5,12 +5,13 @@ use std::{any::Any, collections::BTreeMap};
 use super::{Claim, Core, Message, Now, voter::MAX_AHEAD};
 use crate::names::NodeId;
 
-/// How many times per lease time this node asks the voters to renew their votes. The node relies on a vote for 4/5 of
-/// the lease time, so it keeps its lease even if two questions in a row get lost.
+/// This node asks the voters to renew their votes this many times in each lease time. It relies on
+/// a vote for 4/5 of the lease time, so it keeps its lease even if two renewals in a row get lost.
 const QUESTIONS: u64 = 5;
 
-/// How many times per lease time a node checks whether leases or votes have expired. When its lease ends, the node
-/// notices this within a fortieth of the lease time. That is still before another node can get the lease.
+/// How many times per lease time a node checks whether leases or votes have expired. A holder may
+/// thus notice the end of its lease 1/40 of the lease time late. That is safe, because it relies on
+/// each vote for only 4/5 of the lease time.
 const TURNS: u64 = 40;
 
 /// The text that explains why a voter does not vote, if no answer has come from that voter.
@@ -20,9 +21,10 @@ pub const NO_ANSWER: &str = "it does not answer";
 #[derive(Debug, Default)]
 pub struct Claimed {
     claim: Claim,
-    /// While this claim waits for the lease: the node that holds the lease now, if a voter has named one.
+    /// While this node waits for the lease, this is the current holder, if a voter has named one.
     pub holder: Option<NodeId>,
-    /// This node holds the lease until this time. Zero while the claim waits.
+    /// The uptime (`Now::uptime`) until which this node holds the lease. 0 while the claim still waits
+    /// for a majority.
     pub until: u64,
     /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here. Dropping the
     /// sender disconnects the channel, which tells the receiver that the lease has ended.
@@ -100,17 +102,18 @@ impl Core {
                 claimed.until = until.copied().filter(|it| *it > now.uptime).unwrap_or(0);
                 if is_waiting && claimed.until > 0 {
                     claimed.claim.held_since = now.wall.max(1);
-                    // Tells the voters at once that this node holds the lease. They pass this on to the
-                    // nodes that wait.
+                    // Repeats the claim at once, now with `held_since`. The voters then tell the waiting
+                    // nodes that this node holds the lease.
                     let claim = claimed.claim.clone();
                     self.ask(now, self.time, vec![claim]);
                 }
             } else if is_waiting {
                 claimed.holder = NodeId::new(&vote.node).ok();
-                // Gives up the claim if its fence is too low for the voter, because the claim then cannot win.
+                // The voter has refused, and accepts only fences above `vote.least`. So if the claim's
+                // fence is at most `vote.least`, this node gives up the claim.
                 //
-                // There is one exception. Fences are derived from the wall clock, so a `vote.least` far in the future
-                // means that a clock is wrong. In that case, this node keeps the claim.
+                // But this node ignores a `vote.least` that is `MAX_AHEAD` or more in the future.
+                // Fences come from the wall clock, so such a value means that a clock is wrong.
                 if (vote.fence..now.wall + MAX_AHEAD).contains(&vote.least) {
                     self.fence = self.fence.max(vote.least);
                     self.release(now, vote.fence);

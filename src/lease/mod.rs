@@ -68,7 +68,7 @@ pub struct Now {
 /// questions contain the list of voters.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Message {
-    /// The time of the question by the clock of the asker, in microseconds.
+    /// When the asking node sent its request for votes, in microseconds by its own clock.
     #[prost(uint64, tag = "1")]
     asked_at: u64,
     #[prost(string, repeated, tag = "2")]
@@ -87,14 +87,15 @@ struct Message {
     process: u64,
 }
 
-/// A node's request to get or keep a lease. In an answer, this type holds the voter's reply to one such request.
+/// A node's request to get or keep one lease. A voter's reply to that request uses the same type.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Claim {
-    /// The name of the lease. It is empty in the answer to a claim, because the fence identifies the claim.
+    /// The name of the lease. It is empty in the answer to a claim, because `fence` identifies the
+    /// claim.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The claim's fencing token. A process never uses a fence twice. So the fence also says which claim an answer is
-    /// about.
+    /// The claim's fencing token. A process never uses the same fence for two claims, so the fence also
+    /// identifies the claim in a voter's answer.
     #[prost(uint64, tag = "2")]
     pub fence: u64,
     /// The Unix time at which the holder got the lease, in microseconds. Zero while the claim still waits for the
@@ -104,8 +105,8 @@ pub struct Claim {
     /// In an answer, the node that holds the lease.
     #[prost(string, tag = "4")]
     pub node: String,
-    /// In an answer, this field is 0 if the voter votes for the claim. Otherwise, it is the fence that a new claim must
-    /// exceed to get the vote.
+    /// In an answer, 0 means that the voter votes for the claim. Any other value is a refusal. A new
+    /// claim needs a fence above this value to get the vote.
     #[prost(uint64, tag = "5")]
     least: u64,
 }
@@ -120,18 +121,20 @@ pub struct Core {
     time: u64,
     /// The highest fence that this node has used or heard of.
     fence: u64,
-    /// The claims of this node by their fences. A claim disappears when the node has lost the lease, or if the
-    /// claim cannot win. The node must then make a new one.
+    /// This node's claims, keyed by fence. A claim is removed when this node loses the lease, or when
+    /// the claim can no longer win it. To try again, this node must make a new claim.
     pub claims: BTreeMap<u64, Claimed>,
     next_question: u64,
-    /// For each voter, the latest reason why it does not vote. The text is empty if the voter votes.
+    /// For each voter, the reason why it does not vote: its latest objection, or the error from sending
+    /// to it. The text is empty if the voter does vote.
     answers: BTreeMap<NodeId, String>,
-    /// The held leases that the voters have reported since the last [`look`](Self::look).
+    /// The leases that have a holder, as the voters have reported them. [`look`](Self::look) clears
+    /// this set and asks the voters again.
     pub seen: BTreeSet<Claim>,
-    /// This node's state as a voter: the claims that it has received, by the name of the lease.
+    /// The claims that this node has received as a voter, by lease name.
     leases: BTreeMap<String, voter::Lease>,
-    /// The highest fence that this voter has voted for in leases that it has since forgotten. It forgets a lease when
-    /// the last claim ends. A claim to an unknown lease needs a higher fence.
+    /// The highest fence that this voter has voted for in leases that it has since forgotten. It
+    /// forgets a lease when the last claim ends. A claim to an unknown lease needs a higher fence.
     forgotten_fence: u64,
     /// This node votes for nobody before this uptime, because votes from before its restart may still be valid.
     silent_until: u64,
@@ -139,7 +142,8 @@ pub struct Core {
 }
 
 impl Core {
-    /// `time` is the lease time in microseconds. `process` must be a new random number in each process.
+    /// Creates this node's lease state. `time` is how long a vote lasts, in microseconds. `process`
+    /// identifies this process, so it must be a new random number after each restart.
     pub fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
         Self {
             silent_until: now.uptime + time,

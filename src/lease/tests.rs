@@ -19,7 +19,7 @@ fn voters(numbers: impl IntoIterator<Item = usize>) -> BTreeSet<NodeId> {
 }
 
 impl Cluster {
-    /// Starts five nodes, and waits until the voters vote.
+    /// Starts five nodes, and lets one lease time pass, because a new voter does not vote before then.
     fn new() -> Self {
         let now = Now {
             uptime: SECOND,
@@ -69,13 +69,13 @@ impl Cluster {
         self.deliver();
     }
 
-    /// Returns the fence if the node holds the lease now.
+    /// Returns the fence of the claim `id` if node `number` now holds the lease with that claim.
     fn fence(&self, number: usize, id: u64) -> Option<u64> {
         let claimed = self.cores[number].claims.get(&id)?;
         (claimed.until > self.now.uptime).then_some(id)
     }
 
-    /// Returns the node that holds the lease while the claim waits.
+    /// Returns the node that holds the lease, according to the waiting claim `id` of node `number`.
     fn holder(&self, number: usize, id: u64) -> Option<NodeId> {
         self.cores[number].claims.get(&id)?.holder.clone()
     }
@@ -173,7 +173,7 @@ fn a_voter_that_has_just_started_waits_for_one_lease_time() {
     let problems: Vec<_> = cluster.cores[4].voters().map(|(_, why)| why).collect();
     let is_told = problems.iter().all(|why| why.contains("just started"));
     assert!(is_told, "{problems:?}");
-    // The restarted voters refuse the fence of `second` as too low, so the node needs a new claim.
+    // The restarted voters refuse the fence of `second` as too low, so node 4 needs a new claim.
     cluster.pass(LEASE / 2);
     assert!(!cluster.is_open(4, second));
     let third = cluster.claim(4, "report");
@@ -190,7 +190,7 @@ fn askers_with_dangerous_settings_get_no_vote_and_the_reason() {
         let mut id = cluster.cores[3].claim(now, "report");
         cluster.deliver();
         if !cluster.is_open(3, id) {
-            // A voter that has just started wants a higher fence.
+            // A voter that has just started may refuse the first fence as too low, so the node claims again.
             id = cluster.cores[3].claim(now, "report");
             cluster.deliver();
         }
@@ -206,7 +206,8 @@ fn askers_with_dangerous_settings_get_no_vote_and_the_reason() {
     assert!(!held && why.contains("lease time"), "{why}");
     let (held, why) = ask(voters(0..3), LEASE, 2 * wall);
     assert!(!held && why.contains("clock"), "{why}");
-    // The list may have one name more or less, so that it can change while the cluster runs.
+    // The node's list of voters may have one name more or fewer than the voters' own list. This allows
+    // an operator to add or remove a voter while the cluster runs.
     assert!(ask(voters(0..4), LEASE, wall).0);
     assert!(ask(voters(0..2), LEASE, wall).0);
 }
@@ -219,7 +220,8 @@ fn a_node_cannot_fill_a_voter_and_a_long_name_is_refused() {
         fence: cluster.now.wall + 1 + number,
         ..Claim::default()
     };
-    // Three questions, of which the first one almost fills the voter.
+    // One node sends three messages with claims. The first message almost reaches the voter's limit of
+    // 4,096 claims per node.
     for numbers in [0..4_000, 3_000..10_000, 10_000..11_000] {
         let question = Message {
             voters: vec!["n0".to_owned(), "n1".to_owned(), "n2".to_owned()],

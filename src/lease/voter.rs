@@ -1,4 +1,5 @@
-//! The voter's side of leases: for each lease, a voter votes for one of the claims.
+//! The voter's side of leases. A node that wants a lease sends a *claim*. For each lease, a voter
+//! votes for one claim at a time.
 
 use std::collections::BTreeMap;
 
@@ -71,8 +72,8 @@ impl Core {
                 fence: self.forgotten_fence,
                 ..Lease::default()
             });
-            // While the voter votes for nobody, it accepts any fence from a node that says that it holds the lease.
-            // Otherwise, a restarted voter could refuse the current holder's fence as too low.
+            // If the asker already holds the lease and this voter votes for no claim, any fence is
+            // accepted. Otherwise, a restarted voter could refuse the holder's fence as too low.
             let is_holder = claim.held_since > 0 && lease.choice.0 == 0;
             let is_new = stored < MAX_CLAIMS && (is_holder || claim.fence > lease.fence);
             let known = lease.claims.get(&claim.fence);
@@ -153,8 +154,9 @@ impl Core {
     fn refusal(&self, now: Now, question: &Message) -> Option<String> {
         let is_ours = |voter: &&String| self.voters.contains(voter.as_str());
         let common = question.voters.iter().filter(is_ours).count();
-        // The two lists of voters may differ by one name. A question without claims gets no such tolerance, so that an
-        // asker that only looks at the leases learns of any difference.
+        // The asker's list of voters may have one name more or less than this voter's list. A
+        // question without claims only asks which leases are held. It needs an exact match, so that
+        // the asker learns of any difference.
         let tolerated = usize::from(!question.claims.is_empty());
         let is_ahead = |claim: &Claim| claim.fence > now.wall + MAX_AHEAD;
         if question.voters.len() + self.voters.len() > 2 * common + tolerated {

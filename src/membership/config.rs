@@ -33,8 +33,8 @@ pub struct Config {
     /// Determines how many times this node sends each piece of news. With `n` members, the number is
     /// `retransmit_mult · ⌈log₁₀(n + 1)⌉`.
     pub retransmit_mult: u32,
-    /// The time between two syncs that this node starts. In a sync, this node asks one random member for all records
-    /// that this node does not know. With more than 32 members, the time is longer than this setting.
+    /// The time between two syncs that this node starts. In a sync, this node asks one random member
+    /// for all records that it lacks. Above 32 members, the time grows logarithmically.
     pub sync_interval: Duration,
     /// How long this node still sends gossip to a dead member. If the member is in fact alive, the gossip tells it that
     /// others consider it dead. The member can then prove that it is alive.
@@ -66,12 +66,14 @@ pub struct Config {
 /// signatures, and still pings silent members over its connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
-    /// While this node itself seems to be slow, its probes wait longer for answers (Lifeguard, LHA-Probe).
+    /// While this node itself seems to be slow, its probes wait longer for answers (Lifeguard,
+    /// LHA-Probe). The wait grows with the node's *health score*, where higher is worse.
     ///
-    /// If a probe gets no answer, this node asks *helpers* to ping the target too. A helper that also gets no answer
-    /// sends this node a *nack*, a negative answer. If a nack is missing, this node itself may have a problem. This
-    /// node keeps a *health score*, where higher is worse. After a failed probe, each missing nack raises the score by
-    /// one. Off: helpers send no nacks, and each failed probe raises the score by one.
+    /// If a probe gets no answer, this node asks *helpers* to ping the target too. A helper that also
+    /// gets no answer replies with a *nack* (negative answer). A missing nack suggests that this node
+    /// itself has a problem. So after a failed probe, each missing nack raises the score by one.
+    ///
+    /// Off: helpers send no nacks. Each failed probe raises the score by one, but not the wait.
     pub lha_probe: bool,
     /// At first, a suspicion has the maximum duration. Each further member that accuses the suspect makes the suspicion
     /// shorter (Lifeguard, LHA-Suspicion). Off: every suspicion lasts for the minimum time.
@@ -130,8 +132,8 @@ impl Rules {
         }
     }
 
-    /// Returns the rules of memberlist without Lifeguard. The authors of Lifeguard call this variant SWIM and compare
-    /// Lifeguard with it.
+    /// Returns the rules of HashiCorp's `memberlist` without its Lifeguard extensions. The Lifeguard
+    /// paper uses this variant as its baseline, and calls it SWIM.
     pub fn swim() -> Self {
         Self {
             lha_probe: false,
@@ -208,9 +210,9 @@ impl Config {
         self.suspicion_min(n) * self.suspicion_max_mult
     }
 
-    /// Returns how many further members must accuse a suspect to shorten the suspicion to the minimum time. The cluster
-    /// has `n` members. The first accuser and the suspect do not count. If there are too few other members, the result
-    /// is 0, and every suspicion lasts for the minimum time.
+    /// Returns how many members must confirm a suspicion to shorten it to the minimum time, in a
+    /// cluster of `n` members. The first accuser and the suspect cannot confirm. If too few members
+    /// remain, the result is 0, and every suspicion lasts for the minimum time.
     pub fn confirmations(&self, n: usize) -> usize {
         let wanted = self.suspicion_mult.saturating_sub(2) as usize;
         if n < wanted + 2 { 0 } else { wanted }
@@ -251,9 +253,9 @@ impl Config {
         self.probe_timeout.min(left) * 4 / 5
     }
 
-    /// Returns how long this node remembers that a suspicion was refuted. This node counts for each member how often
-    /// the member was wrongly accused, and how often it wrongly accused others. A count falls by one when it has not
-    /// changed for this long.
+    /// Returns how long this node remembers a refuted suspicion. Each member has two counts: how often
+    /// it was wrongly accused, and how often it wrongly accused others. A count that has not changed
+    /// for this long falls by one.
     pub fn refutation_memory(&self) -> Duration {
         self.probe_interval * 60
     }

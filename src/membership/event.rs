@@ -29,8 +29,8 @@ use crate::{
 /// ping always fit into one datagram of 1,200 bytes.
 pub const MAX_EVENT_BYTES: usize = 512;
 
-/// The maximum size of a query's filter, in bytes. Each node in the filter needs 2 bytes more than the length of its
-/// name. Each tag needs 6 bytes more than its key and its value together.
+/// The maximum size of a query's filter, in bytes. Each node name counts as its length plus 2
+/// bytes. Each tag counts as the length of its key and its value, plus 6 bytes.
 pub const MAX_FILTER_BYTES: usize = 192;
 
 /// The maximum time for which a query can wait for answers. An application that needs more time should send a normal
@@ -50,8 +50,9 @@ pub struct UserEvent {
     pub boot: BootId,
     /// The number of the event. Each process numbers its events from 1.
     pub number: u64,
-    /// The Lamport time of the event, which is a number that orders the events of different nodes. Usually, this number
-    /// is higher than the Lamport times of all events that `origin` had seen when it created this one.
+    /// The Lamport time of the event, which orders the events of different nodes. It is higher than the
+    /// times of all events that `origin` had seen before. Times that were implausibly far ahead of the
+    /// clock of `origin` do not count.
     pub lamport: u64,
     /// The name of the event. A name has 1 to 64 characters: `A-Z`, `a-z`, `0-9`, `.`, `_` and `-`.
     pub name: String,

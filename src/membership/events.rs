@@ -88,10 +88,11 @@ use super::{
 /// The number of bytes that a signature and its protobuf fields add to an event.
 const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
-/// How many of the latest event numbers an anti-replay [`Window`] covers. This node refuses events with older numbers.
+/// How many of the latest event numbers an anti-replay [`Window`] covers. This node refuses events
+/// with older numbers.
 ///
-/// Events can overtake each other while they wait to be sent. The window has room for the events that can wait at their
-/// origin ([`MAX_OWN_PENDING`]) plus those that can wait at one forwarding member ([`MAX_PENDING_PER_ORIGIN`]).
+/// Queued events can overtake each other. So the window is large enough for a full queue at the
+/// origin ([`MAX_OWN_PENDING`]) plus one at a forwarding member ([`MAX_PENDING_PER_ORIGIN`]).
 const WINDOW: u64 = 128;
 
 /// The maximum number of replay windows for each origin (a node that creates events). Each window detects the repeated
@@ -99,28 +100,30 @@ const WINDOW: u64 = 128;
 /// enough.
 const MAX_PROCESSES: usize = 2;
 
-/// The maximum number of this node's own events in the queue of events to send. At this limit, an application that
-/// creates an event gets an error. Gossip can deliver only a few events per second. An application that sends more than
-/// that should send messages through an [`App`](crate::App) instead.
+/// The maximum number of this node's own events that wait to be gossiped. At this limit, creating
+/// another event fails. Gossip delivers only a few events per second. For a higher rate, send
+/// messages through an [`App`](crate::App) instead.
 pub const MAX_OWN_PENDING: usize = 64;
 
 /// The maximum number of queued events from one other node. If that node exceeds the limit, the queue drops one of that
 /// node's events: the one that has been sent most often.
 const MAX_PENDING_PER_ORIGIN: usize = 64;
 
-/// The maximum number of events in the queue, from all origins together. They need at most a quarter of a megabyte.
-/// When the queue is full, a new event of another node replaces an older event. This node's own events are added even
-/// beyond the limit.
+/// The maximum number of events in the gossip queue, from all nodes together (at most 256 KiB). If
+/// the queue is full, another node's new event replaces a queued one. This node's own events are
+/// added even then.
 const MAX_PENDING: usize = 256;
 
 /// The maximum total size of the recent events that this node keeps, in bytes. Each sync sends these events over the
 /// control stream of a connection. With this limit, they fill at most a quarter of that stream's send queue.
 const MAX_RECENT_BYTES: usize = 64 * 1_024;
 
-/// An estimate of the memory that each recent event needs besides its payload and signature, in bytes.
+/// An estimate of the memory that each recent event needs besides its payload and signature, in
+/// bytes.
 const RECENT_OVERHEAD_BYTES: usize = 100;
 
-/// If membership news is also waiting, events get `1 / SHARE` of each datagram.
+/// Events and membership news compete for room in gossip datagrams. If both are waiting, events get
+/// `1 / SHARE` of the bytes on average.
 const SHARE: usize = 4;
 
 /// The maximum step by which one received Lamport time can advance this node's clock. No real cluster sends so many
@@ -135,10 +138,14 @@ const MAX_LAMPORT: u64 = 1 << 62;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     New,
-    /// This node has already received the event. Events from shortly before this node joined also count as received.
+    /// The event is a duplicate: the anti-replay window has marked its number as seen. Events from
+    /// shortly before this node joined count as seen too.
     Copy,
-    /// The event is too old: its number is below the range that the anti-replay window covers, or its Lamport time is
-    /// not above the window's `floor`. Or the event's boot id differs from the one in the origin's record.
+    /// This node cannot rule out that the event is a replay, for one of these reasons:
+    ///
+    /// - The event's number is too old for the anti-replay `Window`.
+    /// - The event's Lamport time is at most `Window::floor`.
+    /// - The event's boot id differs from the one in the record of its origin.
     Stale,
     /// The origin of the event is not a live member.
     Stranger,
@@ -152,11 +159,11 @@ struct Window {
     boot: BootId,
     highest: u64,
     seen: u128,
-    /// The highest Lamport time of the events that this node has delivered from the process `boot`. Times that are too
-    /// far ahead of this node's clock do not count.
+    /// The highest Lamport time of the delivered events of the process `boot`. A time that was more
+    /// than `MAX_LAMPORT_STEP` ahead of this node's Lamport clock does not count.
     delivered: u64,
-    /// Events up to this Lamport time are refused, because they may be duplicates. This node may have recorded them in
-    /// an earlier window that no longer exists.
+    /// The window refuses events up to this Lamport time, because they may be duplicates. This node has
+    /// removed an earlier window, and no longer knows which of these events it has delivered.
     floor: u64,
 }
 
@@ -207,7 +214,8 @@ pub(super) struct Piece {
     encoded: Vec<u8>,
 }
 
-/// The position of an event in the queue: the number of transmissions and a serial number.
+/// The sort key of an event in `EventQueue`: how often this node has already sent the event, and
+/// a serial number.
 type Rank = (u32, u64);
 
 /// The events that this node is going to send.
@@ -215,7 +223,8 @@ type Rank = (u32, u64);
 pub(super) struct EventQueue {
     pub(super) pieces: BTreeMap<Rank, Piece>,
     serial: u64,
-    /// The number of bytes that events can use in the next datagrams, even if membership news is also waiting.
+    /// How many bytes of events may go into the next datagram ahead of membership news. Unused credit
+    /// carries over to later datagrams.
     credit: usize,
 }
 
@@ -274,9 +283,9 @@ impl EventQueue {
         others: impl FnOnce(&mut Vec<u8>),
     ) {
         let mut sent = Vec::new();
-        // The credit is the number of bytes that events may use ahead of membership news. Each datagram adds to the
-        // credit, but the credit never exceeds the size of one datagram. Otherwise events could save up credit and then
-        // fill several datagrams in a row.
+        // Events may use `credit` bytes before the membership news is added. Each datagram adds to the
+        // credit. The cap of one datagram keeps events from saving up credit and then filling several
+        // datagrams in a row.
         self.credit = (self.credit + max_bytes / SHARE).min(max_bytes);
         self.credit -= self.fill(out, max_bytes, self.credit, &mut sent);
         others(out);
@@ -331,19 +340,19 @@ pub(super) struct UserEvents {
     lamport: u64,
     /// The number of this node's last own event.
     number: u64,
-    /// The Lamport time in the first [`EventClock`] that this node has received. Events up to this time may be from
-    /// before this node joined. So this node refuses them, unless `windows` has an entry for the process that created
-    /// them.
+    /// The Lamport time in the first [`EventClock`] that this node received. Events up to this time may
+    /// date from before this node joined. This node refuses such an event, unless `windows` already has
+    /// a duplicate filter for the process that created it.
     floor: Option<u64>,
-    /// The highest Lamport time that this node delivered from the processes that it has removed from `windows`. Events
-    /// up to this time may be duplicates. So this node refuses them, unless `windows` has an entry for the process that
-    /// created them. `forgotten` is never higher than `lamport`.
+    /// The highest Lamport time that this node delivered from the processes that it has removed from
+    /// `windows`. Events up to this time may be duplicates. So this node refuses them, unless `windows`
+    /// has an entry for the process that created them. Never higher than `lamport`.
     forgotten: u64,
-    /// The duplicate filters (*windows*) for each node that creates events. A window records which events have arrived
-    /// from one process of that node. Each list has at most [`MAX_PROCESSES`] windows, the oldest first.
+    /// The duplicate filters (*windows*) that record which events have arrived. Each node that creates
+    /// events has one window per process: at most [`MAX_PROCESSES`] windows, the oldest first.
     windows: BTreeMap<NodeId, Vec<Window>>,
-    /// For each member, the value that `number` had when the member joined. The member must deliver only those of this
-    /// node's events that have a higher number. A missing entry means 0.
+    /// For each member, the number of this node's last event at the time when the member joined or
+    /// restarted. The member delivers only later events of this node. A missing entry means 0.
     came_after: BTreeMap<NodeId, u64>,
     pub(super) queue: EventQueue,
     /// The latest events and the times when they arrived. The oldest event comes first.
@@ -513,10 +522,11 @@ impl Swim {
         events.recent.iter().map(|(_, event)| event)
     }
 
-    /// Returns the event clock to send to `peer`. It says which events this node created before the peer joined.
+    /// Returns the event clock to send to `peer`. It tells the peer which of this node's events to
+    /// ignore, because they were created before the peer joined.
     ///
-    /// `boot` is the peer's boot id. If the peer is not a live member with this boot id, all events so far count as
-    /// created before it joined.
+    /// `boot` is the peer's boot id. If no live member has this name and boot id, the peer must ignore
+    /// all events that this node has created so far.
     pub fn event_clock(&self, peer: &NodeId, boot: Option<BootId>) -> EventClock {
         let events = &self.user_events;
         let is_known = |member: &&Member| Some(member.record.record.boot) == boot;
@@ -532,14 +542,16 @@ impl Swim {
         }
     }
 
-    /// Handles the event clock that the peer `from` has sent over an authenticated connection. Call this function
-    /// before you handle any event from the same connection.
+    /// Handles an `EventClock` from the peer `from`. The clock says which events the peer created
+    /// before this node joined. The clock must come from an authenticated connection. Call this
+    /// function before you handle any event from that connection.
     pub fn handle_event_clock(&mut self, from: &NodeId, clock: &EventClock) {
         let Some(member) = self.members.get(from).filter(|_| *from != self.id) else {
             return;
         };
-        // Refuses the peer's events up to `clock.number` from now on, because they are from before this node joined.
-        // Skips this step if the process already has a window, or if its boot id differs from the stored record's.
+        // Creates the duplicate filter (window) for the peer's process. Events up to `clock.number`
+        // count as seen, because they date from before this node joined. Skips this step if the
+        // process already has a window, or if its boot id differs from the stored record's.
         let boot = member.record.record.boot;
         let events = &mut self.user_events;
         if boot.0[..] == clock.boot {
@@ -1015,8 +1027,8 @@ mod tests {
         let mut now = net.now;
         let core = net.core("n0");
         core.handle_user_event(now, event("n1", 1, 1, 5));
-        // n0 does not store the Lamport time `u64::MAX`, because this time is too far ahead of the clock of n0.
-        // Otherwise, n0 would refuse all later events of n1 after it has forgotten n1.
+        // n0 must not remember the Lamport time `u64::MAX`, which is too far ahead of its own clock.
+        // Otherwise, once n0 had forgotten n1, it would refuse every new event of n1 as too old.
         core.handle_user_event(now, event("n1", 1, 2, u64::MAX));
         let mut left = own_record(id("n1"), 1, 2).record.clone();
         left.left = true;
@@ -1029,8 +1041,8 @@ mod tests {
             core.is_new_event(&event(origin, 1, number, lamport).event)
         };
         assert!(!is_new(core, "n1", 1, 5), "by gossip");
-        // n1 has known n0 from the start. So n1 sent no event before n0 joined, and its event clock contains the number
-        // 0.
+        // n1 does not know that n0 has forgotten it and added it again. So it sends `number: 0`, which
+        // tells n0 to skip none of n1's events. n0 must still refuse the event that it has already seen.
         let clock = EventClock {
             boot: vec![1; 16],
             lamport: 5,
@@ -1050,8 +1062,8 @@ mod tests {
         let is_new = |core: &mut Swim, origin, boot, number, lamport| {
             core.is_new_event(&event(origin, boot, number, lamport).event)
         };
-        // Process 9 of n1 is running, and process 8 has ended. But n2 has a record of process 8 with a higher
-        // incarnation, and sends this record to n0. Process 9 then signs a record with an even higher incarnation.
+        // n1 runs with boot id 9. n2 sends n0 a record of an earlier process of n1 (boot id 8). n0 accepts
+        // it, because its incarnation is higher. Then n1 overrides it with an even higher incarnation.
         core.handle_record(now, own_record(id("n1"), 9, 2));
         core.handle_user_event(now, event("n1", 9, 1, 5));
         core.handle_user_event(now, event("n1", 9, 3, 6));
@@ -1067,8 +1079,8 @@ mod tests {
         assert!(!is_new(core, "n1", 9, 3, 6));
         assert!(is_new(core, "n1", 9, 2, 6), "it was not heard");
         assert!(is_new(core, "n1", 9, 4, 7), "emitted since");
-        // n1 starts two more processes, but n0 has only two windows for n1. Even so, n0 must refuse the events that it
-        // has already delivered. An event clock from n1 must not change that.
+        // n1 restarts twice. n0 keeps only two replay windows per node, so it drops the one for boot id 9.
+        // n0 must still refuse the events of boot id 9 that it has delivered, even after an `EventClock`.
         for (boot, incarnation) in [(10, 5), (11, 6)] {
             core.handle_record(now, own_record(id("n1"), boot, incarnation));
             core.handle_user_event(now, event("n1", boot, 1, 6 + u64::from(boot)));
@@ -1096,8 +1108,8 @@ mod tests {
             net.emit("n1", "old").unwrap();
             net.run(5 * SECOND);
         }
-        // n2 was a member from the start, so n0 sent no event before n2 joined. n0 therefore sends the number 0 to
-        // process 1 of n2. Process 9 of n2 joins later, so n0 sends a higher number to it.
+        // `clock.number` is the number of n0's last event before n2 joined with the boot id `life`.
+        // It is 0 for boot id 1, a member from the start. It is 5 for boot id 9, which joins only now.
         let of_life = |net: &mut Net, life| {
             let clock = net
                 .core("n0")
@@ -1108,7 +1120,8 @@ mod tests {
         assert_eq!(of_life(&mut net, 1).2, 0);
         let (clock, lamport, number) = of_life(&mut net, 9);
         assert_eq!((lamport, number), (5, 5));
-        // n2 restarts as process 9. The new process has a connection only to n0.
+        // n2 restarts with the boot id 9. The new process gets an event clock from n0, but none
+        // from n1.
         let now = net.now;
         let mut late = Swim::new(Config::lan(), own_record(id("n2"), 9, 9), 1, now);
         for name in ["n0", "n1"] {
@@ -1141,7 +1154,8 @@ mod tests {
         late.handle_event_clock(&id("n0"), &clock);
         assert!(!late.is_new_event(&event("n0", 1, 1, 1).event), "before");
         assert!(late.is_new_event(&event("n0", 1, 2, 2).event), "between");
-        // A new process of n9 counts as a new member. So this process does not receive the two earlier events.
+        // n9 restarts, and n0 treats it as a new member. So the new clock tells n9 to refuse both of n0's
+        // earlier events.
         net.core("n0")
             .handle_record(now, own_record(id("n9"), 8, 2));
         let clock = net.core("n0").event_clock(&id("n9"), Some(BootId([8; 16])));
@@ -1166,8 +1180,8 @@ mod tests {
         assert_eq!(core.user_events.lamport, 2 * MAX_LAMPORT_STEP);
         assert!(core.is_new_event(&event("n1", 1, 2, 2).event));
         assert!(core.is_new_event(&event("n2", 1, 1, 1).event));
-        // After the event number `u64::MAX`, n0 refuses all other events of n2. But n0 still accepts the events of
-        // other origins.
+        // n2 sends the highest possible event number, so n0 (`core`) refuses lower numbers from n2 as too
+        // old. The events of n1 are not affected.
         core.handle_user_event(now, event("n2", 1, u64::MAX, 1));
         assert!(!core.is_new_event(&event("n2", 1, 1, 1).event));
         let ahead = 3 * MAX_LAMPORT_STEP;
@@ -1190,7 +1204,7 @@ mod tests {
         assert!(core.is_new_event(&late.event), "n2 was met before");
         let replayed = event("n1", 1, 2, 2 * MAX_LAMPORT_STEP);
         assert!(!core.is_new_event(&replayed.event));
-        // A time that is too far ahead does not change `forgotten`.
+        // An event whose Lamport time is too far ahead does not raise `forgotten`.
         core.handle_user_event(now, event("n1", 1, 4, MAX_LAMPORT));
         core.user_events.forget(&id("n1"));
         assert_eq!(core.user_events.forgotten, 3 * MAX_LAMPORT_STEP);
@@ -1266,8 +1280,9 @@ mod tests {
         assert_eq!(core.counters().events_dropped, received - pending);
     }
 
-    /// Fills datagrams of 1,000 bytes with events. If `others` is true, other news fills the rest of each datagram.
-    /// Returns the total number of bytes of events, and of other news.
+    /// Fills `datagrams` datagrams of 1,000 bytes from a queue of events, each of `event_bytes` bytes.
+    /// If `others` is true, other news takes all the room that the events leave. Returns the total
+    /// bytes of events and the total bytes of other news.
     fn shares(event_bytes: usize, others: bool, datagrams: usize) -> (usize, usize) {
         let mut events = EventQueue::default();
         for _ in 0..10_000 {

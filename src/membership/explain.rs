@@ -1,16 +1,19 @@
-//! Keeps the history of each suspicion, called a *case*. A case explains to operators why a member is or was suspect or
-//! dead. No decision of this node depends on a case.
+//! Keeps the history of each suspicion, called a *case*. A case explains to operators why a member
+//! is or was suspect or dead. No decision of this node depends on a case.
 //!
-//! Each suspicion has a case. The case contains the accusations against the suspect, and this node's own probes of the
-//! suspect. It also shows which accusations shortened the suspicion. This node ignores a report of the suspect's death
-//! if the suspect has just answered over its connection. The case counts these ignored reports. When the suspicion
-//! ends, the case also stores the outcome, this node's health score and the evidence from the connection.
+//! A case contains:
 //!
-//! This node keeps the latest case of each member, even after the end of the suspicion. It also keeps one older case:
-//! the last one that ended in the member's death.
+//! - The accusations against the suspect, and which of them shortened the suspicion.
+//! - This node's own probes of the suspect.
+//! - The number of death reports that this node ignored, because the suspect had just answered
+//!   over its connection.
+//! - Once the suspicion has ended: the outcome, this node's health score, and the signs of life or
+//!   death that the connection showed.
 //!
-//! The number of cases is limited, and so is the number of entries in each case. If there are too many cases, this node
-//! removes the oldest case. If half of the cluster crashes, nobody needs a thousand explanations.
+//! For each member, this node keeps the latest case and the last earlier one that ended in death.
+//!
+//! The number of cases and the size of each case are limited. If there are too many cases, this
+//! node removes the oldest.
 
 use std::{
     collections::BTreeMap,
@@ -52,7 +55,7 @@ pub struct Explanation {
     /// What this node's connections to the member show: the member's last answer, and the last signs that it may be
     /// dead.
     pub evidence: Evidence,
-    /// This node's own health score now. 0 is healthy, and a higher score is worse.
+    /// The current health score of this node, not of the member. 0 is healthy; higher is worse.
     pub health_score: u32,
     /// The time when this node will declare the suspect dead if the suspect stays silent. Accusations by other members
     /// make this time earlier.
@@ -60,9 +63,9 @@ pub struct Explanation {
     /// `Some` only if the member is a suspect and this node's own latest probe of it has failed. Failed probes by other
     /// members are not enough.
     pub dead_at: Option<Instant>,
-    /// The history of the current suspicion. If the member is not suspect now, the history of its last suspicion.
+    /// The details of the current suspicion, or of the last one if the member is not suspect now.
     pub case: Option<Case>,
-    /// The most recent suspicion that ended in the member's death, not counting the suspicion in `case`.
+    /// The latest suspicion before `case` that ended in the member's death.
     pub last_death: Option<Case>,
 }
 
@@ -73,7 +76,8 @@ pub struct Evidence {
     /// The latest time at which the member's reactor thread was certainly running. This node learns the time from the
     /// member's answers to the regular pings on the connection.
     pub last_answer: Option<Instant>,
-    /// For each kind of doubt that occurred, the time of the last one.
+    /// The time of the last doubt of each kind. A doubt is a sign that the member may be dead.
+    /// Kinds that have not occurred have no entry.
     pub doubts: Vec<(Doubt, Instant)>,
 }
 
@@ -90,18 +94,19 @@ pub struct Case {
     pub shortest: Duration,
     /// The duration of the suspicion if no other member accuses the suspect.
     pub longest: Duration,
-    /// How many further accusers are necessary to shorten the suspicion to `shortest`. With 0, this node waits for no
-    /// further accusers. A very small cluster uses 0 because it has too few members. A large cluster uses 0 because few
-    /// members are connected to the suspect.
+    /// How many more members must accuse the suspect to shorten the suspicion to `shortest`.
+    ///
+    /// With 0, the suspicion is that short from the start. A very small cluster uses 0 because it
+    /// has too few members. A large cluster uses 0 because few members are connected to the suspect.
     pub wanted: usize,
     /// The first accusations, at most [`MAX_CASE_ACCUSATIONS`]. The accusation at index 0 began the suspicion.
     pub accusations: Vec<Accused>,
-    /// The number of further accusations, which `accusations` does not contain.
+    /// The number of accusations that were left out of `accusations`, because the list was full.
     pub more_accusations: u64,
     /// This node's own probes of the suspect that ended during the suspicion. If there were more than
     /// [`MAX_CASE_PROBES`] probes, this list contains only the first probe and the latest ones.
     pub probes: Vec<ProbeReport>,
-    /// The number of further probes, which `probes` does not contain.
+    /// The number of probes that were left out of `probes`, because the list was full.
     pub more_probes: u64,
     /// The number of ignored reports that the suspect is dead. This node ignores a report if the suspect has just
     /// answered over its connection.
@@ -135,12 +140,14 @@ pub struct ProbeReport {
     pub ended: Instant,
     /// The number of members that this node asked to ping the suspect. These members are called helpers.
     pub helpers: usize,
-    /// The number of helpers that sent a negative answer (a nack), because the suspect did not answer them.
+    /// The number of helpers that sent a negative answer (a *nack*). A nack means that the suspect
+    /// did not answer the helper in time, or that the helper could not ping the suspect.
     pub nacks: usize,
-    /// True if the probe reached the step that pings the suspect over a connection. If there is no connection, that
-    /// step sends nothing.
+    /// True if the probe lasted long enough to request a ping over the connection to the suspect. It is
+    /// true even if there was no such connection, so that no ping was sent.
     pub over_connection: bool,
-    /// True if the suspect answered in any way: by datagram, through a helper or over the connection.
+    /// True if the suspect answered the probe: by datagram, through another member or over the
+    /// connection.
     pub answered: bool,
 }
 
@@ -151,9 +158,11 @@ pub struct Verdict {
     pub at: Instant,
     /// The outcome.
     pub ending: Ending,
-    /// This node's own health score when the suspicion ended. 0 is healthy, and a higher score is worse.
+    /// This node's own health score when the suspicion ended. 0 is healthy, and a higher score is
+    /// worse.
     pub health_score: u32,
-    /// What the connections to the suspect showed when the suspicion ended.
+    /// The suspect's last answer over a connection, and the last signs that it may be dead, as known
+    /// when the suspicion ended.
     pub evidence: Evidence,
 }
 
@@ -195,8 +204,8 @@ impl Case {
     }
 }
 
-/// Stores the *cases* of each member. A case is the history of one suspicion. Each member has its latest case, and
-/// possibly one older case: the most recent one that ended in the member's death.
+/// Stores up to two *cases* for each member. A case is the history of one suspicion. The first
+/// entry is the latest case. The second is the most recent earlier case that ended in death.
 #[derive(Debug, Default)]
 pub(super) struct Cases(BTreeMap<NodeId, (Case, Option<Case>)>);
 

@@ -64,11 +64,11 @@ pub(super) struct Rare {
     /// True after the member's host has reported a closed port, until the member answers.
     is_refused: bool,
     refutations: DecayingCount,
-    /// The number of probes that the member failed in a row without becoming suspect. This node is more patient with a
-    /// member that has recently refuted suspicions: each refutation excuses one failed probe, up to a limit.
+    /// The number of consecutive failed probes that this node has excused. A member may fail one probe
+    /// for each suspicion that it has recently refuted, up to a limit. Only then does it become
+    /// suspect.
     pub(super) failed_in_row: u32,
-    /// How often this member has recently raised a false alarm: it accused another member and so began a suspicion,
-    /// which the other member then refuted.
+    /// How many suspicions this member has recently started that the suspect then refuted.
     false_alarms: DecayingCount,
 }
 
@@ -76,12 +76,12 @@ pub(super) struct Rare {
 /// restart of all other nodes, every entry of the member table has one.
 #[derive(Debug, Default)]
 pub(super) struct Past {
-    /// The boot id of the member's previous process. If that process sends a record that is newer than the current
-    /// process's record, both processes are probably running under the same name.
+    /// The boot id of the member's previous process. If a newer record with this boot id appears, that
+    /// process is probably still running, so two processes use the same name.
     pub(super) superseded: Option<BootId>,
     pub(super) is_conflict_told: bool,
-    /// The boot id of an earlier process of the member. This node had a handshake with that process. If this node
-    /// stores a record with this boot id again, [`Member::is_proven`] becomes true without a new handshake.
+    /// The boot id of an earlier process of the member that completed a handshake with this node. If
+    /// the member's record returns to this boot id, [`Member::is_proven`] becomes true again.
     proven_before: Option<BootId>,
 }
 
@@ -113,9 +113,9 @@ impl DecayingCount {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) record: Arc<VerifiedRecord>,
-    /// A copy of the last 8 bytes of the record's signature, from which [`mark`](Self::mark) makes a fingerprint of
-    /// this member. A sync needs the fingerprints of all members. Without the copy, a sync would spend most of its time
-    /// following pointers to thousands of signatures.
+    /// A copy of the last 8 bytes of the record's signature. [`mark`](Self::mark) uses them as a hash
+    /// of the record. A sync needs this hash for every member, and the copy saves it from following
+    /// thousands of pointers.
     signature_end: u64,
     pub(super) belief: Belief,
     /// The time when `belief` last changed.
@@ -124,8 +124,9 @@ pub(super) struct Member {
     answered_at: Option<Instant>,
     rare: Option<Box<Rare>>,
     past: Option<Box<Past>>,
-    /// True if the member had already died or left when this node first heard of the member. This node does not pass on
-    /// the tombstone of such a member. Otherwise the nodes would send it to each other forever.
+    /// True if the member had already died or left when this node first heard of it. This node does not
+    /// pass on the tombstone of such a member. Otherwise, nodes that have removed the tombstone would
+    /// get it back from each other forever.
     pub(super) hearsay: bool,
     /// True if this node has had a TLS handshake with the process whose boot id is in `record`.
     pub(super) is_proven: bool,
@@ -180,9 +181,9 @@ impl Member {
         }
     }
 
-    /// Returns the *mark* of this member: a fingerprint of its record and status. In a sync, two nodes compare marks to
-    /// find the members about which they differ. The last bytes of an ECDSA signature are as good as random, so they
-    /// serve as a hash of the record.
+    /// Returns the *mark* of this member: a hash of its record and status. In a sync, two nodes compare
+    /// marks to find the members about which they disagree. `signature_end` serves as the hash of the
+    /// record: it holds the last bytes of the record's ECDSA signature, which are as good as random.
     pub(super) fn mark(&self) -> u64 {
         self.signature_end ^ (u64::from(encode_status(self.status())) << 56)
     }
@@ -226,7 +227,8 @@ impl Member {
         self.rare.get_or_insert_default()
     }
 
-    /// Returns `past` if this member's process with the boot id `boot` is marked as replaced.
+    /// Returns what this node remembers about the member's restarts. Returns `None` unless `boot` is
+    /// the boot id of the member's previous process.
     pub(super) fn past_of(&mut self, boot: BootId) -> Option<&mut Past> {
         let past = self.past.as_deref_mut();
         past.filter(|past| past.superseded == Some(boot))
@@ -253,10 +255,12 @@ impl Member {
         let (before, is_proven) = (self.record.record.boot, self.is_proven);
         let past = self.past.get_or_insert_default();
         past.is_conflict_told = false;
-        // Marks the stored process, `before`, as replaced. There are two exceptions, because `before` may still run:
+        // Marks the old process (`before`) as replaced. In two cases it may still be running, and stays
+        // unmarked:
         //
-        // - The incoming record says "left". This shows only that the other process has left.
-        // - The incoming record came through a third node, while this node has had a handshake with `before`.
+        // - `has_left`: a record in which another process leaves says nothing about the old process.
+        // - The record came from a third node (`!is_certain`), but this node has had a handshake with the
+        //   old process itself (`is_proven`).
         if (is_certain || !is_proven) && !has_left {
             past.superseded = Some(before);
         }
@@ -352,8 +356,8 @@ impl Member {
         self.doubts().into_iter().max()?
     }
 
-    /// Returns whether the member has answered recently, and no sign of its death (a `Doubt`) has come since then. The
-    /// answer counts as recent if its age is less than `within`.
+    /// Returns true if the member's last answer is less than `within` old, and there has been no sign
+    /// of its death (a `Doubt`) since that answer.
     pub(super) fn is_fresh(&self, now: Instant, within: Duration) -> bool {
         self.answered_at.is_some_and(|at| {
             now.saturating_duration_since(at) < within
@@ -370,21 +374,22 @@ impl Member {
         rare.failed_in_row = 0;
     }
 
-    /// Counts a false alarm: this member began a suspicion, and the suspect refuted it.
+    /// Counts a false alarm of this member: it was the first to accuse another member, which then
+    /// proved to be alive.
     pub(super) fn note_false_alarm(&mut self, now: Instant, memory: Duration) {
         let false_alarms = &mut self.rare_mut().false_alarms;
         false_alarms.add(now, memory, MAX_FALSE_ALARMS);
     }
 
-    /// Returns whether the member raised too many false alarms recently. If so, this node distrusts the member's
-    /// accusations in gossip.
+    /// Returns whether this member has recently accused too many members that proved to be alive. If
+    /// so, this node checks this member's accusations with a probe before it believes them.
     pub(super) fn raises_false_alarms(&self, now: Instant, memory: Duration) -> bool {
         self.rare().false_alarms.get(now, memory) >= MAX_FALSE_ALARMS
     }
 
-    /// Counts a failed probe. Returns whether this node probes the member again before the member becomes suspect.
-    /// After `r` recent refutations, the member can fail `r` probes in a row without a suspicion. The next failed probe
-    /// makes the member suspect.
+    /// Counts a failed probe. Returns true if the member gets another probe instead of becoming
+    /// suspect. A member that has recently refuted `r` suspicions may fail `r` probes in a row, unless
+    /// its port is closed.
     pub(super) fn gets_another_probe(&mut self, now: Instant, memory: Duration) -> bool {
         let refutations = self.rare().refutations.get(now, memory);
         if refutations == 0 || self.is_refused() {

@@ -30,8 +30,9 @@ use super::{
 /// tries random sampling.
 const MAX_SMALL_TABLE: usize = 64;
 
-/// `next_to_probe` and `choose` search for members that fit the caller's filter, and give up after testing this many.
-/// This node then tries again later. Even if only a few percent of all members fit, a search almost always finds one.
+/// The maximum number of members that `next_to_probe` and `choose` test against the caller's
+/// filter. If none fits, this node tries again later. That is rare, even if only a few percent of
+/// all members fit.
 const MAX_LOOKS: usize = 1_024;
 
 /// All members, including this node.
@@ -42,7 +43,7 @@ pub(super) struct Members {
     by_hash: HashTable<u32>,
     by_id: Vec<u32>,
     by_addr: Vec<u32>,
-    /// The order in which this node probes the other members.
+    /// The other members, as indices into `slots`, in the order in which this node probes them.
     order: Vec<u32>,
     /// The index in `order` of the member that this node probes next.
     next: usize,
@@ -211,8 +212,9 @@ impl Members {
             return;
         };
         if place < self.next {
-            // Keeps the last member of the list from missing its probe. Without these three lines, `swap_remove` would
-            // move that member to a position before `next`, where members count as already probed.
+            // The members before `next` have been probed in this round. If `swap_remove` moved the last
+            // member to `place`, that member would miss its probe. So the removed member first changes
+            // places with the last probed one.
             self.next -= 1;
             self.order.swap(place, self.next);
             place = self.next;

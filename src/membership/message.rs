@@ -72,8 +72,8 @@ const KIND_FORCED_LEAVE: u32 = 3;
 /// The content of one datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The part of the message that belongs to a probe, such as a ping. [`Body::Gossip`] if the message contains only
-    /// news.
+    /// The probe traffic in this message, such as a ping or an ack. [`Body::Gossip`] means that there
+    /// is none, and the message carries only news.
     pub body: Body,
     /// Statements of members about other members.
     pub statements: Vec<Statement>,
@@ -110,8 +110,8 @@ pub enum Body {
         /// The number from the `Ping` or the `PingReq`.
         seq: u32,
     },
-    /// Answers a `PingReq`: the target has not answered the helper yet. This message also shows that the helper itself
-    /// is healthy.
+    /// A helper's answer to a `PingReq`: the target has not answered the helper's ping yet. This
+    /// message also shows that the helper itself is healthy.
     Nack {
         /// The number from the `PingReq`.
         seq: u32,
@@ -141,8 +141,8 @@ impl Body {
 pub enum Statement {
     /// The accused member does not answer the accuser.
     Suspect(Accusation),
-    /// The accused member did not refute the suspicion in time. In a large cluster, an accuser also sends this
-    /// statement after a failed probe if the accused member's port is closed.
+    /// The accused member did not refute the suspicion in time. Or, in a large cluster, it failed a
+    /// probe and its port is closed.
     Dead(Accusation),
     /// The member is dead, and an operator has forced it out of the cluster.
     ForcedLeave(ForcedLeave),

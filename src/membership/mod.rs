@@ -123,21 +123,20 @@ pub use message::{
 };
 pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
 
-/// How many peers, on average, immediately probe a member that is slow to answer on its connections. Three are enough:
-/// with the `lan` profile, three failed probes shorten a suspicion to its minimum time.
+/// If a member is slow to answer on its connections, about this many of its peers probe it right
+/// away. With the `lan` profile, three failed probes shorten a suspicion to its minimum time.
 const DOUBT_ASKERS: usize = 3;
 
 /// The usual number of peers that a member of a large cluster is connected to. Only these peers can see on their
 /// connections that the member is slow.
 const WATCHERS: usize = 8;
 
-/// If this many consecutive probes get an answer only over QUIC, and none by gossip datagram,
-/// [`Swim::is_gossip_blocked`] reports that gossip is blocked between this node and the rest of the cluster. A lower
-/// number would cause false reports for two reasons:
+/// [`Swim::is_gossip_blocked`] returns true after this many consecutive probes were answered only
+/// over QUIC, and not by gossip datagram. A lower number would cause false reports:
 ///
 /// - Datagrams can get lost by chance.
-/// - Gossip may be blocked for only one other member. In a small cluster, several probes in a row can go to that
-///   member.
+/// - Gossip may be blocked for only one other member. In a small cluster, several probes in a row
+///   can go to that member.
 const MIN_UNHEARD: u32 = 5;
 
 /// The maximum number of timers that fire in one `handle_timeout` call. The other due timers fire in the next call.
@@ -163,22 +162,23 @@ pub struct Swim {
     rng: Rng,
     id: NodeId,
     own: Arc<VerifiedRecord>,
-    /// The next record of this node. `own` stays valid until the caller has signed the next record.
+    /// The record that this node wants to publish next. `own` stays in use until this one is signed.
     desired: Record,
     signing: bool,
-    /// A member that has wrong information about this node. This node starts a sync with that member as soon as the
-    /// caller has signed this node's next record. The sync delivers the record.
+    /// A member that has wrong information about this node. As soon as this node's next record is
+    /// signed, this node starts a sync with that member to deliver the record.
     sync_after_signing: Option<NodeId>,
     /// The time when this node last sent news to random members.
     gossiped_at: Option<Instant>,
-    /// The time when this node last learnt of a record with a new certificate, such as that of a new member.
+    /// When this node last received a record with a new certificate, such as that of a new member.
+    /// Only set in a large cluster.
     ///
-    /// Gossip has little room for certificates. If the next one arrives soon after this time, a node of a large cluster
-    /// does not gossip it. The other members get it in a sync.
+    /// Gossip has little room for certificates. So if the next such record arrives soon after this
+    /// time, this node does not gossip it. The other members get it in a sync.
     introduced_at: Option<Instant>,
-    /// True while this node joins a cluster and does not know all members yet. The members that it knows may answer
-    /// late, because they are busy with many other new nodes. So a failed probe makes a member a suspect only if this
-    /// node has also lost its connection to that member.
+    /// True while this node joins a cluster and does not know all members yet. Members may then
+    /// answer late, because they are busy with other new nodes. So a failed probe makes a member a
+    /// suspect only if this node has also lost its connection to that member.
     pub is_joining: bool,
     /// The wait between two syncs. In a sync, this node asks a member for the records that this node lacks. The wait
     /// starts short, because a new node may not know all members yet. Each sync doubles the wait, up to the normal
@@ -293,7 +293,8 @@ impl Swim {
         self.heard_at = Some(now);
         let mut gone = BTreeMap::new();
         for statement in &message.statements {
-            // Skips forced leaves. The caller first verifies their signatures, and then calls `handle_forced_leave`.
+            // Skips `Statement::ForcedLeave`. The caller verifies its signature and passes it to
+            // `handle_forced_leave`.
             let (Statement::Suspect(accusation) | Statement::Dead(accusation)) = statement else {
                 continue;
             };
@@ -305,8 +306,9 @@ impl Swim {
         self.on_body(now, from, message.body);
     }
 
-    /// Handles a peer's own record, which the peer sent over an authenticated connection. If this node has forgotten
-    /// the peer, the record adds the peer again, even if the record is not new.
+    /// Handles a peer's own record, which the peer sent over an authenticated connection. If this node
+    /// has removed the peer from its member table, it adds the peer again, even without a higher
+    /// incarnation.
     pub fn handle_record(&mut self, now: Instant, record: Arc<VerifiedRecord>) {
         self.heard_at = Some(now);
         self.on_record(now, record, Source::Connection);
@@ -448,9 +450,9 @@ impl Swim {
             self.on_left_ourselves(now);
         }
         self.spread_own(now);
-        // Gossips the new record no sooner than one gossip interval after the last round. Otherwise, many accusations
-        // would cause a flood of datagrams, because each one leads to a new record. If this node has left, it gossips
-        // the record at once.
+        // Keeps one gossip interval between two rounds of gossip. Each accusation leads to a new record,
+        // so many accusations would otherwise cause a flood of datagrams. A node that has left gossips
+        // at once.
         let earliest = self.gossiped_at.map(|at| at + self.config.gossip_interval);
         let turn = earliest.filter(|at| *at > now && !has_left).unwrap_or(now);
         self.timers.set(Timer::Gossip, turn);
@@ -525,8 +527,8 @@ impl Swim {
             if let Some(suspicion) = member.suspicion_mut() {
                 let before = suspicion.deadline();
                 suspicion.is_refused = true;
-                // Sets the suspicion's timer again only if the deadline has changed. Without this check, each report of
-                // a closed port after the deadline would fire the timer and could start another probe.
+                // Sets the suspicion's timer only if the deadline has changed. With a past deadline, the timer
+                // would fire at once, and every report of a closed port could start another probe.
                 if suspicion.deadline() != before {
                     self.plan_verdict(now, node);
                 }
@@ -540,19 +542,20 @@ impl Swim {
         }
     }
 
-    /// Returns whether this node skips the immediate probe of a member that shows signs of being dead.
+    /// A sign that a member may be dead normally causes an immediate probe. Returns true if this node
+    /// should skip that probe.
     ///
-    /// Do not call this function for [`Doubt::Refused`]: a closed port is a strong sign, and always gets a probe.
+    /// Do not call this function for [`Doubt::Refused`]: a closed port always gets a probe.
     fn is_left_to_others(&mut self, now: Instant) -> bool {
         let live = self.members.live();
-        // If this node received nothing during the last interval, this node itself probably has a network problem. Its
-        // immediate probes would then fail, and it would accuse all their targets. So this node starts no immediate
-        // probe. The regular probes continue.
+        // If this node received nothing during the last probe interval, its own network is probably down.
+        // Immediate probes would fail and accuse healthy members. So only the regular probes continue.
         let interval = self.config.probe_interval;
         let is_recent = |at| now.saturating_duration_since(at) <= interval;
         let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
-        // Only about `DOUBT_ASKERS` of the member's peers (`others`) probe it at once, chosen at random. If all of them
-        // probed a member that is merely slow, some probe would likely fail and begin a suspicion.
+        // `others` is about the number of peers that can notice that the member is slow. Each of them
+        // decides at random whether to probe, so that about `DOUBT_ASKERS` do. If all of them probed, some
+        // probe would probably fail, and a member that is only slow would become a suspect.
         let others = if self.is_large() {
             WATCHERS.min(self.config.max_connections)
         } else {
@@ -741,8 +744,8 @@ impl Swim {
         &self.strain
     }
 
-    /// Returns whether members answer this node's probes only over QUIC, and never by gossip datagram. In that case,
-    /// this host or the other hosts probably block the gossip port.
+    /// Returns whether members have answered several consecutive probes only over QUIC, not by gossip
+    /// datagram. If so, the gossip port is probably blocked on this host or on theirs.
     pub fn is_gossip_blocked(&self) -> bool {
         self.unheard >= MIN_UNHEARD
     }
@@ -774,9 +777,8 @@ impl Swim {
     pub fn handle_timeout(&mut self, now: Instant) {
         let looked_at = std::mem::replace(&mut self.looked_at, now);
         if let Some(due) = self.timers.next() {
-            // Calculates how late the earliest timer fires. Each call fires at most `MAX_TIMERS` timers, so this timer
-            // may have been due already in the previous call. In that case, the delay counts only from the previous
-            // call.
+            // Calculates how late the earliest timer is. Time before the previous call (`looked_at`) does not
+            // count: that call may have left the timer overdue only because it had reached `MAX_TIMERS`.
             let late = now.saturating_duration_since(due.max(looked_at));
             if self.config.rules.own {
                 self.strain.note(now, late);

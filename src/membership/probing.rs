@@ -82,7 +82,8 @@ pub(super) struct Probe {
     incarnation: u64,
     purpose: Purpose,
     pub(super) started: Instant,
-    /// True if this node has already asked the helpers and requested a ping over the connection.
+    /// True if this node has already tried the other ways to reach the target: pings by other members
+    /// (`helpers`), and a ping over the QUIC connection.
     asked_others: bool,
     helpers: BTreeSet<NodeId>,
     nacks: BTreeSet<NodeId>,
@@ -185,8 +186,8 @@ impl Swim {
         let is_full = self.probes.relays.len() >= MAX_RELAYS;
         self.counters.relays_refused += u64::from(is_full);
         if is_full || self.members.get(&target).is_none() {
-            // This node cannot make this probe, so it immediately sends a negative answer (a nack). This answer shows
-            // the requester that this node works.
+            // This node cannot probe the target for the requester, so it sends a nack (negative answer) at
+            // once. The nack shows the requester that this node is reachable.
             if self.config.rules.lha_probe {
                 self.send(from, &Body::Nack { seq });
             }
@@ -266,7 +267,8 @@ impl Swim {
         }
     }
 
-    /// Runs when a planned additional probe of `node` is due. Probes the member only if there is still a reason.
+    /// Runs when an extra probe of `node` is due. Probes the member only if its status is still in
+    /// doubt, for example because it is suspect or has failed its last probe.
     pub(super) fn on_check(&mut self, now: Instant, node: NodeId) {
         let Some(member) = self.members.get(&node) else {
             return;
@@ -291,14 +293,14 @@ impl Swim {
         }
     }
 
-    /// Returns whether this node may start another check (an additional probe) now. If too many checks are running,
-    /// returns false, and plans the check of `node` for a random time soon after `now`.
+    /// Returns whether this node may now start a *check*: a probe outside the regular order. If too
+    /// many checks are running, postpones the check of `node` by a random delay and returns false.
     fn may_check(&mut self, now: Instant, node: &NodeId) -> bool {
         if self.probes.own.len() < MAX_CHECKS || self.probes.count(Purpose::Check) < MAX_CHECKS {
             return true;
         }
-        // The more suspects there are, the longer this check may wait: one more probe interval for every `MAX_CHECKS`
-        // suspects. Each of them may need a check too.
+        // Spreads the retries over one probe interval for each batch of `MAX_CHECKS` suspects. Every
+        // suspect may need a check, but only one batch can run at a time.
         let batches = 1 + (self.members.live() - self.members.alive()) / MAX_CHECKS;
         let latest = self.config.probe_interval * batches as u32;
         let again = now + self.rng.between(self.config.probe_timeout, latest);
@@ -352,8 +354,8 @@ impl Swim {
         member.rare_mut().hurried_at = Some(now);
         let is_refused = member.is_refused();
         self.ask_others(seq);
-        // Shortens the probe if the member's port is closed. A closed port suggests that no process is running. So
-        // there is no slow process to wait for.
+        // Shortens the probe if the member's port is closed. Its process is then probably gone, not just
+        // slow, so waiting longer would not help.
         let end = now + self.scaled(self.config.hasty_probe());
         let is_sooner = self.timers.due(&Timer::ProbeEnd(seq)) > Some(end);
         if is_refused && is_sooner {
@@ -361,16 +363,16 @@ impl Swim {
         }
     }
 
-    /// Returns how long this node waits for an answer that normally takes at most `time`. This node waits longer if it
-    /// is unhealthy, or if its host is short of processor time.
+    /// Returns the time-out for an answer that normally takes at most `time`. The time-out is longer if
+    /// this node has a bad health score, or if its host is short of processor time.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
         let is_aware = self.config.rules.lha_probe;
         let score = if is_aware { self.health_score } else { 0 };
         time * (score + 1) + self.slack() * 2
     }
 
-    /// Returns the extra time that an answer to a ping can take if both nodes are short of processor time. This node
-    /// assumes that the answering node is as late as itself.
+    /// Returns the extra time that a ping's round trip can take on busy hosts. This is twice this
+    /// node's scheduling delay, because the answering node is assumed to have the same delay.
     pub(super) fn slack(&self) -> Duration {
         self.strain.delay() * 2
     }
@@ -393,8 +395,8 @@ impl Swim {
         };
         let (incarnation, seq) = (member.incarnation(), self.probes.next_seq());
         let longest = match self.probed_by_all(&target) {
-            // The target is already a suspect. The probe may last only as long as the shortest possible suspicion. This
-            // time-out does not grow with the health score.
+            // The cluster is large, and another member has accused the target. The probe then lasts only as
+            // long as the shortest possible suspicion, whatever this node's health score is.
             Some(suspicion) => suspicion.waits.floor,
             None => self.scaled(self.config.probe_interval),
         };
@@ -409,8 +411,9 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
-        // At `timeout`, this node asks helpers and pings over the connection. A busy host delays `timeout`, but by at
-        // most `spare`, so that these pings still have their usual time before the probe ends.
+        // If there is no answer by `timeout`, this node asks helpers and pings over the connection. A busy
+        // host postpones `timeout` by `slack`, but at most by `spare`, the time by which this probe is
+        // longer than usual. So the helpers still get their usual time before the probe ends.
         let spare = longest.saturating_sub(self.config.probe_interval);
         let timeout = now + self.config.probe_timeout + self.slack().min(spare);
         self.timers.set(Timer::ProbeDirect(seq), timeout);
@@ -427,8 +430,9 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
-        // Asks no helpers if the other members probe the target anyway, for example because its port is closed. A
-        // cluster that is too small for confirmations still needs the helpers.
+        // Asks no helpers if the other members probe the target anyway. There are two such cases:
+        // - The target's port is closed, and the cluster is big enough to confirm a suspicion.
+        // - The cluster is large, and another member has begun a suspicion against the target.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();
@@ -448,11 +452,11 @@ impl Swim {
         self.actions.push_back(ping);
     }
 
-    /// Returns the suspicion against `node` if the cluster is large and the first accuser is another member. The
-    /// accusation may then have reached all members, and they may all be probing `node`.
+    /// Returns the suspicion against `node` if all members may already be probing `node`: the cluster
+    /// is large, and another member began the suspicion.
     ///
-    /// `ask_others` then asks no helpers to ping `node`. If every member asked helpers, one suspect would cost
-    /// thousands of datagrams.
+    /// `ask_others` then asks no helpers to ping `node`. If every member asked helpers, one suspect
+    /// would cost thousands of datagrams.
     fn probed_by_all(&self, node: &NodeId) -> Option<&Suspicion> {
         let suspicion = self.members.get(node)?.suspicion();
         suspicion.filter(|suspicion| self.is_large() && suspicion.accuser != self.id)
@@ -573,9 +577,9 @@ impl Swim {
         self.on_suspect_silent(now, node);
     }
 
-    /// Worsens this node's health score after a failed probe, because this node itself may have caused the failure.
-    /// The score gets one penalty point for each helper that did not answer, or one point if no helper was asked.
-    /// The comment in the body lists the exceptions.
+    /// Worsens this node's health score after a failed probe, because this node itself may be at fault.
+    /// Adds one point for each helper (a member asked to probe indirectly) that did not answer, or one
+    /// point if there were no helpers. Some failed probes add nothing; see the comment below.
     fn doubt_own_health(&mut self, probe: &Probe, is_tried_again: bool) {
         let asked = probe.helpers.len();
         let silent = if asked == 0 || !self.config.rules.lha_probe {
@@ -585,17 +589,19 @@ impl Swim {
         };
         // A failed probe does not worsen this node's health score in these cases:
         //
-        // - The target was already dead, so no answer was expected.
-        // - This node asked no helpers and will retry the probe. A worse score would only make the retry take longer.
-        // - This node asked no helpers, the cluster is large, and another member has already accused the target.
+        // - The target is already dead or has left, so no answer was expected.
+        // - This node asked no helpers and will retry the probe. A worse score would only make the
+        //   retry take longer.
+        // - This node asked no helpers, the cluster is large, and another member has already
+        //   accused the target.
         let is_sign = asked > 0 || !is_tried_again && self.probed_by_all(&probe.target).is_none();
         if is_sign && self.members.get(&probe.target).is_none_or(Member::is_live) {
             self.worsen_health(u32::try_from(silent).unwrap_or(u32::MAX));
         }
     }
 
-    /// Adds the result of a probe to the target's *case*, which explains a suspicion to users. Does nothing if the
-    /// target is not a suspect.
+    /// If the probe's target is a suspect, adds the probe's result to the suspect's *case*: the report
+    /// that explains the suspicion to users.
     fn report(&mut self, now: Instant, probe: &Probe, answered: bool) {
         if let Some(case) = self.cases.running(&probe.target) {
             case.probe(ProbeReport {

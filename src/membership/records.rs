@@ -69,17 +69,18 @@ pub(super) const MAX_RECORD_STEP: u64 = 1 << 48;
 /// attacker would need 2^42 datagrams to use up all incarnations.
 const MAX_STATEMENT_STEP: u64 = 1 << 20;
 
-/// The maximum number of members that this node tells directly when it leaves the cluster. Gossip tells the other
-/// members.
+/// The maximum number of members that this node tells directly when it leaves the cluster. Gossip
+/// tells the other members.
 const LEAVE_FANOUT: usize = 32;
 
-/// This node reports a name conflict after it has received this many records that another process has signed under this
-/// node's name. Records older than this node's own do not count. One record is not enough, because it may come from
-/// before this node's restart.
+/// This node reports a name conflict after this many records from a *rival*: another process with
+/// this node's name. One record is not enough, because this node may have signed it before a
+/// restart. Records older than this node's current record do not count.
 pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 
-/// After a name conflict, this node answers the other process with a newer record at most once in this interval.
-/// Without this pause, both processes would flood the cluster with newer and newer records.
+/// In a name conflict, another process uses this node's name, and each process overrides the
+/// other's record with a newer one. Once this node has detected the conflict, it waits this long
+/// between two such records. Otherwise, the two processes would flood the cluster.
 const RIVAL_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -116,8 +117,8 @@ impl Swim {
         }
     }
 
-    /// Asks the reactor to sign a new record of this node, with a version number above `incarnation`. Does nothing if
-    /// this node has already asked for such a record.
+    /// Refutes an accusation or a wrong record about this node. Asks the reactor to sign a new
+    /// record with an incarnation above `incarnation`, unless such a record is already requested.
     fn refute(&mut self, incarnation: u64) {
         if self.desired.incarnation > incarnation {
             return;
@@ -134,8 +135,8 @@ impl Swim {
         if self.desired.incarnation <= incarnation {
             self.desired.incarnation = incarnation.saturating_add(1);
         } else if self.signing {
-            // `desired`, this node's next record, may have changed since the reactor began to sign a copy of it. Two
-            // different records must not share an incarnation, so `desired` gets a higher one than the copy.
+            // The reactor is still signing a copy of `desired`, and `desired` may have changed since. Two
+            // different records must not share an incarnation, so `desired` gets the next one.
             self.desired.incarnation = self.desired.incarnation.saturating_add(1);
         }
         if !self.signing {
@@ -144,7 +145,7 @@ impl Swim {
         }
     }
 
-    /// Handles a record with this node's name that another node sent.
+    /// Handles `claim`, a record that came from another node but carries this node's own name.
     fn on_record_about_us(&mut self, now: Instant, claim: &Record, source: Source<'_>) {
         if claim.incarnation < self.own.record.incarnation {
             self.spread_own_again(now);
@@ -158,8 +159,8 @@ impl Swim {
             if !self.may_answer_rival(now, claim) {
                 return;
             }
-            // Plans a sync to give the sender this node's new record. Gossip would not work: the sender has the wrong
-            // boot id for this node, and so refuses this node's datagrams.
+            // The sender knows this node under another boot id, so it would refuse this node's gossip
+            // datagrams. So this node sends its new record in a sync, as soon as the record is signed.
             if let Source::Member(from) | Source::Sync(from) = source {
                 self.sync_after_signing = Some(from.clone());
             }
@@ -167,12 +168,12 @@ impl Swim {
         self.refute(claim.incarnation);
     }
 
-    /// Returns whether this node may now answer `claim` by signing a record with a higher incarnation. `claim` comes
-    /// from a *rival*: another process with this node's name.
+    /// Returns whether this node may now *outbid* `claim`: sign a record with a higher incarnation.
+    /// `claim` comes from a *rival*, which is another process with this node's name.
     ///
-    /// This node answers the first `OUTBIDS_OF_A_RIVAL` records of a rival at once. That many records show that the
-    /// rival still runs, so this function then reports a name conflict. From then on, this node answers at most once
-    /// per `RIVAL_PAUSE`.
+    /// The first `OUTBIDS_OF_A_RIVAL` outbids are allowed at once. If that many are needed, the rival
+    /// must still be running. This function then reports a name conflict, and from then on allows only
+    /// one outbid per `RIVAL_PAUSE`.
     fn may_answer_rival(&mut self, now: Instant, claim: &Record) -> bool {
         let rival = match &mut self.rival {
             Some(rival) if rival.boot == claim.boot => rival,
@@ -235,7 +236,8 @@ impl Swim {
         }
     }
 
-    /// Adds a new member to the table. `belief` is what the sender of the record believes about the member.
+    /// Handles the record of a node that is not in the member table, and normally adds the node.
+    /// `belief` is the node's status according to the sender of the record.
     fn on_stranger(
         &mut self,
         now: Instant,
@@ -250,8 +252,9 @@ impl Swim {
             && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
         {
             self.counters.stale += 1;
-            // A removed member may still be running if the record has its last known incarnation or another boot id. If
-            // the sender reports it as alive, this node adds it as dead and probes it. An answer makes it alive.
+            // This node removed the member from its table at incarnation `last`. The member may
+            // still be running, unless this is an older record of the same process. If the sender
+            // reports it as alive, this node adds it as dead and probes it. An answer revives it.
             let may_be_there = claim.incarnation == last || claim.boot != boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
@@ -294,8 +297,8 @@ impl Swim {
         matches!(source, Source::Sync(_)) && self.is_large()
     }
 
-    /// Handles the news that the member `claimant` uses the gossip address `addr`. If another live member has the same
-    /// address, this node probes that other member soon.
+    /// Handles a record in which the member `claimant` gives `addr` as its gossip address. If another
+    /// live member has the same address, this node soon probes that member to see if it is still there.
     fn on_address_taken(&mut self, now: Instant, claimant: &NodeId, addr: SocketAddr) {
         let holder = self.members.at_addr(addr, claimant).cloned();
         if let Some(holder) = holder.filter(|holder| *holder != self.id)
@@ -306,8 +309,8 @@ impl Swim {
         }
     }
 
-    /// Handles an answer from `node`: clears the signs that it may be dead. If another live member has claimed the
-    /// gossip address of `node`, reports an address conflict.
+    /// Clears the signs that `node` may be dead, because `node` has answered. Also reports an address
+    /// conflict if `contested_by` names a live member that still has the same gossip address.
     pub(super) fn clear_doubts(&mut self, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -343,13 +346,14 @@ impl Swim {
             Source::Connection if same && hearsay && !record.record.left => {
                 self.on_back(now, node);
             }
-            // The member is connected, but this node does not consider it alive, or has stored a different record of
-            // it. A sync shows the member what this node has stored, so that the member can sign a newer record.
+            // The member is connected, but this node considers it suspect or gone, or stores a
+            // different record of it. A sync tells the member what this node believes, so that the
+            // member can sign a newer record.
             Source::Connection if doubted || !same => {
                 self.actions.push_back(Action::Sync { with: node.clone() });
             }
-            // This node has only heard from others that the member is dead, and now the sender says that it is alive.
-            // So this node plans a probe to find out.
+            // This node considers the member dead, but only because others said so. Now another member
+            // reports that it is alive. So this node schedules a probe to find out.
             Source::Member(_) | Source::Sync(_) if same && hearsay && !record.record.left => {
                 let check = Timer::Check(node.clone());
                 if self.timers.due(&check).is_none() && !self.probes.is_probing(node) {
@@ -470,10 +474,10 @@ impl Swim {
         let Some(past) = member.past_of(claim.boot) else {
             return true;
         };
-        // The record is from an old process of the member, which may still be running. This node accepts the record
-        // only if the member's newer process seems to be gone. There are two signs of that:
+        // The record is from an older process of the member, and both processes may be running. This node
+        // accepts the record only if the newer process seems to be gone. Either of these shows that:
         //
-        // - The record came from a new connection. An old process cannot connect while the newer one is connected.
+        // - The older process has connected. It cannot do so while the newer one is connected.
         // - The member table lists the member as dead or left.
         if source == Source::Connection || !is_live {
             return true;
@@ -485,8 +489,8 @@ impl Swim {
         false
     }
 
-    /// Changes a dead member to alive after the member has answered. Call this function only if the death was hearsay,
-    /// that is, if this node knew of it only from other members.
+    /// Marks a dead member as alive after it has answered. Call this only if `member.hearsay` is
+    /// true, which means that this node knows of the death only from other members.
     pub(super) fn on_back(&mut self, now: Instant, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
@@ -555,8 +559,8 @@ impl Swim {
                 suspicion.is_hearsay = true;
             }
         }
-        // Gives the member less time to refute. Plain SWIM (`rules.own` is false) skips this step, because there
-        // `condemn` would declare the member dead at once.
+        // The sender considers the member dead, so `condemn` shortens the suspicion. Some experiments
+        // switch `rules.own` off. They skip the call, because it would declare the member dead at once.
         if is_gone && self.config.rules.own {
             self.condemn(now, &node, from);
         }

@@ -39,19 +39,21 @@ use super::{
 /// datagram counts as full. Without this limit, this node could look at thousands of pieces for each datagram.
 pub(super) const MAX_PASSED_OVER: usize = 32;
 
-/// The maximum number of pieces of news in the queue. A full queue is already a backlog of at least 16 seconds, because
-/// a node sends at most about 250 new records per second. If the queue is full, this node drops a piece. Other members
-/// get dropped records later, in a sync.
+/// The maximum number of pieces of news in `NewsQueue`. A node sends at most about 250 new records
+/// per second, so a full queue is a backlog of at least 16 seconds.
+///
+/// If the queue is full, a new piece replaces the piece that was sent most often. Other members get
+/// dropped records later, in a sync.
 const MAX_PIECES: usize = 4_096;
 
-/// When this node hears its queued news from another member, it may send that news less often, but still at least this
-/// many times. Accusations need this minimum: if too few of them spread, members wait longer before they declare a
-/// suspect dead.
+/// This node may send a piece of news less often if other members send the same news. It never cuts
+/// the number of sends below this minimum. Otherwise, too few accusations would spread, and
+/// suspicions would last longer.
 const MIN_TRANSMITS: u32 = 4;
 
-/// A statement is *urgent* until this node has sent it this many times. A busy node normally slows down its gossip, but
-/// not while the next news in its queue is an urgent statement. If every member sends a statement six times, only one
-/// member in 400 misses it.
+/// A statement that a member is suspect, dead or forced out is *urgent* until this node has sent it
+/// this many times. A busy node slows down its gossip, unless an urgent statement is next in line.
+/// If every member sends a statement six times, only one member in 400 misses it.
 const URGENT_TRANSMITS: u32 = 6;
 
 /// The maximum number of datagrams that this node sends to one member in one round of gossip. After the first datagram,
@@ -65,26 +67,26 @@ pub(super) enum Kind {
     Statement,
 }
 
-/// The *rank* of a piece of news decides its position in the queue: this node sends the lowest rank first. A rank
-/// consists of the piece's number of transmissions, size, serial number and kind.
+/// The sort key of a piece of news in the queue: its number of transmissions, size, serial number
+/// and kind. This node sends the lowest rank first.
 ///
-/// The kind never affects the order, because all serial numbers are different. It is a part of the rank only to save
-/// memory: as a field of `Piece`, it would make each piece larger.
+/// The kind never affects the order, because serial numbers are unique. It is stored here only to
+/// keep `Piece` small.
 type Rank = (u32, Reverse<u16>, Reverse<u64>, Kind);
 
 #[derive(Debug)]
 struct Piece {
     node: NodeId,
-    /// An encoded statement, or an encoded record. The record can have its certificate with it.
+    /// An encoded statement or record. A record may come with its certificate.
     news: Box<[u8]>,
 }
 
-/// The news that this node is going to send.
+/// The news about members that this node is going to send by gossip.
 #[derive(Debug, Default)]
 pub(super) struct NewsQueue {
     pieces: BTreeMap<Rank, Piece>,
-    /// The keys of `pieces`, looked up by the hash of `Piece::node`. This index finds the news about a given node. A
-    /// `BTreeMap` with node names as keys would need twice as much memory.
+    /// An index for finding the news about a given node. Each entry is a key of `pieces`, and is hashed
+    /// by the node name in that piece. A `BTreeMap` keyed by node name would need twice the memory.
     ranks: HashTable<Rank>,
     serial: u64,
 }
@@ -164,8 +166,9 @@ impl NewsQueue {
         first.is_some_and(|rank| rank.3 == Kind::Statement && rank.0 < URGENT_TRANSMITS)
     }
 
-    /// Appends news to the datagram `out`, which can have up to `max_bytes`. Returns the number of appended pieces.
-    /// Each piece leaves the queue after `max_transmits` transmissions.
+    /// Appends pieces of news from this queue to the datagram `out`, up to a datagram size of
+    /// `max_bytes`. Returns how many it appended. A piece leaves the queue after `max_transmits`
+    /// transmissions.
     fn fill(&mut self, out: &mut Vec<u8>, max_bytes: usize, max_transmits: u32) -> usize {
         // `statements` starts at 1, because `Swim::send` may already have put a statement about the receiver into
         // `out`.
@@ -192,15 +195,14 @@ impl NewsQueue {
             self.count_transmit(*rank, max_transmits);
         }
         if self.is_empty() {
-            // Frees the memory of the empty queue. After many changes at the same time, the queue can have a large
-            // capacity.
+            // Frees the queue's capacity, which can be large after a burst of news.
             *self = Self::default();
         }
         taken.len()
     }
 
-    /// Reduces how many times this node still sends a piece of news, because another member has sent the same news.
-    /// Never reduces the remaining number below [`MIN_TRANSMITS`].
+    /// Notes that another member has sent the same piece of news, so that this node sends it one time
+    /// less. Does nothing if at most [`MIN_TRANSMITS`] transmissions are left.
     pub(super) fn heard(&mut self, node: &NodeId, kind: Kind, max_transmits: u32) {
         if let Some(rank) = self.rank_of(node, kind)
             && rank.0 + MIN_TRANSMITS < max_transmits
@@ -226,8 +228,8 @@ impl Swim {
         self.spread_record(now, &Arc::clone(&self.own));
     }
 
-    /// Spreads this node's record again, because another member has an older record. Does nothing if the queue still
-    /// contains the record.
+    /// Queues this node's own record for gossip again, because another member has an older version of
+    /// it. Does nothing if the record is still in the news queue.
     pub(super) fn spread_own_again(&mut self, now: Instant) {
         if self.news.size_of(&self.id, Kind::Record).is_none() {
             self.spread_own(now);
@@ -242,15 +244,13 @@ impl Swim {
 
     /// Spreads the record of a member that is new or has a new certificate.
     ///
-    /// In a small cluster, or if record and certificate do not fit into one datagram, this node gossips only the
-    /// record.
-    ///
-    /// Otherwise, it gossips both, because most nodes of a large cluster never get the certificate in a handshake.
-    /// Certificates are big, so two limits apply:
+    /// In a large cluster, this node gossips the certificate with the record, if both fit into one
+    /// datagram. Most nodes there never get the certificate in a handshake. Certificates are big, so
+    /// two limits apply:
     ///
     /// - This node sends the pair half as many times as other news.
-    /// - It skips a pair that arrives less than one probe interval after the previous pair. Other nodes get the skipped
-    ///   pair in a sync.
+    /// - It skips a pair that arrives less than one probe interval after the previous pair. Other nodes
+    ///   get the skipped pair in a sync.
     pub(super) fn introduce(&mut self, now: Instant, record: &Arc<VerifiedRecord>) {
         let mut news = message::encode_record(&record.signed);
         news.extend(message::encode_certificate(&record.certificate));
@@ -279,8 +279,9 @@ impl Swim {
         self.spread(now, node.clone(), Kind::Statement, news, 0);
     }
 
-    /// Returns how many times this node has already forwarded a statement that `node` is dead. The result is capped, so
-    /// that this node still sends its own statement at least [`MIN_TRANSMITS`] times.
+    /// Returns how many times this node has forwarded another member's statement that `node` is dead.
+    /// This node sends its own statement that many times less. The result is capped, so that its own
+    /// statement is still sent at least [`MIN_TRANSMITS`] times.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
         let rank = self.news.rank_of(node, Kind::Statement);
@@ -313,8 +314,8 @@ impl Swim {
 
     // ---- gossip
 
-    /// Starts the rounds of gossip, unless they are already running. If this node is busy, its next round can be more
-    /// than one gossip interval away. Urgent news then brings that round forward.
+    /// Starts the gossip timer if it is not running. Also sets the timer earlier if there is urgent
+    /// news and the timer is more than one gossip interval away, which happens on a busy host.
     pub(super) fn wake_gossip(&mut self, now: Instant) {
         let interval = self.config.gossip_interval;
         let is_too_late = |at| at > now + interval && self.news.is_urgent();
@@ -338,8 +339,8 @@ impl Swim {
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;
-            // Skips a member whose host has reported a closed port (ICMP). This node sends news only a limited number
-            // of times, and must not waste a transmission on a process that is gone.
+            // Skips a member whose host has reported a closed port (ICMP). Each piece of news is sent only a
+            // few times, so none of these sends should go to a process that is gone.
             !member.is_refused() && (member.is_live() || is_newly_dead)
         });
         // No member is left that can receive news, so the rounds of gossip stop. The next member that joins starts
@@ -350,7 +351,8 @@ impl Swim {
         for node in targets {
             self.send_burst(&node);
         }
-        // Plans another round even if this round had no targets. The random choice sometimes finds only dead members.
+        // Plans another round even if this round had no targets. The random search for targets can miss
+        // the live members.
         let pause = self.config.gossip_interval;
         if self.news.is_urgent() {
             self.timers.set(Timer::Gossip, now + pause);
@@ -359,8 +361,9 @@ impl Swim {
         }
     }
 
-    /// Lengthens a `pause` of gossip or syncs if the cluster is large and this host is short of CPU time. Without
-    /// longer pauses, hundreds of joining nodes on one host would leave too little CPU time for their seed.
+    /// Lengthens the `pause` between gossip rounds or syncs if the cluster is large and this host is
+    /// short of CPU time. Otherwise, hundreds of nodes that join from one host would take the CPU time
+    /// that their seed needs.
     fn stretched(&self, pause: Duration) -> Duration {
         match self.is_large() {
             true => self.strain.longer(pause),
@@ -393,8 +396,8 @@ impl Swim {
         if let Some(statement) = statement.filter(|_| self.config.rules.buddy) {
             let statement = message::encode_statement(Some(&self.id), &statement);
             let room = self.config.max_payload_bytes.saturating_sub(payload.len());
-            // The statement tells the receiver that it is suspect, dead or forced out. If the datagram has room for
-            // either the statement or this node's own record, but not for both, the record wins. The record may refute
+            // The statement tells the receiver that it is suspect, dead or forced out. It is left out if it
+            // would take the room for this node's own record. That record has priority, because it may refute
             // an accusation against this node.
             let own = self.news.size_of(&self.id, Kind::Record);
             let crowds_out = |own| own <= room && own + statement.len() > room;
@@ -402,8 +405,8 @@ impl Swim {
                 payload.extend(statement);
             }
         }
-        // Adds no news if the receiver is probably gone. This node sends each piece of news only a limited number of
-        // times, and would waste one of those times.
+        // Adds no news if the receiver is probably gone. Each piece of news is sent only
+        // `max_transmits` times, and this send would be wasted.
         if !is_gone {
             let max_transmits = self.config.retransmits(self.members.live());
             let max_bytes = self.config.max_payload_bytes;
@@ -466,8 +469,8 @@ impl Swim {
                 let next = now + self.config.probe_interval;
                 self.timers.set(Timer::Sync, next);
             } else if self.config.rules.own {
-                // No other member is left, so the syncs stop until a member joins. Resets the pause between syncs, so
-                // that they then start with a short pause.
+                // No other member is left, so this node stops syncing. When a member joins, the syncs must start
+                // again with the shortest pause.
                 self.sync_pause = self.config.probe_interval;
             }
             return;
@@ -490,17 +493,18 @@ impl Swim {
         self.members.iter().map(Member::mark).collect()
     }
 
-    /// Returns the entries for a full sync with the member `with`, as if that member knew none of them yet.
+    /// Returns all entries that this node would send in a sync to the member `with`, if that member
+    /// had no entries yet.
     pub fn sync_entries(&self, with: Option<&NodeId>) -> Vec<SyncEntry> {
         self.missing_entries(with, Vec::new()).0
     }
 
-    /// Returns the entries that the member `with` lacks, and a flag. The flag is true if `with` has an entry that this
-    /// node lacks. `marks` contains a fingerprint of each entry that `with` has; see [`marks`](Self::marks).
+    /// Compares this node's member table with that of the peer `with`. `marks` has a fingerprint of
+    /// each of the peer's entries; see [`marks`](Self::marks). Returns the entries that the peer lacks,
+    /// and whether the peer has an entry that this node lacks.
     ///
-    /// The result does not contain members that had already died or left when this node first heard of them. The only
-    /// exception is `with` itself. If `with` has restarted, it needs its last known record, so that it can sign a
-    /// newer one.
+    /// Omits members that had already died or left when this node first heard of them. The peer's own
+    /// entry is an exception: after a restart, the peer needs its last record to sign a newer one.
     pub fn missing_entries(
         &self,
         with: Option<&NodeId>,

@@ -29,8 +29,8 @@ use std::{
 
 use crate::names::NodeId;
 
-/// How many probes must fail before a closed port cuts a suspicion to `Waits::floor`. Applies only if this node expects
-/// no confirmations from other members.
+/// How many probes must fail before a closed port cuts a suspicion to `Waits::floor`. Applies only
+/// if this node expects no confirmations from other members.
 const PROBES_ALONE: u32 = 2;
 
 /// The possible durations of a suspicion.
@@ -43,13 +43,12 @@ pub(super) struct Waits {
     /// The shortest duration, below even `min`. It applies only with strong evidence of a crash, such as a closed port.
     /// [`Suspicion::is_fast`] has the exact conditions.
     pub(super) floor: Duration,
-    /// The number of confirmations that shorten the suspicion to `min`. With 0, the suspicion lasts at most `min` even
-    /// without confirmations. The value is 0 if this node cannot expect confirmations: a very small cluster has too few
-    /// members, and in a large cluster only a few members hear of the suspicion.
+    /// The number of confirmations that shorten the suspicion to `min`. It is 0 if this node cannot
+    /// expect any: a very small cluster has too few members, and in a large cluster few members hear
+    /// of the suspicion. The suspicion then never lasts longer than `min`.
     pub(super) wanted: usize,
-    /// True if the cluster is so large that this node is connected to few members. In such a cluster, the suspicion
-    /// shrinks to the duration `floor` when another member has declared the suspect dead and a probe by this node has
-    /// failed.
+    /// True in a large cluster, where this node is connected to few members. There, a suspicion is cut
+    /// to `floor` if this node's probe has failed and another member has declared the suspect dead.
     pub(super) is_large: bool,
 }
 
@@ -64,11 +63,11 @@ pub(super) struct Suspicion {
     pub(super) waits: Waits,
     /// The members that have confirmed the suspicion, at most `waits.wanted`.
     confirmers: BTreeSet<NodeId>,
-    /// True if another member has declared the accused member dead.
+    /// True if another member has declared the suspect dead.
     pub(super) is_condemned: bool,
     /// True if the accused member's host has reported a closed port, and the member has not answered after that.
     pub(super) is_refused: bool,
-    /// The number of failed probes by this node. An answer from the accused member sets this number to 0.
+    /// How many of this node's probes have failed since the accused member last answered.
     failed_probes: u32,
 }
 
@@ -98,8 +97,8 @@ impl Suspicion {
         self.start + timeout
     }
 
-    /// Returns whether the evidence of a crash is so strong that the suspicion lasts only for the short time
-    /// `waits.floor`.
+    /// Returns true if a crash is so likely that the suspicion lasts only for `waits.floor`, the
+    /// shortest duration.
     pub(super) fn is_fast(&self) -> bool {
         let is_agreed = self.waits.is_large && self.is_condemned && self.failed_probes > 0;
         let wanted = self.waits.wanted;
@@ -128,10 +127,10 @@ impl Suspicion {
         self.is_refused = false;
     }
 
-    /// Returns the time at which this node probes the suspect again, after a failed probe.
+    /// After a failed probe, returns when this node probes the suspect again.
     ///
-    /// The pause is `waits.min`, or the shorter `waits.floor` if the suspect's port is closed. The first pause counts
-    /// from the start of the suspicion.
+    /// The time between probes is `waits.min`, or the shorter `waits.floor` if the suspect's port is
+    /// closed. The first such interval starts when the suspicion begins, and later ones at `now`.
     pub(super) fn next_check(&self, now: Instant) -> Instant {
         let Waits { min, floor, .. } = self.waits;
         let shortest = if self.is_refused { floor } else { min };
@@ -153,8 +152,8 @@ impl Suspicion {
         !std::mem::replace(&mut self.is_condemned, true)
     }
 
-    /// Extends the suspicion by the time `late`, because this process was paused for that time. The part of the pause
-    /// before the start of the suspicion does not count.
+    /// Extends the suspicion by `late`, the time for which this process was paused. If the pause began
+    /// before the suspicion, only the part during the suspicion counts.
     pub(super) fn give_back(&mut self, now: Instant, late: Duration) {
         self.start += late.min(now.saturating_duration_since(self.start));
     }

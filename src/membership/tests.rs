@@ -293,7 +293,8 @@ fn whoever_knows_a_suspect_to_be_dead_answers_the_accuser() {
     let (to, message) = bench.sent().pop().unwrap();
     assert_eq!(to, id("b"));
     assert_eq!(message.statements, [Statement::Dead(accused("me"))]);
-    // The core sends no answer in two cases: `b` says that `a` is dead, or `b` passes on an accusation by `c`.
+    // The core does not answer if `b` already says that `a` is dead. Nor does it answer if `b` only
+    // forwards an accusation by `c`.
     bench.now += Config::lan().gossip_interval;
     bench.tell("b", Body::Gossip, vec![Statement::Dead(accused("b"))]);
     bench.tell("b", Body::Gossip, vec![Statement::Suspect(accused("c"))]);
@@ -327,8 +328,8 @@ fn an_accuser_that_missed_a_refutation_or_a_leave_gets_the_record() {
         };
         wait_while(&mut bench, MemberStatus::Alive);
         if !left {
-            // `b` accuses an old version of `a`. The core does not correct `b`, because `a` is only suspect and not
-            // dead. Gossip still brings the newer record of `a` to `b`.
+            // `b` accuses an outdated incarnation of `a`. This node sends `b` no correction, because `a` is
+            // only suspect, not dead. `b` will get the newer record of `a` by normal gossip.
             let old = Statement::Suspect(accused(2, "b"));
             bench.tell("b", Body::Gossip, vec![old]);
             assert_eq!(bench.sent(), []);
@@ -340,8 +341,8 @@ fn an_accuser_that_missed_a_refutation_or_a_leave_gets_the_record() {
         assert_eq!(to, id("b"));
         assert_eq!(message.records, std::slice::from_ref(&newer.signed));
         assert_eq!(message.statements, Vec::from_iter(verdict));
-        // The core sends no answer in two cases. In the first case, `b` passes on an accusation by `c`. In the second
-        // case, `b` accuses a newer version of `a` than the core knows.
+        // This node does not answer if `b` only forwards an accusation by `c`. Nor does it answer if `b`
+        // accuses a newer incarnation of `a` than this node knows.
         bench.now += Config::lan().gossip_interval;
         bench.tell("b", Body::Gossip, vec![Statement::Suspect(accused(2, "c"))]);
         bench.tell("b", Body::Gossip, vec![Statement::Suspect(accused(4, "b"))]);
@@ -371,10 +372,10 @@ fn an_accuser_is_answered_with_one_datagram_in_a_gossip_interval_whatever_it_say
         let doubts = names.iter().map(|name| Statement::Suspect(accused(name)));
         doubts.collect()
     };
-    // Each row contains an accuser, a pause in milliseconds, and the expected number of answers. After the pause, the
-    // accuser accuses all members in `names` in one message. The core answers with the records of these members. But an
-    // answer is a single datagram, which has room for only some of the records. `gone0` is in `names` twice, but the
-    // answer contains its record only once.
+    // Each row is (accuser, pause in ms, expected datagrams). After the pause, the accuser accuses all
+    // of `names` in one message. The core answers each accuser with at most one datagram per gossip
+    // interval (200 ms). The datagram holds as many records of the accused members as fit. `gone0` is
+    // accused twice, but its record is sent only once.
     names.push("gone0".to_owned());
     for (by, wait, answers) in [
         ("b", 0, 1),
@@ -592,7 +593,7 @@ fn an_equal_incarnation_with_other_content_is_refuted() {
         status: MemberStatus::Alive,
         forced: None,
     };
-    // The core does not refute a record that is identical to its own.
+    // This node does not refute a record that is identical to its own.
     bench
         .core
         .handle_sync(bench.now, &id("a"), vec![entry(record("me", 1, 1))]);
@@ -978,9 +979,9 @@ fn only_an_answer_after_the_question_ends_a_probe_and_a_fresh_one_overrules_its_
     bench.core.handle_peer_answered(asked, &a, asked);
     assert_eq!(bench.core.counters().probes_by_evidence, 1);
 
-    // The core starts another probe of `a`. Then the test reports two answers of `a`. The first answer is older than
-    // the probe, so the probe continues. The second answer is newer, so it ends the probe. The test reports the second
-    // answer 0.8 s late, which does not matter.
+    // During a second probe, `a` answers twice over its connection. An answer from before the probe
+    // began does not end the probe. A later answer ends it, even though the core learns of that answer
+    // 0.8 s late.
     probe_of(&mut bench, "a");
     let answered = bench.now - Duration::from_millis(1);
     let end = bench.now + bench.core.config().probe_interval;
@@ -1020,8 +1021,8 @@ fn a_doubt_asks_in_every_way_at_once_and_a_flood_of_doubts_once_an_interval() {
         .unwrap();
     bench.receive("a", Body::Ack { seq });
     assert_eq!(bench.core.counters().doubts, 100);
-    // The doubts above have just caused an immediate probe of `a`. So the core starts the next immediate probe only
-    // after one probe interval.
+    // The signs of failure (`Doubt`s) above have just caused an extra probe of `a`. After a new sign,
+    // the next extra probe must wait for one probe interval.
     let started = bench.now;
     bench
         .core
@@ -1060,8 +1061,8 @@ fn a_doubt_outdates_the_answers_before_it() {
     }
     assert_eq!(bench.core.counters().probes_by_evidence, 0);
     assert_eq!(bench.core.member(&a).unwrap().status, MemberStatus::Suspect);
-    // No other member can confirm that `a` is dead, so the core immediately starts a second probe. After two failed
-    // probes, the suspicion lasts only for the time `Config::suspicion_floor`.
+    // The port of `a` is closed, but no other member can confirm the suspicion. So the core probes `a`
+    // again at once. When that probe fails too, the suspicion shrinks to `Config::suspicion_floor`.
     let began = bench.now;
     while bench.core.member(&a).unwrap().status == MemberStatus::Suspect {
         bench.tick();
@@ -1150,7 +1151,7 @@ fn a_death_can_be_explained_until_it_is_forgotten() {
     assert_eq!((case.members, case.wanted, case.incarnation), (5, 2, 1));
     assert_eq!(case.probes.len(), 1);
     assert!(case.probes[0].over_connection && !case.probes[0].answered);
-    // The core asks no helpers, because other members notice the closed port on their own connections.
+    // The core asks no other members to ping `a`. They see the closed port on their own connections.
     assert_eq!(case.probes[0].helpers, 0);
     let verdict = case.verdict.unwrap();
     assert_eq!(verdict.ending, Ending::Dead { fast: true });
@@ -1222,7 +1223,8 @@ fn who_was_at_an_address_before_is_asked_at_once_and_told_of_if_both_live() {
         addr,
     };
     assert_eq!(bench.events(), [conflict]);
-    // `a` and `z` are both alive. Then `z` changes its address, so the core reports no further conflict.
+    // Both `a` and `z` stay alive despite the conflict. When `z` moves to another address, the core
+    // reports only the update.
     assert_eq!(bench.core.alive_count(), 4);
     newcomer.incarnation = 2;
     newcomer.gossip_addr = NOBODY.parse().unwrap();
@@ -1273,7 +1275,8 @@ fn a_forced_leave_that_cannot_act_is_not_worth_verifying() {
         ),
         (1, 1, 1)
     );
-    // `x` is unknown and `a` is alive, but the sync entry with the forced leave may also report their death.
+    // This node keeps the forced leaves of the unknown `x` and of the alive `a` for now, because the
+    // same sync entry may also report the member's death.
     assert!(bench.core.may_want_forced_leave(&forced("x", 1)));
     assert!(bench.core.may_want_forced_leave(&forced("a", 1)));
     assert!(!bench.core.may_want_forced_leave(&forced("a", 0)));
@@ -1340,8 +1343,9 @@ fn nobody_is_forced_out_on_hearsay_of_his_death() {
 
 #[test]
 fn a_forgotten_member_that_others_see_alive_is_back_when_it_answers() {
-    // A member that has lost its state directory begins again with the incarnation 1.
-    // An old record of its last process proves nothing.
+    // The core forgets `x` at incarnation 3 with boot id 1. Then a sync reports `x` as alive. A lower
+    // incarnation counts only with a new boot id: a member that has lost its state directory starts at
+    // incarnation 1 again. With the old boot id, the record is simply outdated.
     for (answers, incarnation, boot, is_back) in [
         (true, 3, 1, true),
         (false, 3, 1, false),
@@ -1417,7 +1421,8 @@ fn without_own_probes_a_foreign_verdict_is_taken_over_and_explained() {
     assert_eq!(explanation.status, MemberStatus::Dead);
     let ending = explanation.case.unwrap().verdict.unwrap().ending;
     assert_eq!(ending, Ending::TakenOver { from: id("c") });
-    // `Rules::memberlist` turns off the rule `evidence`. So the core does not count doubts.
+    // `Rules::memberlist` turns off the rule `evidence`. So this node ignores even a report of a closed
+    // port (`Doubt::Refused`).
     bench
         .core
         .handle_peer_doubted(bench.now, &id("b"), Doubt::Refused);
@@ -1434,7 +1439,8 @@ fn whoever_hears_nobody_doubts_itself_rather_than_everybody() {
             .handle_peer_doubted(bench.now, &id(name), Doubt::Unanswered);
     }
     assert_eq!(bench.core.probes.count(Purpose::Check), 0);
-    // A message from `b` shows that the core can receive datagrams. So the core starts a probe after the next doubt.
+    // This node ignored the three `Doubt::Unanswered` reports: it had heard from nobody, so it might be
+    // cut off itself. A message from `b` rules that out, so the next report starts a probe.
     bench.receive("b", Body::Gossip);
     bench
         .core
@@ -1487,8 +1493,8 @@ fn the_last_words_of_an_earlier_life_do_not_lock_out_the_present_one() {
             forced: None,
         };
         bench.core.handle_record(now, signed(record("a", 1, 1)));
-        // First, `b` reports the second process of `a`. Then `b` reports the last record of the first process, which
-        // has a higher incarnation.
+        // `a` has restarted. `b` reports the record of the new process (incarnation 2), and then the last
+        // record of the old process, which has a higher incarnation (3).
         let last = Record {
             left,
             ..record("a", 3, 1)
@@ -1511,8 +1517,8 @@ fn the_last_words_of_an_earlier_life_do_not_lock_out_the_present_one() {
                 .core
                 .handle_sync(now, &b, vec![entry(present.clone())]);
         } else {
-            // The core believes that the first process has replaced the second process. Only a handshake with the
-            // second process can correct this.
+            // The core wrongly believes that the first process of `a` is the newer one. Only a record that
+            // comes from the second process itself, over a connection, can correct this.
             bench.core.handle_record(now, signed(present.clone()));
         }
         let member = bench.core.member(&id("a")).unwrap();
@@ -1544,8 +1550,8 @@ fn a_suspect_that_answers_and_does_not_refute_is_asked_at_a_steady_pace() {
     }
     let member = bench.core.member(&id("a")).unwrap();
     assert_eq!(member.status, MemberStatus::Suspect);
-    // The core regularly probes each of the three members in turn. It also probes the suspect `a` every two to four
-    // seconds.
+    // Expects about 20 regular probes of `a` in the minute, because this node probes `a`, `b` and `c`
+    // in turn. As a suspect, `a` gets an extra probe every two to four seconds.
     assert!((20..=60).contains(&asked), "{asked}");
 }
 
@@ -1588,7 +1594,8 @@ fn a_record_of_another_life_makes_this_node_ask_the_life_that_it_met() {
     bench.core.handle_sync(now, &b, vec![entry]);
     let sync = Action::Sync { with: id("a") };
     assert!(bench.actions().contains(&sync));
-    // Process 1 of `a` is still running, so it signs a record with a higher incarnation.
+    // The process of `a` with boot id 1 is still running. It answers the sync with a record whose
+    // incarnation is higher than that of boot id 2.
     bench.core.handle_record(now, signed(record("a", 10, 1)));
     let member = bench.core.member(&id("a")).unwrap();
     assert_eq!(member.record.record, record("a", 10, 1));
@@ -1687,7 +1694,8 @@ fn who_refutes_again_and_again_has_to_fail_ever_more_probes_in_a_row() {
         incarnation += 1;
         refute(&mut bench, incarnation);
     }
-    // An answer from `a` sets the number of consecutive failed probes to 0.
+    // Three probes of `a` fail, and then `a` answers one. That resets the count of failed probes, so
+    // it again takes five failures until `a` is suspect.
     let failed = bench.core.counters().probes_failed;
     while bench.core.counters().probes_failed < failed + 3 {
         bench.tick();
@@ -1700,7 +1708,8 @@ fn who_refutes_again_and_again_has_to_fail_ever_more_probes_in_a_row() {
     bench.receive("a", Body::Ack { seq });
     assert_eq!(probes_until_suspect(&mut bench), 5);
     refute(&mut bench, incarnation + 1);
-    // For two minutes, `a` refutes nothing. After that time, the core has forgotten two of the earlier refutations.
+    // This node counts the refutations of `a`, and lowers the count by one per minute. The test waits
+    // until the count has dropped by two.
     let end = bench.now + Duration::from_secs(125);
     while bench.now < end {
         let pings = bench.tick_until(|body| matches!(body, Body::Ping { .. }));
@@ -1778,7 +1787,8 @@ fn whose_accusations_were_refuted_twice_in_a_minute_is_not_believed_until_later(
         bench.core.member(&id("a")).unwrap().status,
         MemberStatus::Alive
     );
-    // An accusation by `c` can begin a suspicion of `a`. After that, an accusation by `b` counts as a confirmation.
+    // `b` has raised two false alarms, but `c` has not. So the accusation by `c` makes `a` a suspect.
+    // The accusation by `b` then counts as a confirmation.
     let status = accuse(&mut bench, "c", incarnation);
     assert_eq!(status, MemberStatus::Suspect);
     accuse(&mut bench, "b", incarnation);
@@ -1786,7 +1796,7 @@ fn whose_accusations_were_refuted_twice_in_a_minute_is_not_believed_until_later(
     let by: Vec<_> = case.accusations.iter().map(|a| a.by.as_str()).collect();
     assert_eq!(by, ["c", "b"]);
     assert!(case.accusations[1].counted);
-    // After one minute, the core has forgotten one false alarm of `b`. So the core believes an accusation by `b`
+    // The count of `b`'s false alarms drops by one per minute. So a minute later, the core believes `b`
     // again.
     incarnation += 1;
     refute(&mut bench, incarnation);
@@ -1846,7 +1856,7 @@ fn a_suspect_is_looked_at_although_a_probe_of_its_earlier_incarnation_was_runnin
         accuser: id("b"),
     };
     bench.tell("b", Body::Gossip, vec![Statement::Suspect(accusation)]);
-    // The old probe of `a` is still running, so the core starts no new probe yet.
+    // `on_check` starts no new probe of `a` while the old probe is still running.
     let old = bench.core.probes.of(&id("a")).unwrap();
     bench.core.on_check(bench.now, id("a"));
     bench.core.timers.cancel(&Timer::Check(id("a")));

@@ -15,12 +15,12 @@ use crate::names::NodeId;
 /// `ProbeEnd` must come before `Probe`, because a regular probe can start only after the previous one has ended.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// End the probe with this number as failed, because its time is over.
+    /// Mark the probe with this sequence number as failed, because it has timed out.
     ProbeEnd(u32),
-    /// Ask other members to ping the target of this probe, because the target has not answered in time.
+    /// The target of this probe has not answered the direct ping in time. Ask other members to ping it.
     ProbeDirect(u32),
-    /// Send a nack (a negative answer) to the member that requested this probe, because the target has not answered in
-    /// time.
+    /// This node pings a target on behalf of another member, and the target has not answered in time.
+    /// Send that member a nack (a negative answer).
     RelayNack(u32),
     /// End this probe, which this node makes for another member.
     RelayEnd(u32),
@@ -38,7 +38,8 @@ pub(super) enum Timer {
     Sync,
     /// Remove the table entry of this member, which is dead or has left.
     Reap(NodeId),
-    /// Forget the last incarnation of this removed member. This node has kept it to reject outdated records.
+    /// Forget the last incarnation of a member that was removed from the table. Until this timer fires,
+    /// this node keeps that number to reject the member's outdated records.
     Unretire(NodeId),
 }
 

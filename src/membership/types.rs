@@ -75,7 +75,7 @@ pub enum Event {
     NameConflict {
         /// The name that both processes use. It can also be the name of this node.
         node: NodeId,
-        /// The id of the process whose record this node does not accept.
+        /// The boot id of the process whose record this node rejects.
         boot: BootId,
         /// The QUIC address in the record of that process.
         addr: SocketAddr,
@@ -149,13 +149,14 @@ pub struct MemberView<'a> {
 /// Counts of what this node has done and refused since it started. No count ever decreases.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Probes whose first answer came directly from the target, as a gossip datagram outside the connection.
+    /// Probes whose first answer was a gossip datagram from the target itself.
     pub probes_direct: u64,
     /// Probes whose first answer came from a helper. A helper is a member that pings the target for this node.
     pub probes_indirect: u64,
     /// Probes whose first answer came from the target over the connection.
     pub probes_connection: u64,
-    /// Probes that this node ended early, because the connection had already shown that the target was alive.
+    /// Probes that this node ended early, because other traffic on the connection showed that the
+    /// target was alive.
     pub probes_by_evidence: u64,
     /// Probes that nobody answered in time.
     pub probes_failed: u64,
@@ -166,8 +167,8 @@ pub struct Counters {
     /// Hints that a member may have died, such as a lost connection; see [`Doubt`](super::Doubt). Only hints about
     /// members that this node considers live are counted.
     pub doubts: u64,
-    /// Accusations that this node rejected, because the accused member had answered over the connection within the last
-    /// probe interval.
+    /// Accusations that this node rejected, because the accused member had answered over the connection
+    /// within the last probe interval.
     pub vetoes: u64,
     /// Accusations that this node checked with a probe instead of believing them. The accuser had recently accused
     /// members that turned out to be alive.
@@ -184,31 +185,32 @@ pub struct Counters {
     pub refutations: u64,
     /// Messages of each type that this node sent, in the order of [`MESSAGE_TYPES`](super::MESSAGE_TYPES).
     pub sent: [u64; 5],
-    /// Messages of each type that this node received.
+    /// Messages of each type that this node received, in the order of `MESSAGE_TYPES`.
     pub received: [u64; 5],
     /// Pings that reached this node although their target is another node.
     pub misdirected: u64,
     /// Answers that belong to no running probe, or that come from a node that this node did not ask.
     pub stray_answers: u64,
-    /// Statements that an unknown node is suspect, dead or forced out. Also counts forwarded accusations whose original
-    /// accuser is dead, has left or is unknown.
+    /// Counts statements that say that an unknown node is suspect, dead or forced out. Also counts
+    /// forwarded accusations whose original accuser is dead, has left or is unknown.
     pub unknown_members: u64,
-    /// Outdated records. Also counts statements about a member, if the incarnation in the statement differs from the
-    /// one in the member table.
+    /// The number of outdated records. Also counts reports about a member (such as "suspect" or "dead")
+    /// whose incarnation differs from the one in the member table.
     pub stale: u64,
-    /// Counts how often this node has received an implausibly high incarnation, or an implausibly high value of the
-    /// logical clock that orders events. Also counts attempts to force a live member out of the cluster.
+    /// How often this node has received something implausible: a far too high incarnation, a far too
+    /// high Lamport time of an event, or an attempt to force a live member out of the cluster.
     pub implausible: u64,
     /// Records with the same incarnation as the stored record, but with different content. Also counts records from an
     /// old process of a member, after a newer process has replaced it.
     pub conflicting_records: u64,
     /// New members that this node refused, because its member table was full.
     pub table_full: u64,
-    /// How often this node refused another member's probe request, because too many requested probes were running.
+    /// How often this node refused another member's probe request, because too many requested probes
+    /// were running.
     pub relays_refused: u64,
-    /// Pieces of news that do not fit into a datagram. Other members receive such news only in a sync.
+    /// Pieces of news that are too large for a gossip datagram. Other members get them only in a sync.
     pub oversized_news: u64,
-    /// Pieces of news that this node dropped, because the queue was full.
+    /// Pieces of news that this node dropped, because its queue of news to gossip was full.
     pub dropped_news: u64,
     /// Events that applications on this node sent.
     pub events_emitted: u64,
@@ -221,9 +223,9 @@ pub struct Counters {
     pub events_stale: u64,
     /// Events that this node ignored, because their sender is not a live member.
     pub events_strangers: u64,
-    /// Events that this node dropped before it had finished gossiping them, because they were too large or the queue
-    /// was full.
+    /// Events that this node dropped before it had finished gossiping them, because they were too large
+    /// or too many events were waiting to be gossiped.
     pub events_dropped: u64,
-    /// Pauses of this process. This node notices a pause when a timer fires much too late.
+    /// How often this process was paused. This node notices a pause when a timer fires much too late.
     pub late_timeouts: u64,
 }

@@ -158,7 +158,8 @@ impl Swim {
             self.on_accused(now, *incarnation);
             return false;
         }
-        // Accusations by a member that is dead or has left do not count.
+        // Ignores the accusation if the sender is not a live member, or if this node is the accuser. The
+        // accuser must be live too, except in experiments that switch `rules.own` off.
         let live = |node| self.members.get(node).filter(|member| member.is_live());
         if live(from).is_none() || *accuser == self.id {
             return false;
@@ -207,8 +208,8 @@ impl Swim {
                 }
                 let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
                 let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a "dead" statement if it has shortened the suspicion. Plain SWIM (`own` is false) also
-                // forwards each accusation that confirms the suspicion.
+                // Forwards a "dead" statement if it has shortened the suspicion. Plain SWIM
+                // (`rules.own` is off) also forwards each accusation that confirms the suspicion.
                 is_shortened || (is_news && !own)
             }
             Belief::Dead => {
@@ -258,8 +259,9 @@ impl Swim {
         counted
     }
 
-    /// Shortens a suspicion to the minimum time, because the member `by` has declared the suspect dead. Does nothing
-    /// if the suspect has answered over the connection recently. Returns true if the suspicion changed.
+    /// Shortens the suspicion of `node` to `waits.min`, because the member `by` has declared `node`
+    /// dead. Keeps the suspicion as it is if `node` has recently answered over the connection. Returns
+    /// true if the suspicion changed.
     pub(super) fn condemn(&mut self, now: Instant, node: &NodeId, by: &NodeId) -> bool {
         let Some(member) = self.members.get_mut(node) else {
             return false;
@@ -275,8 +277,8 @@ impl Swim {
             }
             return false;
         }
-        // With `rules.own` off, this node takes the word of `by` that the suspect is dead, and makes no probe of its
-        // own. Only experiments switch that setting off.
+        // If `rules.own` is off, this node believes `by` and declares the suspect dead without probing it.
+        // Only experiments switch `rules.own` off.
         if !self.config.rules.own {
             let ending = Ending::TakenOver { from: by.clone() };
             self.declare_dead(now, node, by.clone(), ending);
@@ -288,15 +290,16 @@ impl Swim {
             self.plan_verdict(now, node);
         }
         if is_shortened && self.is_large() {
-            // In a large cluster, this node probes the suspect when the first member calls it dead. A mere suspicion is
-            // not enough, because a slow member would then get thousands of pings.
+            // Another member has declared the suspect dead. In a large cluster, this node probes the
+            // suspect only now. If every suspicion caused a probe, a slow member would get thousands
+            // of pings.
             self.ask_soon(now, node);
         }
         is_shortened
     }
 
-    /// Makes this node repeat its statement about `node` less often, because another member has just sent the same
-    /// statement.
+    /// Reduces how many more times this node gossips its statement about `node`, because another
+    /// member has just sent the same statement.
     ///
     /// Does nothing in a large cluster, where most members learn of a death only by gossip.
     fn heard_as_well(&mut self, node: &NodeId) {
@@ -322,12 +325,12 @@ impl Swim {
         self.transmit(node, &Body::Gossip, payload);
     }
 
-    /// Tells the accuser `to` that some of its suspects are already dead or have left. `gone` contains these suspects,
-    /// each with the incarnation that the accuser knows. One datagram contains as many of these corrections as fit.
+    /// Tells the accuser `to` that the members in `gone` are already dead or have left. `gone` maps
+    /// each of them to the incarnation that the accuser knows. Sends as many of these corrections as
+    /// fit into one datagram. The accuser gets the rest when it repeats its accusations.
     ///
-    /// An accuser gets at most one such datagram in each gossip interval. Any node with a gossip key can send
-    /// accusations in the name of another member. Without the limit, such a node could make this node send many
-    /// datagrams to that member. An honest accuser repeats its accusations and then gets the missing corrections.
+    /// Sends each accuser at most one such datagram per gossip interval. Otherwise, any node with a
+    /// gossip key could forge accusations in a member's name, and make this node flood that member.
     pub(super) fn correct_accuser(
         &mut self,
         now: Instant,
@@ -346,8 +349,8 @@ impl Swim {
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
             for piece in self.correction(node, *known).into_iter().flatten() {
-                // If the record of `node` does not fit, `break` also skips the statement that `node` is dead. The
-                // receiver would ignore that statement without the record.
+                // The pieces are the record of `node` and the statement that `node` is dead. If the record does not
+                // fit, `break` skips the statement too, because the receiver would ignore it without the record.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
                     break;
                 }
@@ -361,14 +364,14 @@ impl Swim {
         self.transmit(to, &Body::Gossip, payload);
     }
 
-    /// Returns two encoded pieces of news about `node` for an accuser. `known` is the incarnation (version) of the
-    /// record of `node` that the accuser has. The pieces are:
+    /// Returns the encoded news for a member that has accused `node` with outdated knowledge. `known`
+    /// is the incarnation of `node` that the accuser has. There are up to two pieces of news:
     ///
     /// - The latest record of `node`, if it is newer than `known`.
-    /// - The verdict (the statement that `node` is dead), if `node` is dead.
+    /// - The statement that `node` is dead, if it is dead.
     ///
-    /// The record comes first, because the accuser would ignore a verdict about a record that it does not know. Returns
-    /// neither piece if `node` had already died or left when this node first heard of it.
+    /// The record comes first, because the accuser ignores a statement about an unknown record. Both
+    /// pieces are `None` if `node` had already died or left when this node first heard of it.
     fn correction(&self, node: &NodeId, known: u64) -> [Option<Vec<u8>>; 2] {
         let Some(member) = self.members.get(node).filter(|member| !member.hearsay) else {
             return [None, None];
@@ -399,8 +402,8 @@ impl Swim {
 
     // ---- suspicion
 
-    /// Makes an alive member a suspect. If another member began the suspicion and the cluster is not large, also plans
-    /// a probe by this node.
+    /// Turns an alive member into a suspect. `by` is the accuser. If that is another member, this node
+    /// also schedules its own probe of the suspect, except in a large cluster.
     pub(super) fn suspect(&mut self, now: Instant, node: &NodeId, by: NodeId, first_hand: bool) {
         let Some(member) = self.members.get(node) else {
             return;
@@ -427,8 +430,8 @@ impl Swim {
         self.members.set_belief(node, belief, now);
         self.note_accusation(now, node, &by, first_hand, false);
         self.plan_verdict(now, node);
-        // In a large cluster, this node plans its probe only when another member declares the suspect dead. See
-        // `condemn`.
+        // If another member has accused `node`, this node plans a probe of its own. In a large cluster, it
+        // probes only once a member has declared `node` dead; see `condemn`.
         if self.config.rules.own && by != self.id && !waits.is_large {
             let wait = self.rng.between(Duration::ZERO, waits.min / 2);
             self.check_by(now + wait, node);
@@ -475,8 +478,8 @@ impl Swim {
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
-        // A deadline that has already passed is replaced by the later time `again`. Otherwise the suspicion's timer
-        // would fire right after each answer, and this node would probe the suspect nonstop.
+        // Sets the suspicion timer to the deadline, or to `again` if the deadline has passed. A timer in
+        // the past would fire right after each answer, and this node would probe the suspect nonstop.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
         if deadline.is_none() && self.config.rules.own {
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
@@ -534,8 +537,8 @@ impl Swim {
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
         self.counters.fast_deaths += u64::from(suspicion.is_fast());
-        // In a large cluster, this node may already have forwarded another member's "dead" statement. Those
-        // transmissions (`sent`) count toward the limit for its own statement.
+        // This node gossips its own "dead" statement only a limited number of times. In a large cluster,
+        // it subtracts how often it has already forwarded another member's "dead" statement about `node`.
         let sent = match self.is_large() && suspicion.is_condemned {
             true => self.verdicts_sent(node),
             false => 0,

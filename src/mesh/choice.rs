@@ -49,7 +49,7 @@ impl Mesh {
         let Some(Link { node, side, .. }) = self.link(connection) else {
             return;
         };
-        // This node has the lower id. So it decides itself, and ignores USE from the peer.
+        // The node with the lower id chooses the connection. If that is this node, it ignores USE.
         if self.me < *node {
             return;
         }
@@ -63,8 +63,8 @@ impl Mesh {
             connection <= last && now.saturating_duration_since(at) < DIAL_GRACE
         });
         if !dialled_by_lower && dials_crossed && peer.current.is_some() {
-            // This USE is out of date: the peer sent it before the USE for the current connection,
-            // but it arrived later. So this node does not follow it.
+            // Both nodes dialled at the same time. The peer first chose this connection, and then the one that
+            // it had dialled itself. The two USE frames arrived in the wrong order, so this one is outdated.
             self.drain(&node, connection);
             return;
         }
@@ -97,7 +97,7 @@ impl Mesh {
             return;
         }
         if !std::mem::replace(&mut peer.verify, true) {
-            // The peer is connected, so earlier failed dials must not delay this dial.
+            // Resets the backoff. The peer is connected, so earlier failed dials must not delay the new dial.
             peer.failures = 0;
             self.schedule(now, &node, Pace::Soon);
         }
@@ -148,8 +148,8 @@ impl Mesh {
         })
     }
 
-    /// Stores a new connection as a link to its peer. If this node has the lower id, this function
-    /// also decides which connection stays.
+    /// Stores a new connection as a link to its peer. If this node's id is lower than the peer's, also
+    /// decides whether the new connection or an existing one stays.
     pub(super) fn take_in(
         &mut self,
         now: Instant,
@@ -173,8 +173,8 @@ impl Mesh {
         peer.recorded_boot = Some(boot);
         let earlier = peer.boot.replace(boot);
         if earlier != Some(boot) {
-            // The peer may have restarted, and a slow handshake with its old process may still finish. `check` uses
-            // `met` to refuse such a handshake.
+            // The peer may have restarted. A slow handshake with its old process can still finish later.
+            // So `check` refuses any other boot id on connections whose id is at most `met`.
             peer.met = Some(if side == Side::Dialed {
                 begun
             } else {
@@ -211,8 +211,8 @@ impl Mesh {
         self.announce(&node, connection);
     }
 
-    /// Returns true if the new `connection` replaces `rival`, which is the current connection to
-    /// the same process.
+    /// Returns true if the new `connection` should replace `rival`, the connection in use. Both lead to
+    /// the same process of the peer.
     fn wins(&self, now: Instant, connection: ConnectionId, rival: ConnectionId) -> bool {
         let (Some(new), Some(old)) = (self.link(connection), self.link(rival)) else {
             return true;
@@ -221,8 +221,8 @@ impl Mesh {
         is_settled
             || match (old.side, new.side) {
                 (Side::Accepted, Side::Dialed) => true,
-                // The new connection wins only if the peer has moved: the new connection leads to
-                // the peer's current address, and the old connection leads to another address.
+                // This node dialled both connections. The new one wins only if the peer has changed its address:
+                // the new connection goes to the current address, and the old one does not.
                 (Side::Dialed, Side::Dialed) => {
                     self.peers[&new.node].addr == Some(new.addr) && old.addr != new.addr
                 }
@@ -235,10 +235,10 @@ impl Mesh {
         link.is_some_and(|link| link.side == Side::Dialed)
     }
 
-    /// Emits the event that `connection` is now in use.
+    /// Emits `Connected` or `Replaced`, to report that `connection` is now in use.
     ///
-    /// If the peer has left the cluster, its process may still run and accept a connection, but closes it at once. So
-    /// this node delays the event until `member_up` reports that the peer is back.
+    /// A peer that has left the cluster may still accept a connection, but closes it at once. So for
+    /// such a peer, the event waits until `member_up` reports that the peer is back.
     pub(super) fn announce(&mut self, node: &NodeId, connection: ConnectionId) {
         let peer = self.peer_mut(node);
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
@@ -271,18 +271,19 @@ impl Mesh {
         }
     }
 
-    /// Asks the caller to end a connection if this node is connected to more peers than
-    /// `max_connections` allows. A peer with two connections counts only once.
+    /// Asks the caller to end a connection if this node is connected to more than `max_connections`
+    /// peers.
     ///
-    /// Call this function again when a peer goes from two connections to one. Only a peer's sole connection may be
-    /// ended to make room, so an earlier call may have found nothing to end.
+    /// The caller may only end a connection that is the only one to its peer, so it may find none.
+    /// Therefore, call this function again when a peer goes from two connections to one.
     pub(super) fn make_room(&mut self) {
         if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);
         }
     }
 
-    /// Returns true if the number of connected peers, minus `fewer`, reaches `max_connections`.
+    /// Returns true if this node would be at or above `max_connections` even after it lost `fewer` of
+    /// its connected peers.
     fn has_reached_limit(&self, fewer: usize) -> bool {
         let is_reached = |count: usize| count >= fewer && self.is_too_many(count - fewer);
         is_reached(self.up) && is_reached(self.linked().len())
@@ -294,8 +295,8 @@ impl Mesh {
         self.is_small() || self.clingy.contains(node) || self.near.contains(node)
     }
 
-    /// Returns the connections that this node may end to stay within `max_connections`, the oldest
-    /// first. There are none while that limit allows a connection to every member.
+    /// Returns the connections that this node may close to stay within `max_connections`, the oldest
+    /// first. The result is empty if the cluster is small enough for a connection to every member.
     pub fn spare(&self) -> impl Iterator<Item = ConnectionId> {
         let links = self.connections.iter();
         links.filter_map(|(connection, phase)| match phase {
@@ -330,9 +331,8 @@ impl Mesh {
 
     /// Notes whether a peer that has just finished its handshake runs an old version of nodosum.
     ///
-    /// A node with too many connections normally ends an unused one, and the peer does not dial
-    /// again until it needs to; see [`give_way`](Self::give_way). An old version does not know this
-    /// rule and would dial again. So this node keeps its connections to such peers.
+    /// A node with too many connections ends some of them; see [`give_way`](Self::give_way). It never
+    /// picks a peer with an old version, because that peer would redial even without need.
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
         self.clingy.remove(node);
         if is_old {
@@ -383,8 +383,8 @@ impl Mesh {
         }
         self.seeds_lost(now, &node, lasted, reason);
         let pace = match reason.kind() {
-            // A denied certificate may soon be replaced, so the backoff starts short. `Pace::after` would choose the
-            // longest pause.
+            // One of the two nodes has denied the other's certificate. That certificate may soon be replaced,
+            // so this node redials with the normal backoff. `Pace::after` would choose `Pace::Slow`.
             "denied" => Pace::Backoff,
             _ => Pace::after(reason),
         };

@@ -66,9 +66,10 @@ const LEFT_RETRY: Duration = Duration::from_secs(60 * 60);
 /// with every further failure, up to [`BACKOFF_MAX`].
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
 
-/// The backoff between dials stops growing at this value.
+/// The maximum backoff between two dials.
 ///
-/// This is also the minimum pause after a failure that a quick retry cannot fix, such as a bad certificate.
+/// This value has a second use. After a failure that a quick retry cannot fix, such as a bad
+/// certificate, this node waits at least this long.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// After this many failed dials, a peer counts as failing. One failed dial does not make a peer
@@ -87,7 +88,7 @@ const MAX_ASKED: usize = 256;
 /// A dial in progress.
 #[derive(Debug)]
 pub(super) struct Dial {
-    /// The node that must answer. `None` for the dial of a seed.
+    /// The node that this node expects at `addr`. `None` if this node dials a seed.
     pub(super) node: Option<NodeId>,
     pub(super) addr: SocketAddr,
     pub(super) class: DialClass,
@@ -127,8 +128,8 @@ impl Pace {
                 _ => Self::Backoff,
             },
             CloseReason::Tls { .. } | CloseReason::WrongIdentity(_) => Self::Slow,
-            // The peer has restarted. This node dials soon, because the new process may not know
-            // any other node.
+            // A stateless reset usually means that the peer has restarted. This node dials soon, because the
+            // new process may not know any other node.
             CloseReason::Reset => Self::Soon,
             _ => Self::Backoff,
         }
@@ -150,8 +151,9 @@ impl Peer {
         }
     }
 
-    /// Returns the maximum pause before the next dial of a peer that has died or left. The longer the peer has been
-    /// gone, the longer the pause.
+    /// Returns the maximum pause before the next dial of a peer that has died or left. This maximum is
+    /// the time for which the peer has been gone. It is at least `GONE_PAUSE`, and at most `DEAD_RETRY`
+    /// (`LEFT_RETRY` if the peer left).
     pub(super) fn gone_pause(&self, now: Instant) -> Duration {
         let absence = self.gone_at.map(|at| now.saturating_duration_since(at));
         let most = if self.has_left {
@@ -192,10 +194,10 @@ impl Mesh {
         }
     }
 
-    /// Keeps the cluster connected when `node` stops answering: dials the near members of `node`.
+    /// Dials the near members of `node`, because `node` has stopped answering.
     ///
-    /// Does so only if the cluster is large and this node has at most two near members. The connections then form a
-    /// single ring, in which `node` leaves a gap.
+    /// Does nothing unless the cluster is large and this node has at most two near members. In that
+    /// case, the permanent connections form a single ring, which would break at `node`.
     pub fn bridge(&mut self, now: Instant, node: &NodeId) {
         if !self.is_small() && self.near.members().count() <= 2 {
             for other in self.near_members_of(node) {
@@ -220,8 +222,8 @@ impl Mesh {
         if pace == Pace::Soon {
             peer.grace_until = None;
         }
-        // A peer that is gone may not know this node when it comes back. So this node does not wait
-        // for a dial from such a peer.
+        // Until `grace_until`, this node normally lets the peer dial first. But a peer that has died or
+        // left may not know this node when it comes back, so this node does not wait for it.
         let grace_until = peer.grace_until.filter(|_| peer.kind != PeerKind::Gone);
         let rng = &mut self.rng;
         let delay = match pace {
@@ -264,18 +266,19 @@ impl Mesh {
         }
     }
 
-    /// Returns the next planned dial of each class that has a free dial slot.
+    /// Returns the earliest planned dial of each `DialClass`, except `Seed`. Skips a class that may not
+    /// start another dial now.
     pub(super) fn next_dials(&self) -> impl Iterator<Item = &(Instant, NodeId)> {
         let [fresh, failing, gone, asked, _] = self.dialing;
-        // Allows at least two dials. If there were only one slot, the dial of a dead peer could
-        // block all other dials.
+        // A busy host gets fewer concurrent dials, but at least two. With only one, the dial of a dead peer
+        // could block all other dials.
         let max = self.strain.fewer(self.config.max_dials).max(2);
         let doubtful = failing + gone;
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Applications may cause at most `max_connections / 2` dials at a time. With more, the new connections could
-        // push each other out before the applications have used them. The limit is never lower than two.
+        // Limits the concurrent dials for applications to half of `max_connections`. Otherwise, the new
+        // connections could evict each other before the applications have used them.
         let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
         let free = [
             is_free,
@@ -294,8 +297,8 @@ impl Mesh {
         self.is_too_many(self.up) && self.spare().next().is_none()
     }
 
-    /// Returns true if `count` connections leave no room for another one. Connections to `clingy` peers do not count.
-    /// Those peers run an old version, which would just dial again if this node closed the connection.
+    /// Returns true if `count` connections reach the limit `max_connections`. Peers in `clingy` do not
+    /// count towards the limit. They run an old version, which redials whenever this node disconnects.
     pub(super) fn is_too_many(&self, count: usize) -> bool {
         let clingy = || {
             let clingy = self.clingy.iter();
@@ -326,8 +329,8 @@ impl Mesh {
         }
     }
 
-    /// Returns true if the peer is gone, and its address now belongs to this node or to a connected
-    /// peer.
+    /// Returns true if the peer has died or left, and its address now belongs to this node or to a
+    /// connected peer.
     fn is_addr_taken(&self, node: &NodeId) -> bool {
         let peer = &self.peers[node];
         let other = peer.taken_by.as_ref().and_then(|it| self.peers.get(it));
@@ -436,8 +439,8 @@ impl Mesh {
         self.drop_if_unneeded(node);
     }
 
-    /// Returns the time until which this node waits for a dial from the peer. Returns `None` if
-    /// this node has the lower id, because it then dials first.
+    /// Picks a random time until which this node waits for the peer to dial. Returns `None` if this
+    /// node has the lower id, because the node with the lower id dials first.
     pub(super) fn draw_grace(&mut self, now: Instant, node: &NodeId) -> Option<Instant> {
         let latest = DIAL_GRACE + DIAL_GRACE / 3;
         (self.me > *node).then(|| now + self.rng.between(DIAL_GRACE, latest))

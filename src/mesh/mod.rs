@@ -70,16 +70,17 @@ pub struct Config {
     /// How long this node continues to dial a dead member. The default is a week, which is longer
     /// than most outages. The time counts only while this node runs.
     pub remember_for: Duration,
-    /// The maximum number of open connections. If the cluster has more members than this number,
-    /// this node stays connected only to its near members. It connects to other members on demand,
-    /// when applications need them. At the limit, this node ends the on-demand connection that has
-    /// been unused for the longest time. If there is no such connection, this node refuses new
-    /// peers with `CloseCode::Overloaded`.
+    /// The maximum number of connected peers.
+    ///
+    /// If the cluster has more members than this, this node stays connected only to its near members,
+    /// and dials the others on demand. At the limit, a new connection replaces the least recently used
+    /// on-demand connection. If there is none, this node refuses the new peer with
+    /// `CloseCode::Overloaded`.
     pub max_connections: usize,
-    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node stores no
-    /// additional former members or hints (unverified addresses), and so does not dial them. It
-    /// always stores living members. The default has room for a full member table, and for as many
-    /// former members as a node remembers.
+    /// The maximum number of peers that [`Mesh`] stores. At this limit, this node adds no more former
+    /// members or hints (unverified addresses), and so does not dial them. Living members are always
+    /// added. The default has room for a full member table plus all former members that a node can
+    /// remember.
     pub max_peers: usize,
     /// The maximum number of hints. A hint is the address of a node that this node has heard about,
     /// but cannot verify yet. At this limit, this node ignores new hints. That does no harm,
@@ -219,8 +220,8 @@ pub enum Event {
 enum Phase {
     Dialing(Dial),
     Up(Link),
-    /// The connection to this peer only finishes its work. Another connection has replaced it, or
-    /// one of the two nodes has too many connections.
+    /// The connection gets no new work, and only finishes what it has. Either another connection has
+    /// replaced it, or one of the two nodes has too many connections.
     Draining(NodeId),
     /// This node has closed the connection, but the connection has not ended yet.
     Ending,
@@ -350,8 +351,8 @@ impl Mesh {
         side: Side,
         addr: SocketAddr,
     ) {
-        // Ignores the connection if the dial was stopped before the handshake finished. The
-        // connection is already being closed.
+        // A known connection that is no longer dialling was stopped during its handshake. It is already
+        // being closed, so this node ignores it.
         if self.connections.contains_key(&connection) && self.dial(connection).is_none() {
             return;
         }
@@ -456,9 +457,9 @@ impl Mesh {
         self.changed.pop_first()
     }
 
-    /// Returns when to call [`handle_timeout`](Self::handle_timeout). The result ignores planned
-    /// dials that are blocked by the limit on dials or on connections. These need no timer, because
-    /// they start when another dial or connection ends.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Ignores planned dials that wait
+    /// because there are too many dials or connections. They start when another dial or connection
+    /// ends, so they need no timer.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let dials = self.next_dials().map(|(at, _)| *at);
         dials.chain(self.next_seed()).min()
@@ -497,8 +498,8 @@ impl Mesh {
         linked.filter_map(|node| Some((node, self.connection_to(node)?)))
     }
 
-    /// Returns the peers that have a link. Searches the connections and not `peers`, which can have
-    /// thousands of entries.
+    /// Returns the peers that have a link. Iterates over `self.connections`, because `self.peers` can
+    /// have thousands of entries.
     fn linked(&self) -> BTreeSet<&NodeId> {
         let links = self.connections.keys().filter_map(|id| self.link(*id));
         links.map(|link| &link.node).collect()
@@ -521,8 +522,8 @@ impl Mesh {
         self.dial(connection)?.node.as_ref()
     }
 
-    /// Returns true if this is a dial of a dead or former member. Another node may already use the
-    /// address of such a member.
+    /// Returns true if `connection` is a dial in progress to a member that has died or left. Another
+    /// node may use that member's address by now.
     pub fn is_long_shot(&self, connection: ConnectionId) -> bool {
         self.dial(connection)
             .is_some_and(|dial| dial.class == DialClass::Gone)
@@ -548,9 +549,8 @@ impl Mesh {
         self.dialing.iter().sum()
     }
 
-    /// Returns the time that this node wants between two health pings on a connection. The time grows with the number
-    /// of living members, and when this node is short of processor time. It is never shorter than `least` or longer
-    /// than `most`.
+    /// Returns the interval that this node wants between health pings on a connection. It grows with
+    /// the number of living members, and on an overloaded host. It stays between `least` and `most`.
     pub fn ping_interval(&self, least: Duration, most: Duration) -> Duration {
         // A node with few connections needs a short interval, because only a few peers can notice its crash. So
         // `members` is capped at four times the number of connections.

@@ -23,15 +23,15 @@ type Places = [u32; RINGS];
 #[derive(Debug)]
 pub(super) struct Near {
     own: Places,
-    /// The two neighbours on each ring, one in each direction. Each entry has the neighbour's
-    /// distance and name.
+    /// Has one element for each hash ring: this node's next neighbour forwards, then backwards. Each
+    /// neighbour is stored as its distance from this node and its name.
     next: Vec<[Option<(u32, NodeId)>; 2]>,
 }
 
 impl Near {
-    /// Chooses the number of rings so that near members take up at most two thirds of
-    /// `max_connections`. The remaining connections are for applications. There is always at least
-    /// one ring.
+    /// Chooses the number of hash rings. Each ring adds up to two near members. Near members may use at
+    /// most two thirds of `max_connections`; the rest is for applications. There is always at least one
+    /// ring.
     pub(super) fn new(me: &NodeId, max_connections: usize) -> Self {
         let rings = (max_connections / 3).clamp(1, RINGS);
         Self {
@@ -53,8 +53,8 @@ impl Near {
         next.map(|(_, node)| node)
     }
 
-    /// Adds a living member. On a ring, it can take the place of a neighbour of this node. Returns the replaced
-    /// neighbours.
+    /// Adds a living member to the hash rings. Where it is closer to this node than the current
+    /// neighbour, it replaces that neighbour. Returns the replaced neighbours.
     pub(super) fn add(&mut self, node: &NodeId) -> Vec<NodeId> {
         let distances = self.distances(node);
         let mut displaced = Vec::new();
@@ -75,7 +75,7 @@ impl Near {
         left.count() > 0
     }
 
-    /// Returns the distances from this node to `node`: forwards and backwards on each ring.
+    /// Returns two distances from this node to `node` for each hash ring: forwards, then backwards.
     fn distances(&self, node: &NodeId) -> impl Iterator<Item = u32> + use<> {
         let (here, there) = (self.own, places(node));
         here.into_iter().zip(there).flat_map(|(here, there)| {
@@ -85,8 +85,8 @@ impl Near {
     }
 }
 
-/// Returns the place of a node on each ring. The result must be the same in all versions and on all
-/// machines, so that nodes agree on who is near.
+/// Returns the position of a node on each hash ring. All versions and all machines must compute the
+/// same result, so that nodes agree on which members are near each other.
 fn places(node: &NodeId) -> Places {
     // The hash FNV-1a of the name.
     let hash = node

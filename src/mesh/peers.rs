@@ -25,8 +25,8 @@ use crate::{
 /// hint.
 pub(super) const HINT_DIALS: u64 = 3;
 
-/// The maximum number of boot ids in [`Contact::superseded`]. When the list is full, this node drops
-/// the oldest entry.
+/// The maximum length of [`Contact::superseded`], which lists the boot ids of a peer's earlier
+/// processes. When the list is full, this node drops the oldest entry.
 const MAX_SUPERSEDED: usize = 8;
 
 /// Why this node knows a peer:
@@ -71,25 +71,25 @@ pub(super) struct Peer {
     /// When this node will dial the peer. `Mesh::due` holds a copy of this time. Only `Mesh::set_due` changes the
     /// field, so that the two always agree.
     pub(super) due: Option<Instant>,
-    /// Until this time, this node does not dial the peer, because the peer has the lower id and
-    /// dials first.
+    /// This node does not dial the peer before this time. The peer has the lower id, so it gets the
+    /// chance to dial first.
     pub(super) grace_until: Option<Instant>,
     /// True if the peer had too many connections and therefore closed its connection to this node. This node then dials
     /// the peer only when an application needs it.
     pub(super) has_given_way: bool,
-    /// `None` until a field of the `Contact` is first written. This saves memory, because most members of a large
-    /// cluster are never dialled.
+    /// `None` until the first write to a field of the `Contact`. This saves memory, because this node
+    /// never dials most members of a large cluster.
     contact: Option<Box<Contact>>,
 }
 
-/// What this node knows of a peer from dials and connections. [`Peer`] dereferences to this type,
-/// so `peer.links` reaches a field here.
+/// The part of a peer's state that comes from dials and connections. [`Peer`] implements `Deref`
+/// to this type, so `peer.links` means `Contact::links`.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
     pub(super) boot: Option<BootId>,
-    /// Connections with an id up to this one may have begun before the peer's last restart. This node refuses them if
-    /// their handshake shows a boot id other than `boot`.
+    /// Connections up to this id began before this node learned the peer's current `boot` id, so they
+    /// may lead to the peer's old process. This node refuses them if they show another boot id.
     pub(super) met: Option<ConnectionId>,
     /// The boot ids of the peer's earlier processes, the oldest first. A new process has replaced
     /// each of them. If one of them connects again while the new process is connected, two running
@@ -100,21 +100,22 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// When the peer last sent USE on a connection that it had dialled, and the highest connection id at that time.
-    /// `Mesh::handle_used` needs both to recognise an older USE that arrives late.
+    /// The time of the last USE frame on a connection that the peer dialled, and the highest connection
+    /// id at that time. `Mesh::handle_used` needs both to recognise an older USE that arrives late.
     pub(super) used: Option<(Instant, ConnectionId)>,
     pub(super) dialing: Option<ConnectionId>,
-    /// If the peer is considered dead but answers pings, this node syncs with it. The field holds the earliest time for
-    /// the next such sync.
+    /// If this node considers the peer dead but the peer answers pings, this node starts a sync with
+    /// it. To limit the rate, the next such sync must wait until this time.
     pub(super) ask_at: Option<Instant>,
-    /// The other peer that now has this peer's address. This node looks it up when the wrong node answers a dial.
+    /// The peer that has taken over this peer's address. It is set when a dial of this peer reaches a
+    /// node with another name.
     pub(super) taken_by: Option<NodeId>,
     /// How many times this node has dialled the peer since their last stable connection ended. A
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
     pub(super) dials: u64,
     pub(super) last_error: Option<String>,
-    /// Until this time, an application needs a connection to the peer. A new connection resets the
-    /// field to `None`.
+    /// An application needs a connection to this peer until this time. Becomes `None` when a connection
+    /// comes up.
     pub(super) asked_until: Option<Instant>,
 }
 
@@ -139,8 +140,8 @@ impl Peer {
         self.current.or_else(|| self.links.last().copied())
     }
 
-    /// Marks the `earlier` process of the peer as replaced by its present process. Returns the
-    /// connections to the earlier process.
+    /// Notes that the peer has restarted. `earlier` is the boot id of its old process. Removes and
+    /// returns the connections to that process.
     pub(super) fn supersede(&mut self, earlier: BootId) -> Vec<ConnectionId> {
         let present = self.boot;
         self.superseded.retain(|boot| Some(*boot) != present);
@@ -163,8 +164,8 @@ impl Mesh {
         if *node == self.me {
             return;
         }
-        // Ignores the limit `max_peers`. Otherwise, entries of dead peers could leave no room for a living member.
-        // The number of members has its own limit.
+        // Adds the entry even if there are already `max_peers`. Otherwise, entries of dead peers could
+        // leave no room for a living member. The number of members has its own limit.
         self.peers.entry(node.clone()).or_default();
         let grace = self.draw_grace(now, node);
         let mut links = self.links(node).iter();
@@ -207,12 +208,11 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Handles a member that died or left. This node dials the member soon, and then again after
-    /// growing pauses.
+    /// Handles a member that died or left. This node dials the member soon, and then at growing
+    /// intervals.
     ///
-    /// That includes a member that left, because it may come back. For example, if all nodes stop
-    /// together, each of them hears that the others left. They must still find each other when they
-    /// start again.
+    /// It also dials members that left, because they may come back. For example, if all nodes stop
+    /// together, each hears that the others left. They must still find each other after a restart.
     pub fn member_gone(&mut self, now: Instant, node: &NodeId, has_left: bool) {
         let kind = self.kind_of(node);
         if !kind.is_member() {
@@ -230,9 +230,8 @@ impl Mesh {
         self.schedule(now, node, Pace::Backoff);
     }
 
-    /// Handles a member that has become alive, or is no longer alive. This can change which members
-    /// are near. This node must stay connected to its near members, so this function plans the
-    /// dials of the affected members again.
+    /// Updates the near members after `node` has come alive (`is_alive`), or has died or left. Then
+    /// reschedules the affected dials, because this node must stay connected to its near members.
     fn on_population(&mut self, now: Instant, node: &NodeId, is_alive: bool) {
         let was_small = self.is_small();
         let mut affected = Vec::new();
@@ -255,14 +254,14 @@ impl Mesh {
         for node in affected {
             self.schedule(now, &node, Pace::Backoff);
         }
-        // A member that was near may now be far. If this node has too many connections, it can now close the connection
-        // to that member.
+        // A near member (always connected) may have become far (connected on demand). If there are too
+        // many connections, this node may now close the one to that member.
         self.make_room();
     }
 
-    /// Returns true if `max_connections` allows a connection to every living member, and one more. The two sides of a
-    /// network partition need the extra connection to find each other again. Without it, each node could use up its
-    /// limit on its own side, and would refuse the other side.
+    /// Returns true if `max_connections` allows a connection to every living member, and one more.
+    /// Without the spare connection, a network partition might never heal: each node could use all its
+    /// connections within its own partition, and refuse the nodes from the other one.
     pub(super) fn is_small(&self) -> bool {
         self.living < self.config.max_connections
     }
@@ -316,8 +315,8 @@ impl Mesh {
         }
         let peer = self.peer_mut(node);
         peer.kind = PeerKind::Gone;
-        // Uses `addr` only if no other address is known. A known address is newer than the
-        // remembered address.
+        // `addr` comes from the roster of past members. If the peer already has an address, that one is
+        // newer and stays.
         peer.addr.get_or_insert(addr);
         peer.gone_at = now.checked_sub(gone_for);
         self.schedule(now, node, Pace::Backoff);

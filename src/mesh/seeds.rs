@@ -31,15 +31,16 @@ use crate::{
     wire::close::CloseReason,
 };
 
-/// The mean time between two attempts to reach one seed, counted over all nodes of the cluster
-/// together. So the more nodes there are, the longer each node pauses between its own attempts.
+/// The mean time between two attempts to reach a seed, counting the attempts of all nodes. Each
+/// node multiplies this time by the number of nodes to get its own mean pause.
 pub const SEED_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The time limit for the look-up of a seed's host name. After this time, the attempt to reach the
 /// seed has failed.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum pause before a node without peers tries a seed again, if the seed's host name had no address.
+/// If a seed's host name resolves to no address, a node without peers tries the seed again after at
+/// most this time.
 const UNKNOWN_RETRY: Duration = Duration::from_secs(2);
 
 /// The maximum number of addresses that this node considers in one attempt to reach a seed. Some
@@ -53,8 +54,9 @@ const MAX_ROUNDS: usize = 64;
 /// can try every seed several times.
 const ALONE_AFTER: Duration = Duration::from_secs(15);
 
-/// A connection that ends within this time counts as refused, and does not restart the wait for [`Event::Alone`].
-/// Otherwise, a node whose peers close each new connection immediately would never report that event.
+/// When a node's last connection ends, the wait for [`Event::Alone`] starts again, but only if the
+/// connection lasted at least this long. Otherwise, a node whose peers close each new connection at
+/// once would never report the event.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a node that stays without peers waits before it reports [`Event::Alone`] again.
@@ -79,7 +81,8 @@ struct Seed {
     state: SeedState,
     /// When `state` began.
     since: Option<Instant>,
-    /// A random number, which decides the length of the pause before the next attempt.
+    /// The random number that determines the pause before the next attempt. It is stored so that
+    /// `seed_due` does not draw a new one on each call.
     chance: u64,
     /// The addresses that this node has not dialled yet in the current attempt.
     untried: VecDeque<SocketAddr>,
@@ -91,8 +94,8 @@ struct Seed {
     error: Option<String>,
     node: Option<NodeId>,
     /// The number of failed attempts since the last stable connection to `node`. A connection that
-    /// ends before it is stable also counts as a failure. Otherwise, if the seed's node closed
-    /// every connection, this node would dial it many times a second.
+    /// lasts less than `STABLE_AFTER` also counts as a failure. Otherwise, this node would redial many
+    /// times a second if the seed closed every connection.
     failures: u32,
     last_error: Option<String>,
 }
@@ -126,7 +129,8 @@ pub(super) struct Seeds {
     table: BTreeMap<String, Seed>,
     rounds: Vec<Round>,
     last_round: u64,
-    /// When this node may report [`Event::Alone`], if it has no peers then.
+    /// The earliest time at which this node may report [`Event::Alone`], which says that it has no
+    /// peers and that its seeds have failed.
     alone_at: Instant,
 }
 
@@ -140,8 +144,8 @@ impl Seeds {
         }
     }
 
-    /// Returns a seed that has an attempt in progress. Such a seed is always in the table, because
-    /// removing a seed ends its attempt.
+    /// Returns the seed `name`. The caller must have an attempt in progress for it. Such a seed is
+    /// always in the table, because removing a seed ends its attempt.
     fn seed_mut(&mut self, name: &str) -> &mut Seed {
         let seed = self.table.get_mut(name);
         seed.expect("a try belongs to a seed")
@@ -164,8 +168,8 @@ impl Seeds {
 }
 
 impl Mesh {
-    /// Adds seeds and tries all of them immediately. Returns a number for this call. When the call
-    /// has succeeded or failed, an [`Event::JoinRoundOver`] contains the same number.
+    /// Adds `seeds` and tries them immediately. Returns the id of this attempt to join. An
+    /// [`Event::JoinRoundOver`] with the same id later reports the result.
     pub fn join(&mut self, now: Instant, seeds: Vec<String>) -> u64 {
         self.seeds.last_round += 1;
         let id = self.seeds.last_round;
@@ -209,9 +213,9 @@ impl Mesh {
         self.end_rounds(0, |round| round.waiting.is_empty());
     }
 
-    /// Handles the result of the look-up of a seed's host name. Addresses that arrive after the
-    /// time limit start a new attempt. Otherwise, this node could never reach a seed whose look-up
-    /// is always slow.
+    /// Handles the result of the look-up of a seed's host name. If the look-up has already timed out,
+    /// this node still dials the addresses. Otherwise, it could never reach a seed whose look-up is
+    /// always slow.
     pub fn handle_resolved(
         &mut self,
         now: Instant,
@@ -259,8 +263,8 @@ impl Mesh {
         self.try_next_address(now, name);
     }
 
-    /// Returns the seeds that do not point to this node itself, ordered by name. If there are none, returns all seeds
-    /// instead, so that the user can see why this node is alone.
+    /// Returns the seeds ordered by name, without those that point to this node itself. If all seeds
+    /// point to this node, returns them all, so that the user can see why this node is alone.
     pub fn others(&self) -> impl Iterator<Item = SeedInfo> {
         let has_other = self.seeds().any(|seed| !seed.is_this_node());
         self.seeds()
@@ -304,8 +308,8 @@ impl Mesh {
         let mut rng = Rng::new(seed.chance);
         let pause = match seed.state {
             _ if self.stopped => return None,
-            // The transport limits the time of each dial. When a dial has failed, `on_dial_failed`
-            // continues the attempt.
+            // A running dial needs no deadline here, because the transport times it out. `on_dial_failed`
+            // then continues the attempt to reach the seed.
             SeedState::Dialing(_) => return None,
             SeedState::Resolving => RESOLVE_TIMEOUT,
             SeedState::Waiting if self.up == 0 && !self.has_prospects() => {
@@ -323,10 +327,9 @@ impl Mesh {
         Some(seed.since? + pause)
     }
 
-    /// Returns true if this node may soon have a connection without dialling its seeds again. In a
-    /// large cluster, a seed ends its connection to a joining node as soon as it has sent the
-    /// member list. The joining node then has no peer for a moment, but is about to dial members
-    /// from that list.
+    /// Returns true if this node expects a connection soon, and so need not hurry to dial its seeds
+    /// again. In a large cluster, a seed drains its connection to a joining node after sending the
+    /// member list. That node then has no peer for a moment, until it has dialled some of the members.
     fn has_prospects(&self) -> bool {
         let is_draining = |phase: &Phase| matches!(phase, Phase::Draining(_));
         let fresh = DialClass::Fresh as usize;
@@ -348,8 +351,8 @@ impl Mesh {
         }
     }
 
-    /// Handles the end of the last connection to `node`. `lasted` tells how long the connection was
-    /// up, and `reason` why it ended.
+    /// Updates the failure counts of the seeds that lead to `node`, after the last connection to `node`
+    /// has ended. `lasted` is how long the connection was up, and `reason` is why it ended.
     pub(super) fn seeds_lost(
         &mut self,
         now: Instant,
@@ -456,8 +459,8 @@ impl Mesh {
         (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
-            // The attempt has succeeded, because one of the seed's addresses has answered. Reports the success to any
-            // `join` call that began too late to see that answer.
+            // One of the seed's addresses has answered, so the attempt has succeeded. `join` calls that
+            // began after that answer are still waiting for this seed. They succeed now.
             return self.end_rounds(1, |round| round.waiting.contains(name));
         }
         seed.failures = seed.failures.saturating_add(1);
@@ -498,16 +501,17 @@ impl Mesh {
         }));
     }
 
-    /// Returns the peer that has this address, if that peer is connected or can be connected on
-    /// demand; see [`is_reached`](Self::is_reached).
+    /// Returns the peer that has this address, if it is connected, or if it is alive and this node
+    /// dials it only on demand; see [`is_reached`](Self::is_reached).
     pub(super) fn peer_at(&self, addr: SocketAddr) -> Option<NodeId> {
         let mut peers = self.peers.iter();
         let there = peers.find(|(node, it)| it.addr == Some(addr) && self.is_reached(node, it));
         there.map(|(node, _)| node.clone())
     }
 
-    /// Returns true if the peer is connected, or is a living member to which this node connects only on demand. The
-    /// second case counts only if this node has a link, because a node without links may be cut off from the network.
+    /// Returns true if the peer is connected, or if it is alive and this node dials it only on demand.
+    /// An on-demand peer counts only while this node has a connection to some peer. A node with no
+    /// connections may be cut off from the network.
     fn is_reached(&self, node: &NodeId, peer: &Peer) -> bool {
         let is_free = || peer.kind == PeerKind::Alive && self.up > 0 && !self.keeps(node, peer);
         !peer.links.is_empty() || is_free()

@@ -1,4 +1,5 @@
-//! Tests the mesh of the node `m`. The id `a` is lower than `m`, and the id `z` is higher than `m`.
+//! Tests the mesh of a node named `m`. Most peers are `a` (a lower id) or `z` (a higher id). The
+//! order matters, because the node with the lower id chooses the connection.
 
 use super::{
     choice::{MAX_DRAINING, MAX_LINKS},
@@ -11,7 +12,8 @@ use crate::observe::rows::SeedInfo;
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Why a connection gives way: this node or the peer has too many.
+/// The close reasons when this node (`FULL_HERE`) or the peer (`FULL_THERE`) has too many
+/// connections.
 const FULL_HERE: CloseReason = CloseReason::Local(CloseCode::Duplicate);
 const FULL_THERE: CloseReason = CloseReason::Peer(CloseCode::Duplicate);
 
@@ -140,7 +142,7 @@ impl Story {
         dials[0].0
     }
 
-    /// Makes `name` a member and connects `m` to it. The node with the lower id dials.
+    /// Makes `name` a member and connects it to the node under test, `m`. The lower id dials.
     fn connect(&mut self, name: &str) -> ConnectionId {
         self.member(name, 1);
         let connection = if name > "m" {
@@ -536,8 +538,8 @@ fn a_use_that_was_overtaken_by_one_on_the_lower_ids_dial_means_nothing_if_it_com
     let connection = dialled;
     assert_eq!(story.actions(), [Action::Drain { connection }]);
     assert_eq!(story.mesh.current(&id("a")), Some(accepted));
-    // Plays the same story again with one change: the accepted connection ends early. The peer then
-    // sends USE on the dialled connection, so `m` uses that connection.
+    // Repeats the scenario, but now the accepted connection ends before `a` sends USE on the dialled
+    // one. So this node switches to the dialled connection.
     let mut story = Story::new();
     story.member("a", 1);
     let dialled = story.dial_within(5 * SECOND);
@@ -613,7 +615,7 @@ fn a_past_life_is_refused_also_while_nothing_is_connected() {
     story.connect("z");
     let fresh = story.accept("z", 2);
     story.events();
-    // The new process ends, for example because somebody had started it by mistake.
+    // The new process of `z` (boot id 2) ends. Perhaps somebody had started it by mistake.
     story.down(fresh, CloseReason::Idle);
     let back = story.accept("z", 1);
     assert_eq!(story.mesh.current(&id("z")), Some(back));
@@ -632,7 +634,8 @@ fn a_handshake_that_began_before_the_present_life_was_met_does_not_end_it() {
             Side::Accepted => story.mesh.allocate(),
             Side::Dialed => story.dial_within(SECOND),
         };
-        // The late handshake comes from process 1. It finishes after process 2 has connected.
+        // The connection `late` belongs to the old process of `z` (boot id 1). Its handshake finishes
+        // after the new process (boot id 2) has connected.
         let fresh = story.accept("z", 2);
         story.actions();
         story.events();
@@ -642,7 +645,8 @@ fn a_handshake_that_began_before_the_present_life_was_met_does_not_end_it() {
         assert_eq!(story.actions(), [Action::Close { connection, code }]);
         assert_eq!(story.events(), [], "{side:?}");
         assert_eq!(story.mesh.current(&id("z")), Some(fresh));
-        // Process 1 connects again. This new connection proves that process 1 is running.
+        // The old process (boot id 1) connects again. This handshake began after process 2 connected, so it
+        // proves that process 1 is running now.
         let again = story.accept("z", 1);
         assert_eq!(story.mesh.current(&id("z")), Some(again), "{side:?}");
     }
@@ -657,8 +661,8 @@ fn a_handshake_that_began_during_the_dial_which_met_the_present_life_does_not_en
     story.up(dial, "z", 2, Side::Dialed);
     story.up(late[0], "z", 1, Side::Accepted);
     assert_eq!(story.mesh.current(&id("z")), Some(dial));
-    // The second late handshake also comes from process 1. `m` refuses it, although the connection
-    // to process 2 has ended.
+    // `late[1]` also comes from the old process of `z` (boot id 1). This node refuses it, even after
+    // the connection to the new process (boot id 2) has ended.
     story.down(dial, CloseReason::Idle);
     story.up(late[1], "z", 1, Side::Accepted);
     assert_eq!(story.mesh.current(&id("z")), None);
@@ -816,7 +820,7 @@ fn a_peer_is_dialled_soon_after_its_certificate_was_denied_and_slowly_once_the_n
         let mut story = Story::new();
         let connection = story.connect("z");
         story.down(connection, denied.clone());
-        // The peer may have renewed the denied certificate. So `m` soon dials the peer once more.
+        // The denied certificate may have been renewed in the meantime, so the first redial comes soon.
         let connection = story.dial_within(SECOND);
         story.down(connection, denied);
         assert!(story.next_dial("z").unwrap() >= 10 * SECOND);
@@ -834,7 +838,7 @@ fn nobody_who_is_gone_is_dialled_at_the_address_of_this_node() {
     assert_eq!(story.mesh.peer(&id("z")), None, "it would be of no use");
     story.pass(300 * SECOND);
     assert_eq!(story.dials(), []);
-    // `y` now has an address of its own, so `m` dials it.
+    // `y` moves to an address that is not this node's address, so this node dials it.
     story.member("y", 1);
     story.dial_within(SECOND);
 }
@@ -907,7 +911,7 @@ fn another_life_in_a_record_is_verified_by_one_dial() {
     story.pass(60 * SECOND);
     story.member("z", 2);
     let connection = story.dial_within(100 * MS);
-    // The handshake shows that process 1 is running. So the gossip about process 2 was wrong.
+    // The handshake shows that `z` still has boot id 1. So the gossip about boot id 2 was wrong.
     story.up(connection, "z", 1, Side::Dialed);
     story.pass(60 * SECOND);
     assert_eq!(story.dials(), []);
@@ -938,7 +942,8 @@ fn a_new_life_starts_with_a_clean_backoff() {
 #[test]
 fn who_is_gone_is_dialled_soon_then_in_pauses_that_grow_with_the_absence_and_most_if_it_left() {
     for (has_left, most) in [(false, 30 * SECOND), (true, 3_600 * SECOND)] {
-        // The higher id does not wait either, because `a` may not know this node any more.
+        // This node is `m`. It usually lets a peer with a lower id, such as `a`, dial first. But it must
+        // not wait for a peer that is gone, because that peer may have forgotten `m`.
         for name in ["a", "z"] {
             let mut story = Story::new();
             story.member(name, 1);
@@ -1035,7 +1040,7 @@ fn somebody_gone_is_not_dialled_where_another_peer_is_until_that_one_is_away() {
     story.down(dial, refused());
     story.pass(600 * SECOND);
     assert_eq!(story.dials(), []);
-    // `z` moves from the address of `a` to its own address. So `m` dials `a` at this address again.
+    // `z` moves away from the address of `a`. So the mesh dials `a` at that address again.
     story.member("z", 1);
     let moved = story.dials();
     story.pass(38 * SECOND);
@@ -1329,8 +1334,8 @@ fn a_seed_that_is_dropped_ends_its_join_and_nothing_that_still_comes_revives_it(
     let failed = failed.each_ref().map(String::as_str);
     assert_eq!(story.events(), [over(1, 0, &failed)]);
     assert_eq!(story.mesh.seeds().count(), 0);
-    // `m` no longer has these seeds. So it ignores the addresses of `a:1`, which arrive only now.
-    // It also ignores that its dial for `b:1` fails.
+    // The mesh has forgotten these seeds. So it ignores the late look-up result for `a:1`, and the
+    // failure of the dial for `b:1`.
     story.resolved("a:1", &[addr(3)]);
     story.down(dial, CloseReason::Refused);
     assert_eq!(story.dials(), []);
@@ -1456,7 +1461,7 @@ fn a_seed_that_is_this_node_fails_but_is_no_failure_of_the_join() {
         reason: "is this node itself".into(),
     };
     assert_eq!(story.events(), [failed, over(1, 0, &[])]);
-    // The name or the address may lead to another node next time.
+    // This node tries the seed again, because its name or address may later lead to another node.
     story.pass(200 * MS);
     assert_eq!(story.actions(), [resolve("me:1")]);
     story.resolved("me:1", &[addr(1)]);
@@ -1585,7 +1590,7 @@ fn a_node_whose_only_seed_is_itself_says_that_it_is_alone() {
     }
     let failed = vec!["here:1: is this node itself".to_owned()];
     assert_eq!(told, [Event::Alone { failed }]);
-    // As soon as there is another seed, the seed that leads here no longer counts.
+    // `here:1` points to this node itself. `others` omits such a seed once there is a second seed.
     story.join(&["s:1"]);
     let others: Vec<_> = story.mesh.others().map(|seed| seed.seed).collect();
     assert_eq!(others, ["s:1"]);
@@ -1732,7 +1737,8 @@ fn a_seed_that_accepts_and_closes_at_once_is_dialled_with_a_growing_backoff() {
     story.up(connection, "z", 1, Side::Dialed);
     story.pass(40 * SECOND);
     assert_eq!(story.mesh.seeds().next().unwrap().failures, 0);
-    // Ends the attempt that may be in progress.
+    // A look-up of the seed may still be running. The test makes it fail, so that a new look-up can
+    // start below.
     let nothing = Err("no answer".to_owned());
     story.mesh.handle_resolved(story.now, "s:1", nothing);
     story.actions();
@@ -1890,7 +1896,7 @@ fn who_left_counts_as_connected_only_when_it_is_a_member_again() {
     assert_eq!(story.events(), [Event::Connected { node, connection }]);
 }
 
-/// Returns a mesh that can have 6 connections, and the 25 members of its cluster that are alive.
+/// Returns a mesh that allows only 6 connections, and the names of 25 other members, all alive.
 fn crowded() -> (Story, Vec<String>) {
     let mut story = Story::with(Config {
         max_connections: 6,
@@ -1903,7 +1909,7 @@ fn crowded() -> (Story, Vec<String>) {
 }
 
 impl Story {
-    /// Dials the peers that are due, and returns those that answered.
+    /// Lets 60 s pass, and makes every dial succeed. Returns the names of the dialled peers.
     fn connect_all(&mut self) -> Vec<String> {
         self.pass(60 * SECOND);
         let dials = self.dials().into_iter();
@@ -1951,7 +1957,7 @@ fn in_a_large_cluster_a_node_dials_near_members_and_those_that_are_asked_for() {
     story.pass(60 * SECOND);
     assert_eq!(story.dials(), [], "nobody waits any more");
 
-    // A neighbour is gone, so another member takes its place.
+    // When a near member dies, a far member becomes near, and this node connects to it.
     story.gone(&near[0], false);
     story.down(story.mesh.links(&id(&near[0]))[0], CloseReason::Idle);
     let new = story.connect_all();
@@ -2011,7 +2017,8 @@ fn connections_that_nobody_needs_make_room() {
     assert_eq!(story.events(), [Event::Disconnected { node, reason }]);
     assert!(!story.is_up(first[0]) && story.is_up(last));
 
-    // A peer with less room ends a connection that this node would keep.
+    // A near peer has too many connections and ends its connection to this node. This node does not
+    // redial at once, unless it is asked to connect.
     let kept = story.mesh.links(&id(&near[0]))[0];
     story.mesh.give_way(story.now, kept, FULL_THERE);
     assert_eq!(story.connect_all(), [""; 0]);
@@ -2023,7 +2030,8 @@ fn connections_that_nobody_needs_make_room() {
 fn a_full_node_accepts_a_peer_although_the_others_can_make_room_only_later() {
     let (mut story, names) = crowded();
     let near = story.connect_all();
-    // Peers with a lower id decide which of two connections stays.
+    // Picks far peers with a lower id than this node (`m`). If such a peer has two connections to this
+    // node, the peer decides which one stays.
     let far = names.iter().filter(|name| !near.contains(name));
     let far: Vec<_> = far.filter(|name| name.as_str() < "m").collect();
     let room = 6 - near.len();

@@ -60,8 +60,8 @@ const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 /// The shortest lease time. A busy host could not renew a shorter lease before it expires.
 const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 
-/// The longest lease time. If the holder of a lease crashes, the other nodes must wait for the lease time before they
-/// can take over. A lease that makes them wait longer than this limit would be of no use.
+/// The longest lease time. If the holder of a lease crashes, the other nodes must wait for the
+/// lease time before they can take over. A longer wait would make the lease useless.
 const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
@@ -93,7 +93,7 @@ pub struct Builder {
     profile: Profile,
     state_dir: Option<PathBuf>,
     mesh: mesh::Config,
-    /// The expected names of the node and of the cluster.
+    /// The node name and the cluster name that the certificate must contain. `None` accepts any name.
     expected: [Option<String>; 2],
     denied: BTreeSet<Fingerprint>,
     voters: Vec<String>,
@@ -455,7 +455,7 @@ impl Builder {
             timer: Arc::clone(&timer.timer),
             config: Arc::new(self.transport),
         });
-        // Sets the waker of the reactor. That cannot fail, because a node starts only once.
+        // Lets applications wake the reactor. `set` cannot fail, because a node starts only once.
         let _ = home.snapshot.reactor.set(Arc::downgrade(&context.reactor));
         log::debug!(target: "node", "start: TLS ready");
         let reset_key = self.identity.derive_key("stateless reset");
@@ -620,8 +620,8 @@ impl Node {
     }
 }
 
-/// Checks that a node can use a certificate. `expected` contains the expected names of the node and of the cluster. A
-/// denied certificate is an error too, because other nodes would refuse this node.
+/// Checks that a node can use `identity`. The certificate must be valid now, and must have the
+/// names in `expected` (`[node, cluster]`). It must not be denied, because peers would refuse it.
 pub(super) fn check_identity(
     identity: &Identity,
     expected: [Option<&str>; 2],
@@ -687,8 +687,8 @@ pub(super) fn count_seeds<'a>(seeds: impl Iterator<Item = &'a String>) -> Result
     is_taken.ok_or(CommandError::TooManySeeds(mesh::MAX_SEEDS))
 }
 
-/// Returns the address that this node advertises for a socket: `given`, or the local address `bound`. If the port of
-/// `given` is 0, the result has the port of `bound`.
+/// Returns the address that this node advertises for a socket. This is `given` if it is set, and
+/// otherwise the socket's local address `bound`. Port 0 in `given` stands for the port of `bound`.
 pub(super) fn advertised(given: Option<SocketAddr>, bound: SocketAddr) -> SocketAddr {
     let addr = canonical(given.unwrap_or(bound));
     if addr.port() == 0 {

@@ -283,7 +283,7 @@ impl Node {
     ) -> Result<(), EventError> {
         let name = name.to_owned();
         let emitted = self.ask(move |reactor, now| reactor.emit_event(now, &name, payload, query));
-        // The outer error means that the reactor has not answered.
+        // `emitted` is a nested `Result`. Its outer error means that the reactor has not answered.
         emitted.map_err(|error| match error {
             CommandError::Timeout(timeout) => EventError::Timeout(timeout),
             _ => EventError::Stopped,

@@ -1,5 +1,6 @@
-//! Waits for members that match a condition, and finds the members that are responsible for an application's key, such
-//! as the name of a file. Also tells whether this node is part of a majority.
+//! Functions of `Node` that choose among the members. They wait for members that match a
+//! condition, find the owners of an application's key (such as a file name), and tell whether this
+//! node is part of a majority.
 
 use std::{cmp::Reverse, time::Duration};
 

@@ -192,12 +192,11 @@ impl Node {
         self.handle.shared.status()
     }
 
-    /// Returns the counters of this node, which never decrease. The result also contains some current values, such as
-    /// the number of bytes that are waiting to be sent.
+    /// Returns the counters of this node, which never decrease. The result also contains some current
+    /// values, such as the number of bytes that are waiting to be sent.
     ///
-    /// Only a node with an HTTP server measures how long requests of its applications take, and how many are open. The
-    /// reason is that each measurement takes a little time. On other nodes, the result contains no durations of
-    /// requests, and the number of open requests is 0.
+    /// Only a node with an HTTP server measures requests, because measuring takes a little time. On
+    /// other nodes, the result contains no request durations, and the number of open requests is 0.
     pub fn figures(&self) -> Figures {
         self.handle.shared.figures()
     }

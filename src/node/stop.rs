@@ -76,8 +76,8 @@ impl Node {
 impl Handle {
     fn say_goodbye(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
-        // If a peer does not confirm, the reactor replies only when the deadline is reached. So this function waits a
-        // moment longer.
+        // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
+        // must wait a little longer than `timeout`.
         let patience = timeout.saturating_add(DROP_TIMEOUT / 2);
         let leave = move |reactor: &mut Reactor, now, reply| reactor.leave(now, deadline, reply);
         let report = self.shared.await_reply(patience, leave)?;
@@ -90,8 +90,8 @@ impl Handle {
     fn shutdown(&self, timeout: Duration, silently: bool) -> ShutdownReport {
         let now = Instant::now();
         let deadline = deadline_after(now, timeout);
-        // A shutdown that is already running waits for the handlers of this node. So a handler must not wait for that
-        // shutdown.
+        // Another thread may already be shutting the node down. It then holds the lock `ended` and
+        // waits for all handlers to return. So a handler must not wait for that lock.
         let is_handler = self.shared.home.workers.is_here();
         let until = if is_handler { now } else { deadline };
         let Some(mut ended) = self.ended.try_lock_until(until) else {
@@ -133,8 +133,8 @@ impl Handle {
         };
         connections(soon);
         if self.shared.home.await_idle(last) {
-            // This node may have been handling a request to itself, and that handler may have sent something to a peer
-            // since the first wait. So this function waits for the connections once more.
+            // While this node was answering its own requests, their handlers may have sent data to
+            // peers. So this node waits for the connections once more.
             connections(Instant::now() + spare);
         }
     }
@@ -147,7 +147,8 @@ impl Handle {
         let patience = deadline.saturating_duration_since(Instant::now());
         let stop = move |reactor: &mut Reactor, now, reply| reactor.shut_down(now, silently, reply);
         let stopped = self.shared.await_reply(patience, stop);
-        // The reactor's answer names the connection threads that are stuck. Without an answer, they are unknown.
+        // The reactor replies with the names of the connection threads that are stuck. Without a
+        // reply, `stuck` starts empty.
         let mut stuck = stopped.unwrap_or_default();
         let reactor = self.reactor.lock().take();
         stuck.extend(reactor.and_then(|reactor| threads::join_by(reactor, deadline)));

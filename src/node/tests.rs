@@ -105,8 +105,8 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The node `n2` is alive during the whole test. The test only tells the connection on `n1` that `n2` is dead, and
-/// later blocks the connection on `n2`.
+/// `n2` never really dies. The test only tells the connection of `n1` that `n2` is dead. Later it
+/// freezes `n2`'s end of the connection, so that `n2` stops answering.
 #[test]
 fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_time_out() {
     let authority = authority();
@@ -126,8 +126,8 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     for node in &nodes {
         node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
     }
-    // When `n2` comes up, `n1` tells its connection that `n2` is not dead. This must happen before the test tells the
-    // connection the opposite. So the test waits for the event `MemberUp`.
+    // Waits for `MemberUp` first. On that event, `n1` sends `Doubt(false)` to its connection to `n2`,
+    // which would undo the command `Doubt(true)` below.
     let is_up =
         |kind: &EventKind| matches!(kind, EventKind::MemberUp { node } if *node == *nodes[1].id());
     until(&events, is_up);
@@ -170,8 +170,8 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
         });
         let valid_until = node.shared().certificate.lock().1;
         let of_tls = renewed.iter().find(|it| it.not_after() == valid_until);
-        // The reactor answers this call after it has handled both renewals. So the list of members then contains the
-        // newest record.
+        // `keys` serves only as a barrier: the reactor answers it after it has handled both renewals. So
+        // `members` then returns the newest record.
         node.keys().unwrap();
         let members = node.members();
         let of_record = members[0].certificate;
@@ -298,8 +298,9 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
     }
 }
 
-/// Cuts the connection of two nodes under load. The time-outs are long enough for a reconnect. So a call may fail only
-/// if it was in flight at the cut, and its error must say that the connection ended.
+/// Breaks the connection between two nodes under load. The time-outs are long enough for a
+/// reconnect. So a call may fail only if it was in flight when the connection broke. Its error must
+/// then say that the connection ended.
 #[test]
 fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
     for asking in [0, 1] {
@@ -340,7 +341,7 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
                 None
             },
         ];
-        // The callers stop when this value is gone, even after a panic.
+        // The caller threads stop when `running` is dropped. That also happens if this thread panics.
         let running = Arc::new(());
         let errors = std::thread::scope(|scope| {
             let callers = calls.map(|call| {

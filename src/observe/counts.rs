@@ -280,7 +280,7 @@ pub struct QueueFigures {
 pub struct ConnectionFigures {
     /// The number of connections that this node has dialled and established since its start.
     pub opened_dialed: u64,
-    /// The number of connections that peers have dialled and established since this node's start.
+    /// The number of connections that this node has accepted and established since its start.
     pub opened_accepted: u64,
     /// The number of established connections that have ended, for each reason. The key is one word for the reason.
     pub closed: BTreeMap<&'static str, u64>,

@@ -183,8 +183,7 @@ pub struct ConnectionInfo {
 #[cfg(feature = "http")]
 pub(crate) fn by_peer(rows: &[ConnectionInfo]) -> BTreeMap<&NodeId, &ConnectionInfo> {
     let (up, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_up());
-    // A later row replaces an earlier one in the map. So the established connections must come last, and `rev` moves
-    // them there.
+    // A later row replaces an earlier one in the map. So `rev` puts the established connections last.
     let rows = up.into_iter().chain(others).rev();
     rows.filter_map(|row| Some((row.peer.as_ref()?, row)))
         .collect()
@@ -249,7 +248,7 @@ pub struct ClosedConnection {
     pub sent_bytes: u64,
     /// The number of UDP payload bytes that this node has received.
     pub received_bytes: u64,
-    /// The number of messages that the peer has not acknowledged.
+    /// The number of messages that the peer had not acknowledged when the connection ended.
     pub unacknowledged: u64,
     /// The number of failed handshakes that this entry describes. Failed handshakes share an entry if they have the
     /// same peer, host and reason. If the entry describes a connection that was open, this number is 1.
@@ -311,12 +310,11 @@ pub struct RefusedCounts {
     /// Datagrams to the QUIC port that this node dropped without an answer. They belonged to no connection, and they
     /// could not open a new connection.
     pub quic: u64,
-    /// Each member describes itself in a signed record. This number counts malformed records and records from another
-    /// cluster. It also counts records with a denied certificate or an invalid signature.
+    /// Member records that this node refused: they were malformed, came from another cluster, or had a
+    /// denied certificate or an invalid signature. A record is a member's signed description of itself.
     pub records: u64,
-    /// Each member describes itself in a signed record. This number counts records that this node could not verify,
-    /// because it did not know the certificate. While a record is unverified, the node takes only the address from it,
-    /// and connects to the member there.
+    /// Signed member records that this node could not verify yet, because it did not have the
+    /// certificate. The node uses only the address from such a record, to connect to the member.
     pub unproven_records: u64,
     /// Forced leaves that this node refused, because the signature was invalid or too many of them arrived. A forced
     /// leave is a signed statement that removes a dead member from the cluster.
@@ -326,24 +324,25 @@ pub struct RefusedCounts {
     /// Application events that were too old, or that came from a node that is unknown, has stopped or has restarted. A
     /// small number is normal. A large number can mean a replay attack.
     pub stale_events: u64,
-    /// Nodes send each other the list of keys that encrypt gossip. This number counts lists with one of these problems:
+    /// The number of keyrings from peers that this node refused, wholly or in part. A keyring is the
+    /// list of keys that encrypt gossip. The possible reasons are:
     ///
-    /// - The list was malformed.
-    /// - Too many lists with new keys arrived at once, so this node ignored the list.
-    /// - The [`generation`](KeyInfo::generation) of a key in the list was too high.
+    /// - The keyring was malformed.
+    /// - Too many keyrings with new keys arrived at once.
+    /// - The [`generation`](KeyInfo::generation) of one of its keys was too high.
     pub keyrings: u64,
     /// Syncs that this node refused because too many were in progress, plus connections that it closed because the peer
     /// started too many syncs. In a *sync*, a node asks a peer for the member records that it lacks.
     pub syncs: u64,
-    /// Data from other nodes that cannot be true, for one of these reasons:
+    /// How often another node sent something that cannot be true:
     ///
-    /// - The version number of a member's data is much too high.
+    /// - The version number (incarnation) of a member's record is much too high.
     /// - The Lamport time of an application event is much too high.
-    /// - A signed statement tries to remove a member as dead, but that member is alive.
+    /// - A forced leave names a member that is alive.
     pub implausible: u64,
-    /// Each member describes itself in a record with a version number. This field counts records that have the same
-    /// version number as the stored record, but different content. After a restart of a member, this field also counts
-    /// records of the member's old process.
+    /// Records that had the same version number as the stored record, but different content. A record
+    /// is a member's description of itself. After a member restarts, this count also includes records
+    /// of its old process.
     pub conflicting: u64,
     /// Messages in which a member's incarnation differs from the one that this node has stored. The incarnation is the
     /// version number of the member's record. Usually, the network has delayed the message, and this node already has a
@@ -393,8 +392,8 @@ pub struct LostCounts {
     pub news: u64,
     /// New members that this node ignored, because its member table was full.
     pub members: u64,
-    /// A member can ask this node to check whether a third member is alive. This number counts such requests that this
-    /// node refused, because there were too many.
+    /// Requests from other members to probe a third member, which this node refused because there were
+    /// too many.
     pub probes: u64,
     /// Member records that this node dropped, because too many records were waiting for verification. A record waits
     /// until this node knows the member's certificate.
@@ -533,7 +532,7 @@ pub struct Status {
     pub threads: usize,
     /// The data that this node has refused.
     pub refused: RefusedCounts,
-    /// The data that this node has dropped.
+    /// Counts what the membership protocol has dropped, such as gossip datagrams and member records.
     pub lost: LostCounts,
     /// The data that is waiting to be sent, and the data that was not delivered.
     pub transport: TransportCounts,

@@ -25,7 +25,7 @@ pub(crate) enum Source {
     Settings,
     /// The address comes from the host's routing table.
     Routes {
-        /// True if this node has reached a peer from that address. False while the address is only a guess.
+        /// True if the address comes from the route to an actual peer. False while it is only a guess.
         is_settled: bool,
     },
     Name {
@@ -46,8 +46,9 @@ pub(crate) struct Advertised {
 }
 
 impl Reactor {
-    /// Advertises the local address from which this host reaches `peer`. Does so only if the advertised address is
-    /// still a guess, or if this host no longer has that address.
+    /// Corrects the advertised address if it is only a guess, or no longer belongs to this host. The
+    /// new address is the local one from which this host reaches `peer`. Does nothing if the settings
+    /// specify the address or host name to advertise.
     pub(super) fn settle_address(&mut self, now: Instant, peer: SocketAddr) {
         let own = self.cluster.swim.me().record.quic_addr;
         if let Source::Routes { is_settled } = &mut self.advertised.source
@@ -76,8 +77,8 @@ impl Reactor {
         }
     }
 
-    /// Updates the advertised address after a DNS look-up of the host name `found`. Does nothing unless `found` is the
-    /// name that this node advertises.
+    /// Handles the `result` of a DNS look-up. `found` is the host name that was looked up. If this node
+    /// advertises that name, updates the advertised address.
     pub(super) fn on_own_name(
         &mut self,
         now: Instant,

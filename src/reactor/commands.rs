@@ -47,8 +47,8 @@ pub struct LeaveReport {
 }
 
 impl Reactor {
-    /// Calls `take_next` until it finds nothing more in its queue, or until [`QUEUE_TIME`] is over. Returns `true` in
-    /// the second case. More may then be waiting.
+    /// Calls `take_next` repeatedly, until it returns `None` or [`QUEUE_TIME`] has passed. Returns
+    /// `true` if the time ran out, so that more items may be waiting.
     fn take_all(&mut self, now: Instant, take_next: impl Fn(&mut Self) -> Option<()>) -> bool {
         let started = now.elapsed();
         while now.elapsed() < QUEUE_TIME + started {
@@ -60,7 +60,8 @@ impl Reactor {
         true
     }
 
-    /// Runs the waiting calls of other threads.
+    /// Runs the commands that other threads have queued for the reactor, for up to `QUEUE_TIME`.
+    /// Returns `true` if the time ran out. More commands may then be waiting.
     pub(super) fn take_commands(&mut self, now: Instant) -> bool {
         self.take_all(now, |reactor| {
             let command = reactor.commands.try_recv().ok()?;
@@ -156,8 +157,8 @@ impl Reactor {
         let mut tags = self.cluster.swim.me().record.tags.clone();
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
-        // Tags and the names of applications share the room in the record. Names that did not fit may fit now.
-        // Resetting `told_apps` makes `serve_far_members` put the names into the record again.
+        // Tags and application names share the limited space in the record, so names that did not fit may
+        // fit now. Resetting `told_apps` makes `serve_far_members` copy the names into the record again.
         self.told_apps = 0;
         // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
         self.carry_out_all(now);
@@ -184,8 +185,8 @@ impl Reactor {
         let is_same = identity.fingerprint() == self.identity.fingerprint();
         self.identity = identity;
         if is_same {
-            // The certificate is the same, so this node need not tell its peers. The only possible change is which
-            // certificate authority this node trusts.
+            // The certificate has not changed, so the peers need no update. Only the trusted certificate
+            // authority may be different.
             return;
         }
         self.cluster.swim.renew_record();

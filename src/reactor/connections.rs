@@ -105,8 +105,9 @@ impl Reactor {
     fn on_up(&mut self, connection: ConnectionId, peer: &NodeId) {
         let member = self.cluster.swim.member(peer);
         if member.is_some_and(|member| member.status == MemberStatus::Dead) {
-            // A handshake does not prove that a member marked as dead is healthy: some of its threads may hang. So the
-            // new connection must close as soon as the member stops answering.
+            // This node considers the member dead. The handshake does not disprove that, because it can
+            // succeed while other threads of the member hang. `doubt` makes the new connection close as soon
+            // as the member stops answering.
             self.doubt(peer, true);
         }
         if self.cluster.mesh.links(peer) == [connection] {
@@ -117,8 +118,8 @@ impl Reactor {
         self.tell(connection, vec![self.keys_held()]);
     }
 
-    /// Tells each connection to `node` whether `node` is considered dead. If so, the connection closes as soon as
-    /// `node` stops answering. Applications then do not wait for replies until the idle time-out.
+    /// Tells each connection to `node` whether `node` is considered dead. A connection to such a node
+    /// closes as soon as the node stops answering, so that requests fail before the idle time-out.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);
@@ -190,7 +191,7 @@ impl Reactor {
     /// Logs a warning that this node has refused a peer's certificate, or that the peer has refused this node's
     /// certificate. Each address causes at most one such warning in a minute.
     fn identity_line(&mut self, now: Instant, addr: SocketAddr, side: Side, why: &CloseReason) {
-        // A peer that dials uses a different port each time. So all ports of its IP address share one limit.
+        // Incoming connections come from a new port each time. So the rate limit ignores their port.
         let key = match side {
             Side::Dialed => addr,
             Side::Accepted => SocketAddr::new(addr.ip(), 0),
@@ -263,8 +264,8 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
-    /// Ends one connection, because this node has too many. Among the connections that the mesh can do without, chooses
-    /// the one that applications have used least recently. A new connection counts as just used.
+    /// Drains one connection, because this node has too many. Chooses the least recently used of the
+    /// connections that the mesh does not need (`Mesh::spare`). A new connection counts as just used.
     fn make_room(&mut self, now: Instant) {
         let unused_for = |id: &ConnectionId| {
             let link = self.endpoint.connection(*id);
@@ -285,7 +286,8 @@ impl Reactor {
                 };
                 let old = self.shared.snapshot.peer(&node).map(|old| old.past());
                 let name = full_name(&node, &self.shared.cluster);
-                // Logs on-demand connections only at level DEBUG, because they come and go all the time.
+                // Uses INFO only for a peer that this node keeps connected, and only if it was not connected
+                // already. On-demand connections come and go all the time.
                 let is_kept = self.cluster.mesh.peer(&node).is_some_and(|it| it.is_kept);
                 let level = match is_kept && old.is_none() {
                     true => log::Level::Info,

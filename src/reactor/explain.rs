@@ -14,7 +14,8 @@ use crate::{
     reactor::Reactor,
 };
 
-/// The maximum number of [`Moment`]s that this node stores. At this limit, a new one replaces the oldest one.
+/// The maximum number of connection snapshots ([`Moment`]) that this node keeps for explanations.
+/// At this limit, a new one replaces the oldest.
 const MAX_MOMENTS: usize = 256;
 
 /// The reasons why a node considers a member alive, suspect or dead; see [`Node::explain`](crate::Node::explain).

@@ -30,13 +30,13 @@ const MAX_GOSSIP_BYTES: usize = 2_048;
 /// a member could block the reactor by sending many signed records or events.
 const GOSSIP_TIME: Duration = Duration::from_millis(10);
 
-/// The maximum number of forced leaves that this node verifies from one datagram. A *forced leave* is a signed
-/// statement that removes a dead member. A normal datagram has room for about eight such statements.
+/// The maximum number of forced leaves that this node verifies from one datagram. A *forced leave*
+/// is a signed statement that removes a dead member. A normal datagram has room for about eight.
 const MAX_FORCED_LEAVES: usize = 8;
 
-/// If a member's gossip is encrypted with an unknown key, this node starts a sync to get the key. It does so at most
-/// once in 10 s for each member, and for at most eight members in this time. A single answer is usually enough, because
-/// all members have the same keys.
+/// Limits the syncs that this node starts because a member's gossip uses an unknown key. Within
+/// 10 s, it starts at most one such sync per member, and eight in total. One sync usually fetches
+/// the key, because all members have the same keys.
 const KEY_SYNCS: Limit = ("key sync", Duration::from_secs(10), 8);
 
 impl Reactor {
@@ -252,9 +252,9 @@ impl Reactor {
     }
 }
 
-/// Returns true if the caller can read the socket again immediately after this error. Two errors allow that: a signal
-/// has interrupted the read, or an earlier datagram from this node has caused an ICMP "port unreachable". Logs every
-/// other error, except `WouldBlock`, which only means that no datagram is waiting.
+/// Returns true if the caller can retry the read at once. That is the case if a signal interrupted
+/// the read, or if an earlier datagram caused an ICMP "port unreachable". Logs all other errors
+/// except `WouldBlock`.
 fn is_passing(target: &str, error: &io::Error) -> bool {
     match error.kind() {
         io::ErrorKind::Interrupted | io::ErrorKind::ConnectionRefused => return true,

@@ -19,18 +19,17 @@ use crate::{
     wire::{close::CloseCode, control::Control},
 };
 
-/// The minimum time between the denial of a certificate and the creation of a new gossip key. The denied node knows the
-/// old key, so the cluster needs a new one. The delay gives the operator time to deny the certificate on all other
-/// nodes. A node that still accepts the certificate would send the new key to the denied node.
+/// The minimum time between denying a certificate and rotating the gossip key, which the denied
+/// node knows. The delay lets the operator deny the certificate on all other nodes first. A node
+/// that still accepts the certificate would send the new key to the denied node.
 ///
-/// Each node adds a random delay of up to the same length. So usually only one node makes a new key. The others receive
-/// this key while they still wait.
+/// Each node adds a random delay of up to the same length. So usually only one node makes a new
+/// key, and the others receive it while they still wait.
 const REKEY_AFTER: Duration = Duration::from_secs(5);
 
-/// How long after the denial of a certificate this node distrusts new gossip keys from peers. A peer may have made such
-/// a key before the denial, so the denied node may know it.
-///
-/// The denial schedules a key rotation. Only a new key that arrives after this period cancels the rotation.
+/// When a certificate is denied, this node schedules a rotation of the gossip key. It skips the
+/// rotation if a peer sends a new key at least this long after the denial. A key that arrives
+/// sooner may be older than the denial, so the denied node may know it.
 const REKEY_DOUBT: Duration = Duration::from_secs(1);
 
 /// This node lets peers change its set of gossip keys at most eight times per second.
@@ -40,8 +39,8 @@ const REKEY_DOUBT: Duration = Duration::from_secs(1);
 /// the attack takes seventeen years. Honest members stay far below the limit.
 const RING_CHANGES: Limit = ("ring change", Duration::from_secs(1), 8);
 
-/// If a peer sends different gossip keys, this node answers with its own keys. In one second, it sends at most 64 such
-/// answers. A peer that gets no answer because of this limit gets the keys later.
+/// When a peer sends a keyring that differs from this node's, this node replies with its own. It
+/// sends at most 64 such replies per second. A peer whose reply is skipped gets the keys later.
 const RING_ANSWERS: Limit = ("ring answer", Duration::from_secs(1), 64);
 
 /// The maximum number of names in [`KeyInfo::missing`].
@@ -51,16 +50,17 @@ const MAX_MISSING_NAMED: usize = 32;
 /// 256 members takes a few milliseconds.
 const MAX_EXPELLED: usize = 256;
 
-/// A scheduled rotation of the gossip key. It follows the denial of a certificate, because the denied node knows the
-/// current key.
+/// A rotation of the gossip key that this node schedules when it denies a certificate. The rotation
+/// is necessary because the denied node knows the current key.
 pub(super) struct Rekey {
     pub(super) at: Instant,
     denied_at: Instant,
-    /// The newest key that a denied node may know. If a newer key arrives before the rotation is due, this node does
-    /// not make one itself.
+    /// The newest gossip key that a denied node may know. If a peer sends a newer key before the time
+    /// `at`, this node skips its own rotation.
     known: Option<KeyId>,
-    /// True if a second rotation must follow, because this node denied one more certificate while this rotation was
-    /// pending. Other nodes may still accept that certificate during this rotation, and send its owner the new key.
+    /// True if this node denied another certificate while this rotation was pending. A second rotation
+    /// must then follow. Other nodes may not have denied that certificate yet, so its owner could get
+    /// the key of the first rotation from them.
     is_repeated: bool,
 }
 
@@ -113,7 +113,8 @@ impl Reactor {
             .filter(|member| member.status.is_here())
             .map(|member| &member.record.record.node)
             .filter(|node| *node != me)
-            // In a large cluster, only connected members tell this node which keys they have.
+            // In a large cluster, counts only the connected members, because the others do not tell this node
+            // which keys they have.
             .filter(|node| !cluster.swim.is_large() || !cluster.mesh.links(node).is_empty())
             .collect();
         let send = self.keyring.send_key().map(GroupKey::id);
@@ -238,8 +239,8 @@ impl Reactor {
         });
     }
 
-    /// Rotates the gossip key if the scheduled `Rekey` is due, unless this node already has a key that the denied nodes
-    /// do not know.
+    /// Rotates the gossip key if a rotation is due because certificates were denied. Skips the rotation
+    /// if this node already has a newer key than the denied nodes can know.
     pub(super) fn rekey_if_due(&mut self, now: Instant) {
         let Some(rekey) = self.rekey.take_if(|rekey| rekey.at <= now) else {
             return;

@@ -49,7 +49,7 @@ impl Reactor {
             let Some(entry) = self.unverified.pop_front() else {
                 return false;
             };
-            // A member that has been dead for a long time is saved without a certificate.
+            // The roster file has no certificate for a member that has been dead for a long time.
             if entry.certificate.is_empty() {
                 continue;
             }
@@ -177,10 +177,11 @@ impl Reactor {
         }
     }
 
-    /// Returns the log level for a line which says that a node is gone. The first line about a node has level INFO.
-    /// Further lines have level DEBUG until the node comes back.
+    /// Returns the log level for a message about the departure of `node`: INFO for the first message,
+    /// then DEBUG until the node comes back.
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
-        // A peer that is not a member always gets INFO, because "disconnected" is the only line about its departure.
+        // A peer that is not a member always gets INFO. Its departure causes only one log line,
+        // "disconnected".
         if self.cluster.swim.member(node).is_some() && !self.gone.insert(node.clone()) {
             log::Level::Debug
         } else {

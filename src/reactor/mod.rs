@@ -78,14 +78,12 @@ const MAX_LISTENED_BYTES: usize = 65_536;
 /// one minute, this node logs at most one warning for each remote address, and at most 1,024 in total.
 const REFUSAL_LINES: Limit = ("refusal", Duration::from_secs(60), 1_024);
 
-/// Limits the warning that two running processes use the same node id: at most one in a minute for each id.
+/// The rate limit for the warning that two running processes use the same node id: once a minute
+/// for each id.
 const SUPERSEDED_LINES: Limit = ("superseded", Duration::from_secs(60), 1_024);
 
-/// A rate limit for `Reactor::is_rare`. The three fields are:
-///
-/// - The name of the action.
-/// - How long the action must pause before it is repeated for the same key, such as a node or an address.
-/// - For how many different keys the action may be done within that time.
+/// A rate limit for `Reactor::is_rare`: `(action name, period, maximum)`. In each period, the
+/// action is allowed once per key, such as a node or an address, and `maximum` times in total.
 type Limit = (&'static str, Duration, usize);
 
 pub(crate) struct Reactor {
@@ -110,32 +108,34 @@ pub(crate) struct Reactor {
     syncs: BTreeMap<SyncKey, Incoming>,
     /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
     overloading: BTreeSet<ConnectionId>,
-    /// When each rate-limited action may be repeated, keyed by the action's name and its subject, such as a peer; see
-    /// [`is_rare`](Self::is_rare).
+    /// The earliest time at which each rate-limited action may run again. The key is the action's name
+    /// and its subject, such as a peer. See [`is_rare`](Self::is_rare).
     lately: BTreeMap<(&'static str, String), Instant>,
-    /// The version of the list of applications that this node last copied into its record. Only large clusters need the
-    /// copy. Setting 0 forces a new one.
+    /// This node's record lists its applications, but only in a large cluster. This is the version of
+    /// the application registry from which that list was copied. Set it to 0 to force a new copy.
     told_apps: u64,
-    /// How many keyrings this node has received from peers.
+    /// How many keyrings this node has received from peers. The rate limits for keyrings use this
+    /// number as their key in `is_rare`, so that each keyring counts separately.
     merges: u64,
     rekey: Option<Rekey>,
-    /// The number of messages that a peer had not acknowledged when its connection ended. The value is used only while
-    /// this thread handles the end of a connection.
+    /// While the reactor handles a `Notice::Down`, this is the number of messages that the peer has
+    /// not acknowledged on the ended connection. At all other times, it is 0.
     unacknowledged: u64,
-    /// Information about the earlier connections to each disconnected member. The next connection to the member gets
-    /// this information. So [`App::flush`](crate::App::flush) can still report messages that were lost earlier.
+    /// For each disconnected member, the history of its earlier connections. The next connection
+    /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
-    /// The members whose departure (disconnected, dead or left) this node has already logged at level INFO. It logs
-    /// further departures of these members at level DEBUG, until the member comes back.
+    /// The members for which this node has already logged "disconnected", "dead" or "left" at level
+    /// INFO. Further such lines have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
     moments: Moments,
     /// The threads that wait until this node has left the cluster. Each entry has a deadline and a channel for the
     /// reply.
     leave_replies: Vec<(Instant, Sender<LeaveReport>)>,
-    /// The deadline of the shutdown, and the channel for the reply. The reply contains the names of the connection
-    /// threads that are still running at the deadline.
+    /// Set during a shutdown: its deadline, and the channel that reports its end. The report lists the
+    /// connection threads that were still running at the deadline.
     shutdown: Option<(Instant, Sender<Vec<String>>)>,
-    /// True if a member was forgotten, and `forget_strangers` has not deleted its certificate yet.
+    /// True if this node has forgotten a member, but still has its certificate. `forget_strangers`
+    /// deletes such certificates.
     has_strangers: bool,
     /// True if this node must still remove members with denied certificates.
     is_expelling: bool,
@@ -380,11 +380,11 @@ impl Reactor {
         }
     }
 
-    /// Applies a rate limit to the action named `what`. `key` identifies the subject of the action, for example the
-    /// address that a warning is about. Within the time `pause`, the action is allowed once for each subject, and
-    /// `most` times in total.
+    /// Applies a rate limit to the action `what`. Returns true if the caller may do the action now, and
+    /// then counts it as done.
     ///
-    /// Returns true if the caller may do the action now, and then notes the action as done.
+    /// Within the time `pause`, the action is allowed once per `key`, and `most` times in total. A key
+    /// is, for example, the address that a warning is about.
     fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
         self.lately.retain(|_, until| now < *until);
         let key = (what, key.to_string());

@@ -102,10 +102,11 @@ impl Shared {
         timeout: Duration,
         command: impl FnOnce(&mut Reactor, Instant, Sender<T>) + Send + 'static,
     ) -> Result<T, CommandError> {
-        // The application's logger may call this function. Waiting could then deadlock in two cases, so the time-out is
-        // zero in both:
-        // - This is the reactor thread. No other thread can run the command.
-        // - This thread holds the lock of a connection. A logger on the reactor thread may be waiting for that lock.
+        // The application's logger may call this function from inside the library. In two cases, waiting
+        // for the reactor could then deadlock, so the time-out is zero:
+        // - This thread is the reactor itself.
+        // - This thread holds the lock of a connection. The reactor may be waiting for that lock, inside
+        //   its own call of the logger.
         let is_here = thread::current().name() == Some(THREAD) || holds_lock();
         let timeout = if is_here { Duration::ZERO } else { timeout };
         let deadline = deadline_after(Instant::now(), timeout);

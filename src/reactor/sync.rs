@@ -16,16 +16,17 @@ use crate::{
     },
 };
 
-/// The maximum number of forced leaves (signed statements that remove dead members) that this node takes from one sync
-/// message. Verifying 256 takes some tens of milliseconds. The next sync brings the others.
+/// The maximum number of forced leaves (signed statements that remove dead members) that this node
+/// accepts from one sync message. Verifying this many signatures takes tens of milliseconds. Any
+/// further statements arrive again with the next sync.
 const MAX_FORCED: usize = 256;
 
 /// The maximum number of sync messages that this node receives at the same time. This bounds memory: each message can
 /// hold [`MAX_FORCED`] forced leaves, plus 8 bytes for each member that the peer knows.
 const MAX_SYNCS: usize = 128;
 
-/// How many unfinished syncs each of the two nodes may have started on one connection. Normally, a node has only one.
-/// But if that sync takes too long, the node starts another one.
+/// The maximum number of unfinished syncs on one connection, for each of its two nodes. A node
+/// normally runs one sync at a time, but starts a second one if the first takes too long.
 const MAX_SYNCS_PER_CONNECTION: usize = 2;
 
 /// The connection and the QUIC stream on which a sync message arrives.
@@ -34,11 +35,11 @@ pub(super) type SyncKey = (ConnectionId, u64);
 /// A sync message that has begun to arrive. Its entries are not stored here, because this node handles each at once.
 #[derive(Default)]
 pub(super) struct Incoming {
-    /// True if this node ignores this message, because too many were arriving at the same time.
+    /// True if this node ignores this message, because `MAX_SYNCS` others were already arriving.
     is_untaken: bool,
     members: usize,
-    /// This node verifies these forced leaves only at the end of the message, because a later entry can contain the
-    /// certificate of a signer.
+    /// The forced leaves (signed statements that remove dead members) that have arrived in this sync so
+    /// far. This node verifies them at the end, because a signer's certificate may still follow.
     forced: Vec<membership::ForcedLeave>,
     /// The records that the peer already has. The peer lists them when it asks this node for a sync, and this node
     /// leaves them out of its answer. Empty if this node is the one that asked.
@@ -55,7 +56,7 @@ impl Reactor {
         entries: Vec<membership::SyncEntry>,
     ) {
         if stream.is_some() {
-            // In a new cluster, the node that answers a sync makes the first gossip key.
+            // A new cluster has no gossip key yet. The node that answers a sync creates the first one.
             self.ensure_key(now);
         }
         let frames = self.sync_frames(known, entries);
@@ -125,8 +126,8 @@ impl Reactor {
             released = self.learn(&entry.certificate);
         }
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
-        // `released` holds the records that were waiting for this entry's certificate. Drops those that describe the
-        // same node as the entry, unless they are newer than the entry's record.
+        // `released` holds the records that were waiting for this entry's certificate. Drops those that
+        // the entry's own record makes obsolete: same node, and no higher incarnation.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
             released.retain(|it| {
                 it.record.node != record.node || it.record.incarnation > record.incarnation
@@ -176,8 +177,8 @@ impl Reactor {
         let taken = self.syncs.values().filter(|sync| !sync.is_untaken);
         let has_room = taken.count() < MAX_SYNCS;
         if !has_room {
-            // Marks this sync, so that its later frames are ignored too. Otherwise, this node could accept them once
-            // there is room, and mistake them for a complete sync.
+            // Marks this sync, so that its later frames are ignored too. Otherwise, this node could accept
+            // the rest of the sync once there is room, and would not know that the beginning is missing.
             self.syncs.entry(key).or_default().is_untaken = true;
             self.shared.counts.lock().refused.syncs += 1;
             log::debug!(target: "swim", peer:%; "too many syncs at once; this one is not taken");
@@ -204,8 +205,9 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // An ignored answer (`is_untaken`) breaks the sync. An ignored request does not: this node answers as if the
-        // peer knew no members.
+        // `is_untaken` means that this node ignored the message, because too many were arriving at once.
+        // If the ignored message was an answer, the sync has failed. If it was a request, this node still
+        // answers, as if the peer knew no members.
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);

@@ -43,7 +43,7 @@ fn nodes(count: usize) -> Vec<Node> {
     nodes
 }
 
-/// Runs `look` on the main thread of the node, and returns the result.
+/// Runs `look` on the node's reactor thread, and returns the result.
 fn on_reactor<T: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut Reactor, Instant) -> T + Send + 'static,
@@ -59,7 +59,8 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Returns a record of a member that is not running. If `left` is true, the record says that the member has left.
+/// Returns a signed record for a fake member: no node runs at its address. If `left` is true, the
+/// record says that the member has left.
 fn record(identity: &Identity, left: bool) -> Arc<VerifiedRecord> {
     let number = identity.node().as_str()[1..].parse().unwrap_or(0_u16);
     let addr = SocketAddr::from(([127, 0, 0, 1], 10 + number));
@@ -214,7 +215,7 @@ fn what_a_replaced_connection_lost_is_told_when_it_ends() {
     let (peer, boot) = (nodes[1].id().clone(), nodes[1].boot_id());
     on_reactor(&nodes[0], move |reactor, now| {
         let old = reactor.shared.snapshot.peer(&peer).unwrap();
-        // By this time, the current connection is so old that a new connection replaces it.
+        // At `later`, the existing connection is old enough that a new connection replaces it.
         let later = now + 10 * SECOND;
         let cluster = &mut reactor.cluster;
         let new = cluster.mesh.allocate();
@@ -264,9 +265,10 @@ fn a_forced_leave_is_taken_from_a_sync_that_names_its_signer_later() {
     let authority = Authority::new();
     let start = |name| Node::builder(authority.identity(name)).start().unwrap();
     let (member, joiner) = (start("n1"), start("n2"));
-    // The node `z` has forced out `m`. In the order of their names, `m` comes first.
+    // The node `z` will force `m` out of the cluster. A sync sends members in the order of their names,
+    // so the forced leave of `m` arrives before the record of its signer `z`.
     let [m, z] = ["m", "z"].map(|name| authority.identity(name));
-    // Nobody reads these sockets, so both nodes seem to be dead.
+    // `m` and `z` get the addresses of these sockets. Nobody reads them, so both nodes seem to be dead.
     let silent = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     let addrs = silent.each_ref().map(|it| it.local_addr().unwrap());
     let gone = m.node().clone();
@@ -307,7 +309,7 @@ fn a_forced_leave_is_taken_from_a_sync_that_names_its_signer_later() {
             reactor.handle_sync_frame(now, (link, 0), frame);
         }
         reactor.handle_sync_end(now, (link, 0), true);
-        // The joiner probes `m` before it believes that `m` is gone.
+        // Lets 5 s pass, because the joiner probes `m` before it believes that `m` is gone.
         for _ in 0..50 {
             now += SECOND / 10;
             reactor.on_time(now);

@@ -212,11 +212,12 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Starts the thread. The directory stays locked until the thread ends.
+    /// Starts the writer thread. The thread owns `dir`, so the state directory stays locked until the
+    /// thread ends.
     ///
     /// # Errors
     ///
-    /// The error of the system if the thread cannot start.
+    /// Returns the OS error if the thread cannot start.
     pub(crate) fn start(dir: StateDir) -> io::Result<Self> {
         let (images, waiting) = bounded(1);
         let counters = Arc::<Counters>::default();
@@ -420,8 +421,8 @@ mod tests {
         let folder = Folder::new("volume");
         let start = || Writer::start(StateDir::open(&folder.0).unwrap()).unwrap();
         saved(&start(), image(7));
-        // Kubernetes gives a group write access to all files when it mounts a volume again
-        // (`fsGroup`).
+        // Simulates Kubernetes: each time it mounts a volume, it makes all files writable for the group
+        // `fsGroup`.
         let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         allow(&folder.0, 0o2770).unwrap();
         for file in [LOCK, ROSTER] {
@@ -452,11 +453,11 @@ mod tests {
             &Writer::start(StateDir::open(&folder.0).unwrap()).unwrap(),
             image(7),
         );
-        // This directory has the name of the temporary file. So every write fails, even for root.
+        // A directory now occupies the path of the temporary file. So every write fails, even for root.
         fs::create_dir(folder.0.join(TEMPORARY)).unwrap();
         let writer = Writer::start(StateDir::open(&folder.0).unwrap()).unwrap();
         saved(&writer, image(8));
-        // The thread tries once more before it ends.
+        // Two writes fail, because the writer thread retries once more before it ends.
         assert_eq!(writer.counters.failed.load(Relaxed), 2);
         assert_eq!(writer.counters.saved.load(Relaxed), 0);
         fs::remove_dir(folder.0.join(TEMPORARY)).unwrap();

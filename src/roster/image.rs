@@ -31,8 +31,8 @@ pub const MAX_ENTRIES: usize = 16_384;
 /// `trust` accepts certificates of at most 2 KiB. The remaining space is for fields of later versions.
 const MAX_FRAME_BYTES: usize = 4_096;
 
-/// The size in bytes of a roster file with the most members and the largest frames. The node
-/// refuses larger files.
+/// The maximum size of a roster file in bytes. It allows for [`MAX_ENTRIES`] members with frames of
+/// the maximum size. The node refuses larger files.
 pub const MAX_FILE_BYTES: usize =
     (MAX_ENTRIES + 1) * (MAX_FRAME_BYTES + 4) + HEAD_BYTES + HASH_BYTES;
 
@@ -53,7 +53,7 @@ pub struct Image {
     pub cluster: ClusterName,
     /// The node that saved the file.
     pub node: NodeId,
-    /// The last incarnation of that node, which is the version number of its record.
+    /// The last incarnation (record version) of the node that saved the file.
     pub incarnation: u64,
     /// The other members of the cluster.
     pub entries: Vec<Entry>,
@@ -264,7 +264,7 @@ mod tests {
         assert!(refused.starts_with("damaged"), "{refused}");
     }
 
-    /// Adds a valid checksum, so that `decode` also checks the content.
+    /// Appends a valid checksum to `content`, so that `decode` gets past the checksum test.
     fn sealed(content: &[u8]) -> Vec<u8> {
         let hash = digest::digest(&digest::SHA256, content);
         [content, hash.as_ref()].concat()

@@ -51,20 +51,19 @@ use crate::{
 
 pub use image::{Entry, Image, MAX_ENTRIES, MAX_FILE_BYTES};
 
-/// The minimum time between two saves. If several changes come within this time, one save is
-/// enough.
+/// The minimum time between two saves. All changes within this time are saved together.
 const SAVE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The time between two saves if nothing changes. These saves happen only while a member is gone: the file stores how
-/// long each member has been gone, and these durations keep growing. After a crash, the stored durations are too short
-/// by at most this interval.
+/// While a member is gone, the roster is saved at this interval even if nothing changes. The file
+/// stores how long each member has been gone, so after a crash that duration is too short by at
+/// most this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// The last record of a member that is gone.
 #[derive(Debug)]
 enum Last {
-    /// The record comes from the member table of `membership`, and shares its memory with that table. This saves much
-    /// memory if half of a large cluster fails.
+    /// The record comes from the member table, and shares its allocation with that table. Copies would
+    /// need much memory if half of a large cluster failed.
     Heard(Arc<VerifiedRecord>),
     /// The record comes from the roster file, and nobody has verified it.
     Restored(Box<(Record, SignedRecord)>),
@@ -85,7 +84,7 @@ impl Last {
 struct Gone {
     last: Last,
     left: bool,
-    /// How long the member had already been gone when the roster created this entry. `since` is the time of creation.
+    /// How long the member had already been gone at the time `since`, when this entry was created.
     before: Duration,
     since: Instant,
 }
@@ -103,8 +102,8 @@ impl Gone {
 #[derive(Debug)]
 pub struct Roster {
     retention: Duration,
-    /// At most [`MAX_ENTRIES`] members. At this limit, the roster drops the member that has been
-    /// gone for the longest time.
+    /// The members that are gone, at most [`MAX_ENTRIES`]. If the map is full, the roster drops the
+    /// member that has been gone longest.
     gone: BTreeMap<NodeId, Gone>,
     changed: bool,
     /// The earliest time for the next save.
@@ -151,7 +150,8 @@ impl Roster {
         self.changed = true;
     }
 
-    /// Removes all members whose certificate is on the deny-list, and returns these members.
+    /// Removes the members whose certificate is on the deny-list, and returns their names. `is_denied`
+    /// gets the fingerprint of a member's certificate.
     pub fn expel(&mut self, is_denied: impl Fn(&[u8; 32]) -> bool) -> Vec<NodeId> {
         self.take_out(|gone| is_denied(&gone.last.forms().0.certificate))
     }
@@ -277,8 +277,9 @@ impl Roster {
         self.save_after = now + SAVE_INTERVAL;
     }
 
-    /// Adds a member that is dead or has left. If the roster is full, drops the member that has been gone for the
-    /// longest time. That can be the new member itself. In that case, returns `false`.
+    /// Adds a member that is dead or has left. `before` is how long it has already been gone. If the
+    /// roster is full, removes the member that has been gone longest. If none has been gone longer than
+    /// the new member, adds nothing and returns `false`.
     fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) -> bool {
         let node = last.forms().0.node.clone();
         if !self.gone.contains_key(&node) && self.gone.len() >= MAX_ENTRIES {
@@ -293,8 +294,8 @@ impl Roster {
             self.gone.remove(&longest);
         }
         if let Some(expires) = now.checked_add(self.retention.saturating_sub(before)) {
-            // Sets the timer for the gone member that expires first. If that member comes back, the timer still fires,
-            // but finds nothing to remove.
+            // `expire_at` is the earliest time at which an entry of `gone` expires. It is not updated when a
+            // member comes back. The timer may then fire and find nothing to remove.
             self.expire_at = Some(self.expire_at.map_or(expires, |at| at.min(expires)));
         }
         self.changed = true;

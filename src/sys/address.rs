@@ -6,8 +6,8 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
-/// Addresses that are reserved for documentation, so no host has them (RFC 5737, RFC 3849). The kernel therefore
-/// chooses the default route for them.
+/// Destinations for looking up the default route. They are reserved for documentation (RFC 5737,
+/// RFC 3849), so a host normally has no more specific route to them.
 const FAR_AWAY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
@@ -61,8 +61,8 @@ fn networks() -> impl Iterator<Item = SocketAddr> {
         let network = u32::from_str_radix(network, 16)
             .ok()
             .filter(|it| *it != 0)?;
-        // The kernel stores the address in network byte order, but prints it as a number in the host's byte order.
-        // Adding 1 gives the first host address of the network.
+        // `/proc/net/route` prints the four bytes of the address as a native-endian number, so
+        // `to_ne_bytes` restores them. Adding 1 gives the first host address of the network.
         let first = u32::from_be_bytes(network.to_ne_bytes()).checked_add(1)?;
         Some(SocketAddr::new(Ipv4Addr::from(first).into(), 9))
     });

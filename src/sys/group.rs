@@ -12,8 +12,8 @@ pub fn read(controller: &str, file: &str) -> Option<String> {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
         if controllers.is_empty() {
-            // With cgroup v2, also tries `/sys/fs/cgroup` itself. A container can have its own cgroup mounted there,
-            // even if `path` names another folder.
+            // This is a cgroup v2 line. The empty string stands for `/sys/fs/cgroup` itself. A container can
+            // have its own cgroup mounted there, even if `path` names another folder.
             folders.extend([path.to_owned(), String::new()]);
         } else if controllers.split(',').any(|it| it == controller) {
             folders.extend([format!("/{controller}{path}"), format!("/{controller}")]);
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn the_group_of_this_process_is_found() {
-        // Every version of control groups has this file for tasks or for processes.
+        // `cgroup.procs` lists the group's processes. It exists in both cgroup v1 and v2.
         let found = read("memory", "cgroup.procs").expect("this process is in a group");
         let own = std::process::id().to_string();
         assert!(found.lines().any(|id| id == own), "{found}");

@@ -36,12 +36,12 @@ pub(crate) fn started_at() -> Option<f64> {
     Some(boot.trim().parse::<f64>().ok()? + ticks("self", 22)?.as_secs_f64())
 }
 
-/// Returns the value of a field in `/proc/PROCESS/stat`. The field must contain a time. `field` is the number of the
-/// field in the manual page proc(5).
+/// Reads a field of `/proc/PROCESS/stat` that counts clock ticks, and converts it to a duration.
+/// `field` is the field's number in the manual page proc(5).
 fn ticks(process: &str, field: usize) -> Option<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The second field is the program's name in parentheses. The name can also contain parentheses, so `rsplit_once`
-    // searches for the last one.
+    // The second field is the program's name in parentheses. The name itself can contain `)`, so the
+    // third field begins after the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let ticks: u64 = fields.split_whitespace().nth(field - 3)?.parse().ok()?;
     let nanos = u128::from(ticks) * 1_000_000_000;

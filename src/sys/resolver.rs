@@ -64,7 +64,7 @@ impl Resolver {
     }
 
     fn answer(&self, seed: String, result: Result<Vec<SocketAddr>, String>) {
-        // The queue is never full, because it has room for more answers than there are seeds.
+        // The channel `answers` is never full, because it has more slots than there are seeds.
         let _ = self.answers.0.try_send((seed, result));
         self.waker.wake();
     }

@@ -47,9 +47,9 @@ const MAX_ANSWER_BYTES: usize = u16::MAX as usize;
 
 const MIN_RECORD_BYTES: usize = 11;
 
-/// The maximum number of hosts that this module looks up for one name. If there are more, it takes those with the best
-/// SRV priority and weight. More hosts would not help: a node dials fewer than 16 addresses in one attempt to reach a
-/// seed.
+/// The maximum number of hosts that this module looks up for one SRV name. It prefers the hosts
+/// with the best priority and weight. More would not help, because a node dials at most
+/// `MAX_SEED_ADDRS` addresses in one attempt to reach a seed.
 const MAX_TARGETS: usize = 16;
 
 const MAX_RESOLV_CONF_BYTES: u64 = 64 * 1024;
@@ -119,8 +119,8 @@ fn servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let rest = line.trim().strip_prefix("nameserver")?;
         let ip = rest.split_whitespace().next()?;
-        // `to_socket_addrs` builds the address, because it accepts an interface name, as in `fe80::1%eth0`. But it
-        // would look up a host name in DNS. So `parse` first checks that `ip` is an IP address.
+        // Unlike `parse`, `to_socket_addrs` accepts an interface name, as in `fe80::1%eth0`. But it would
+        // look up a host name in DNS. So the code first checks that `ip` is an IP address.
         ip.split('%').next()?.parse::<IpAddr>().ok()?;
         (ip, 53).to_socket_addrs().ok()?.next()
     };

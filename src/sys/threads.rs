@@ -66,7 +66,7 @@ pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
         thread::park_timeout(Duration::from_millis(2));
     }
     if handle.is_finished() {
-        // Ignores the result, because each thread catches and logs its own panics.
+        // The result can only report a panic, and the panic hook has already printed that.
         let _ = handle.join();
         return None;
     }

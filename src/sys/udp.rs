@@ -49,8 +49,8 @@ pub(crate) const MAX_BATCH_BYTES: usize = 65_507;
 /// have more bytes than this.
 pub(crate) const RECEIVE_BYTES: usize = 65_536;
 
-/// The read time-out of a connection's own socket. Most replies arrive within this time. The time-out must not be much
-/// longer, because a worker that is blocked in a receive does not notice the reactor's commands.
+/// The read time-out of a connection's own socket. Most replies arrive within this time. Keep it
+/// short: a worker that is blocked in a receive handles no commands from the reactor.
 pub(crate) const RECEIVE_PATIENCE: Duration = Duration::from_millis(20);
 
 /// The maximum number of datagrams in one send. Kernels before 6.10 do not accept more.
@@ -112,7 +112,7 @@ impl Offload {
 }
 
 impl Default for Offload {
-    /// Returns all features except those in the environment variable `NODOSUM_WITHOUT`. The
+    /// Turns all features on, except those that the environment variable `NODOSUM_WITHOUT` lists. The
     /// variable can contain `gso`, `gro` and `connected`.
     fn default() -> Self {
         Self {
@@ -254,11 +254,12 @@ pub(crate) fn accept(
         connected(socket, as_seen_from(listener, peer))
     };
     let socket = at(listener)?;
-    // The peer has sent its datagram to the local address `asked`, and accepts answers only from there. If `connect`
-    // has chosen another source address, replace the socket with one that is bound to `asked`.
+    // The peer has sent its datagram to the local address `asked`, and accepts answers only from there.
+    // If `connect` has chosen another source address, this code opens a socket that is bound to
+    // `asked`.
     //
-    // Between its `bind` and its `connect`, the new socket can receive datagrams that are meant for the listener. The
-    // connection passes those datagrams to the reactor.
+    // A new socket shares the listener's port. So between `bind` and `connect`, it can receive
+    // datagrams that are meant for the listener. The connection passes those to the reactor.
     let chosen = canonical(socket.local_addr()?).ip();
     match asked.filter(|asked| *asked != chosen) {
         Some(asked) => at(as_seen_from(listener, (asked, listener.port()).into())),
@@ -292,8 +293,8 @@ fn open(addr: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Makes the kernel deliver a datagram to `listener` if no other socket on the port is connected to the datagram's
-/// sender. The caller must have bound `listener` before any other socket on the port.
+/// Lets other sockets share the port of `listener`. Makes the kernel give `listener` all datagrams
+/// from senders that have no connected socket. `listener` must be the first socket on the port.
 fn guard(listener: &BoundSocket) -> io::Result<()> {
     SockRef::from(listener).set_reuse_port(true)?;
     // The kernel accepts the BPF program only if at least two sockets share the port. So a helper socket shares the
@@ -304,8 +305,8 @@ fn guard(listener: &BoundSocket) -> io::Result<()> {
 
 #[expect(unsafe_code, reason = "SO_ATTACH_REUSEPORT_CBPF has no safe wrapper")]
 fn steer_to_first(listener: &BoundSocket) -> io::Result<()> {
-    // This BPF program is "return 0" (`BPF_RET | BPF_K`). It makes the kernel deliver datagrams from unknown
-    // senders to the first socket on the port, which is the listener.
+    // This BPF program is "return 0" (`BPF_RET | BPF_K`). If a datagram matches no connected socket,
+    // the kernel then delivers it to socket 0 on the port, which is the listener.
     let mut program = [libc::sock_filter {
         code: 0x06,
         jt: 0,
@@ -536,7 +537,7 @@ mod tests {
             };
             let port = listener.socket.addr.port();
             let asked = SocketAddr::new(asked.parse().unwrap(), port);
-            // A connected socket gets datagrams only from the address to which it is connected.
+            // `peer` is a connected socket, so it receives the answers below only if they come from `asked`.
             let peer = dial(asked).unwrap();
             peer.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             peer.send(b"hello").unwrap();
@@ -605,7 +606,7 @@ mod tests {
             got.extend_from_slice(&buffer[..received.bytes]);
         }
         assert_eq!(got, batch);
-        // The kernel does not split a send that is shorter than the configured size.
+        // The kernel does not split a send that is shorter than the GSO segment size (1,000 bytes).
         sender.send(&batch[..300]).unwrap();
         receiver.peek(&mut [0; 1]).expect("it comes");
         let received = receive(&receiver, &mut buffer, false).unwrap();

@@ -27,7 +27,7 @@ impl Waker {
     }
 
     pub(crate) fn wake(&self) {
-        // Ignores the error. The write fails only if the counter is full, and then the thread wakes anyway.
+        // The write fails only if the eventfd's counter is full. The thread then wakes anyway.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 
@@ -61,8 +61,8 @@ impl Woken {
     };
 }
 
-/// The length of the first pause of a thread that fails to read a socket twice in a row. Each further failure adds
-/// `REST` to the pause.
+/// How long a thread pauses after its second failed socket read in a row. Each further failure
+/// lengthens the pause by this amount.
 const REST: Duration = Duration::from_millis(1);
 
 /// The maximum pause of a thread that repeatedly cannot read a socket. The pause must be short, because the thread also
@@ -70,9 +70,10 @@ const REST: Duration = Duration::from_millis(1);
 const LONGEST_REST: Duration = Duration::from_millis(10);
 
 thread_local! {
-    /// True if this thread could not read a socket after its last sleep.
+    /// True if a read from a socket has failed on this thread since the thread last slept.
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
-    /// The length of the next pause. The thread pauses only if `HAS_FAILED` is true.
+    /// How long this thread pauses if it fails to read a socket again. It grows with each failure in a
+    /// row.
     static NEXT_REST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
@@ -149,7 +150,8 @@ impl PollSet {
         Ok(())
     }
 
-    /// Sleeps until a single connection has work. The set must contain only that connection's `waker` and socket.
+    /// Sleeps until `waker` or the socket is ready. This set must contain only the waker and the socket
+    /// of one connection.
     pub(crate) fn sleep_for(&self, waker: &Waker) -> io::Result<Woken> {
         let mut woken = Woken::default();
         self.sleep(|_, by| {
@@ -169,13 +171,13 @@ fn data(key: u64, is_socket: bool) -> epoll::EventData {
     epoll::EventData::new_u64(key << 1 | u64::from(is_socket))
 }
 
-/// A waker and its socket in a [`PollSet`]. Any thread can call [`watch`](Self::watch) to set whether the socket wakes
-/// the thread that sleeps on the set.
+/// The registration of one connection's waker and socket in a [`PollSet`]. With
+/// [`watch`](Self::watch), any thread can choose whether the socket wakes the set's thread.
 #[derive(Debug)]
 pub(crate) struct Poller {
     set: PollSet,
     key: u64,
-    /// The events of the socket that end a sleep.
+    /// The socket events that wake the thread that waits on `set`.
     interest: Interest,
 }
 
@@ -201,8 +203,8 @@ impl Poller {
         if std::mem::replace(&mut self.interest, interest) == interest {
             return;
         }
-        // `modify` fails only if the set no longer contains the socket. In that case, the connection has already
-        // ended.
+        // `modify` fails only if the socket is no longer in the epoll set. The socket's connection has then
+        // ended, so the error is harmless.
         let done = epoll::modify(&self.set.epoll, socket, data(self.key, true), interest);
         debug_assert!(
             done.is_ok() || done == Err(rustix::io::Errno::NOENT),

@@ -74,7 +74,8 @@ impl AsRef<[u8]> for Wrapper {
 impl Drop for Wrapper {
     fn drop(&mut self) {
         let bytes = std::mem::take(&mut self.0);
-        // Logs nothing, because this thread may hold locks. The panic hook has already reported the panic.
+        // Dropping `bytes` can run application code, which may panic. The panic is not logged here,
+        // because this thread may hold locks. The panic hook has already reported it.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(bytes)));
     }
 }

@@ -41,7 +41,8 @@ const REPLY_PATIENCE: Duration = Duration::from_secs(15);
 
 /// The reason why a connection did not accept a message, a request or a stream.
 pub(crate) enum Untaken<E> {
-    /// The connection has ended, or a newer connection replaces it. The caller must use the next connection.
+    /// The connection has ended or is being replaced. The caller must try again on the next connection
+    /// to the peer.
     Gone,
     /// The operation has failed, and the caller must return this error.
     Failed(E),
@@ -70,7 +71,7 @@ pub(crate) struct Terms<'a> {
 }
 
 impl<'a> Terms<'a> {
-    /// Creates the terms of a request that begins now.
+    /// Starts the time-out of a request that `app` sends now.
     pub(crate) fn new(app: &'a Inbox, timeout: Duration) -> Self {
         let started_at = clock();
         Self {
@@ -151,12 +152,12 @@ pub(crate) fn end_of(outcome: &Outcome) -> RequestEnd {
 impl Connection {
     // ---- waiting
 
-    /// Waits until applications may use the connection and `take` returns a value. Returns that value and the lock.
-    /// If `deadline` passes first, returns the error that `late` creates.
+    /// Waits until applications may use the connection and `take` returns a value. Returns that value
+    /// and the lock guard. If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the caller can try
-    /// the next connection. There is one exception for a thread that must not wait, such as an inline handler: on a
-    /// connection that has ended, it gets `Untaken::Failed`.
+    /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the
+    /// caller can try another connection. But if the connection has ended and this thread must not wait
+    /// (as in an inline handler), returns `Untaken::Failed`.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
@@ -189,13 +190,15 @@ impl Connection {
         })
     }
 
-    /// Waits until this connection is idle, so that the node can shut down gracefully. `soon` is the earlier deadline.
-    /// The function waits for:
+    /// Waits until this connection is idle, so that the node can shut down gracefully. There are two
+    /// time limits, and `soon` is the earlier one. The function waits for:
     ///
     /// - Acknowledgements of finished raw streams, until `deadline`.
     /// - Acknowledgements of messages, until `soon`.
-    /// - Replies in both directions, until `soon`, or until `deadline` if the peer has reported that it expects
-    ///   replies. Requests that this node sends after the call began do not count.
+    /// - Replies in both directions, until `soon`. If the peer has reported that it expects replies,
+    ///   the limit is `deadline` instead.
+    ///
+    /// It does not wait for replies to requests that this node sends after the call began.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
         self.await_session(deadline, |Session { phase, outbox, .. }| {
@@ -225,8 +228,8 @@ impl Connection {
         SendErrorKind::Disconnected { peer, reason }
     }
 
-    /// Returns the error for a thread that still waits for acknowledgements at its deadline. A thread that must not
-    /// wait, such as an inline handler, gets `WouldDeadlock`.
+    /// Returns the error for messages that the peer has not acknowledged in time: `Timeout`, or
+    /// `WouldDeadlock` if this thread must not wait, as in an inline handler.
     fn late(&self) -> SendErrorKind {
         let peer = self.peer_name();
         if must_not_wait() {
@@ -252,8 +255,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Puts a message into the outbox. If there is a `slot`, it later receives the outcome: the message has arrived,
-    /// was refused or was lost.
+    /// Puts a message into the outbox. If the caller passes a `slot`, the slot later tells whether the
+    /// message arrived, was refused or was lost.
     fn put(
         &self,
         app: &Arc<str>,
@@ -269,8 +272,9 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages. Records them as lost, for `flush` to report. This message is
-                // sent anyway, because `slot` gets its outcome.
+                // The peer has refused earlier messages, and the application has not yet been told about `untold`
+                // of them. Counts these as lost, so that `flush` reports them. Still sends the new message, because
+                // `slot` tells the caller whether it arrived.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
@@ -338,8 +342,8 @@ impl Connection {
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
-            // Waits only for the messages sent before the first run of this closure, so that other senders cannot
-            // prolong the wait.
+            // Waits only for the messages that had been sent when this closure first ran. Otherwise, other
+            // threads could prolong the wait by sending more.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
                 && loss.messages > told
@@ -354,8 +358,9 @@ impl Connection {
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
-            // `flush` fails if the peer has refused messages because it lacks this application. A draining connection
-            // reports each refusal only once, so that `flush` can succeed on the connection that replaces it.
+            // `flush` fails if the peer has refused messages because it lacks this application. A draining
+            // connection reports each refused message only once (`count` is the number of unreported ones).
+            // Otherwise, a later `flush` could not succeed on the new connection.
             let refused = session.outbox.tell_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
@@ -383,7 +388,7 @@ impl Connection {
         }
         self.note_use();
         let id = self.next_request.fetch_add(1, Relaxed);
-        // Rounds up. With a time-out of 0 ms, the peer would not handle the request at all.
+        // Rounds up, so that a tiny time-out does not become 0 ms. The peer would skip such a request.
         let timeout_ms = u32::try_from(terms.timeout.as_millis() + 1).unwrap_or(u32::MAX);
         let head = framing::request_head(id, timeout_ms);
         let unit = Unit::new(&head, payload);
@@ -437,8 +442,8 @@ impl Connection {
         })
     }
 
-    /// Sends a request without waiting. The thread that reads the reply calls the callback in `then`. If the connection
-    /// does not accept the request, the callback stays in `then`.
+    /// Sends a request and does not wait for the reply. On success, takes the callback out of `then`;
+    /// the thread that reads the reply will call it. On failure, leaves the callback in `then`.
     pub(crate) fn request_then(
         &self,
         payload: &[u8],
@@ -464,7 +469,8 @@ impl Connection {
             };
             session.outbox.has_changed = true;
             counters.note_given_up(withdrawal);
-            // Before the deadline, `flight` is dropped without `end`, so the statistics count the request as abandoned.
+            // Counts the request as timed out only if the deadline has passed. Otherwise, dropping `flight`
+            // counts the request as abandoned.
             if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
                 flight.end(RequestEnd::Timeout, now);
             }
@@ -579,16 +585,17 @@ impl Connection {
 
     /// Sends the reply to a request whose handler ran on another thread.
     fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
-        // A reply after `expires_at` is useless, because the requester has stopped waiting.
-        // `REPLY_PATIENCE` also limits the wait, because other requests need this thread.
+        // Limits the wait for room in the outbox. A reply after `expires_at` is useless, because the
+        // requester has stopped waiting. `REPLY_PATIENCE` also limits the wait, because other requests need
+        // this thread.
         let deadline = expires_at.min(clock() + REPLY_PATIENCE);
         let (status, payload) = self.reply_of(app, answer);
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);
         let mut is_first_look = true;
         let is_over = self.await_session(deadline, |Session { phase, outbox, .. }| {
-            // If `asked` does not contain the request, the requester has withdrawn it and expects no
-            // reply.
+            // The first run of this closure removes `id` from `asked`, the peer's unanswered requests. If
+            // `id` was not there, the peer has withdrawn the request and expects no reply.
             let is_unwanted = std::mem::take(&mut is_first_look) && !outbox.asked.remove(&id);
             if is_unwanted || *phase == Phase::Ended {
                 return Some(is_unwanted);
@@ -615,8 +622,8 @@ impl Connection {
 
 /// A request whose reply the application has not read yet.
 pub(crate) struct SentRequest {
-    /// A weak reference is enough. A connection that ends stores an error in `slot`, so the caller can read the outcome
-    /// after the connection is gone.
+    /// The connection that carries the request. A weak reference is enough: if the connection ends
+    /// first, it stores an error in `slot`.
     connection: Weak<Connection>,
     peer: NodeId,
     id: u64,

@@ -56,25 +56,26 @@ const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 /// connection frees memory.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// How long after its deadline a call still waits for the lock of a connection. The lock is held that long only if
-/// application code blocks under it, such as a logger that quiche calls.
+/// How long a call keeps waiting for a connection's lock after the call's deadline has passed. A
+/// thread holds the lock that long only if application code blocks, such as a logger that quiche
+/// calls.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) fn clock() -> Instant {
     Instant::now()
 }
 
-/// Says where the node counts the traffic of a connection. The value must never change back to an earlier variant.
-/// After a change back to `Not`, for example, the connection's traffic would vanish from the counters.
+/// Says which counters include the traffic of a connection. The value may only move forward in the
+/// order of the variants. Going back to `Not`, for example, would remove traffic from the counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Counted {
-    /// No counters, because the handshake is not complete.
+    /// The traffic is not counted yet, because the handshake is not complete.
     #[default]
     Not,
     /// This node's separate counters for the peer.
     Peer,
-    /// One common set of counters for all peers that have no separate counters. This node keeps separate counters only
-    /// for a limited number of peers.
+    /// The shared counters for all peers that have none of their own. Only a limited number of peers
+    /// get their own counters.
     Others,
     /// The totals of all connections that have ended.
     Folded,
@@ -95,8 +96,8 @@ pub(crate) struct Connection {
     pub(super) worker: Mutex<Option<threads::Handle>>,
     pub(super) commands: Mutex<Vec<Command>>,
     pub(super) peer: OnceLock<NodeId>,
-    /// Each stream of an application also holds this `Arc`. So the application can still read received bytes after the
-    /// connection is gone.
+    /// The connection's state. Application streams share this `Arc`, so that they can still read
+    /// received bytes after the connection is gone.
     pub(super) state: Arc<Mutex<State>>,
     /// Wakes the threads that wait for room in the outbox, or for acknowledgements from the peer.
     pub(super) changed: Condvar,
@@ -115,8 +116,9 @@ pub(crate) struct Connection {
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of
     /// nodosum never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
-    /// The age for LRU eviction. Each use by an application resets it to 0. When the node has too many connections, the
-    /// reactor adds 1 to the age of each one that it could close, and closes the one with the highest age.
+    /// The age of the connection for LRU eviction, counted in evictions. Whenever the reactor must
+    /// evict a connection, it adds 1 to the age of every candidate and evicts the oldest. Each use by
+    /// an application resets the age to 0.
     pub(crate) unused_for: AtomicU64,
     /// The time at which the timer must check this connection.
     pub(super) due: Due,
@@ -127,20 +129,21 @@ pub(super) struct State {
     pub(super) session: Session,
     pub(super) delivery: Delivery,
     pub(super) reading: Reading,
-    /// `None` while a thread has taken the sender out to send. So only one thread sends at a time, and the packets stay
-    /// in order.
+    /// A thread takes the sender out while it sends, and leaves `None`. So only one thread sends at a
+    /// time, and the packets stay in order.
     pub(super) sender: Option<Sender>,
-    /// True if a thread has put data into the outbox without sending it. If a thread has taken `sender`, that thread
-    /// sends the data. Otherwise, the worker sends it.
+    /// True if the outbox has new data that waits to be sent. If a thread is sending (`sender` is
+    /// `None`), it sends this data too. Otherwise, the worker does.
     pub(super) has_more: bool,
-    /// Wakes the worker when the socket has data.
+    /// The registration of this connection's waker and socket in the worker's epoll set.
     pub(super) poller: Poller,
     /// True after a panic has stopped a turn. No thread uses QUIC after that, because its state may be wrong.
     pub(super) is_broken: bool,
     /// The datagram with this node's CONNECTION_CLOSE, kept so that the timer can repeat it. Empty until it is sent.
     pub(super) farewell: Vec<u8>,
-    /// How many times the timer has checked the connection since the connection ended. The number decides whether the
-    /// timer repeats `farewell`. `None` until the callers and the reactor have been told of the end.
+    /// How many times the timer has fired since the connection ended. From the second time on, it
+    /// resends `farewell`. `None` until the callers and the reactor have been told that the connection
+    /// has ended.
     pub(super) looks_after_end: Option<usize>,
 }
 
@@ -250,7 +253,7 @@ impl Connection {
         }
     }
 
-    /// Returns true if a thread serves only this connection.
+    /// Returns true if this connection has a worker thread of its own.
     pub(crate) fn has_own_thread(&self) -> bool {
         self.worker.lock().is_some()
     }
@@ -274,21 +277,21 @@ impl Connection {
         std::ptr::from_ref(self).addr()
     }
 
-    /// Adds a command to the queue of this connection. Returns `false` if the queue has no room for
-    /// the command.
+    /// Queues a command for this connection. Returns `false` and drops the command if the queue is
+    /// full. Unless the command is `Command::Inject`, a full queue also closes the connection.
     pub(crate) fn command(&self, command: Command) -> bool {
         let mut commands = self.commands.lock();
         let is_datagram = matches!(command, Command::Inject(_));
         if is_datagram && commands.len() >= INJECT_CAPACITY {
             return false;
         }
-        // Only the first command in the queue must wake the worker. For later ones, it has already been woken.
+        // If `commands` is not empty, an earlier command has already woken the worker.
         let must_wake = commands.is_empty();
         let has_room = commands.len() < COMMAND_CAPACITY;
         if has_room {
             commands.push(command);
         } else {
-            // The connection will close, so the other commands no longer matter.
+            // The queue is full, so this node closes the connection. The queued commands no longer matter.
             commands.truncate(0);
             commands.push(Command::Close(CloseCode::Overloaded));
         }
@@ -329,7 +332,8 @@ impl Connection {
     }
 
     pub(super) fn peer_name(&self) -> NodeId {
-        // The name is always known here, because callers use only connections that are up.
+        // The fallback to this node's own name is never used: callers use only connections that are up, and
+        // those know their peer.
         self.peer.get().unwrap_or(&self.context.node).clone()
     }
 
@@ -345,8 +349,10 @@ impl Connection {
         }
     }
 
-    /// Calls `look` after each change of the outbox, and at least every [`LOOK_AGAIN`]. Returns the first `Some` from
-    /// `look`, together with the lock. Returns `None` at `deadline`, or at once if this thread [`must_not_wait`].
+    /// Calls `look` until it returns `Some`, and returns that value and the lock's guard. Between two
+    /// calls, waits until the outbox changes, but at most for [`LOOK_AGAIN`].
+    ///
+    /// Returns `None` at `deadline`. A thread that [`must_not_wait`] tries at most once.
     pub(super) fn await_session<T>(
         &self,
         deadline: Instant,
@@ -364,7 +370,8 @@ impl Connection {
             if now >= deadline || must_not_wait() {
                 return None;
             }
-            // This thread waits for the peer but does not read the socket. So the socket must not stay vacant.
+            // This thread is about to wait for the peer without reading the socket. If no other thread reads
+            // the socket, `reading.look` hands it to the worker at once.
             state.reading.look(now, true);
             self.watch(&mut state);
             let until = deadline.min(now + LOOK_AGAIN);

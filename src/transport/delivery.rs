@@ -38,8 +38,8 @@ use crate::{
     },
 };
 
-/// The number of queued effects (such as calls of inline handlers) that a thread runs before it sends the replies.
-/// A higher number would save system calls, but the peer would wait longer.
+/// The number of queued effects (such as calls of inline handlers) that a thread runs before it
+/// sends the replies. A higher number would save system calls, but the peer would wait longer.
 const EFFECTS_AT_ONCE: usize = 16;
 
 /// When the queue of [`Effect`]s becomes empty, it keeps memory for at most this many effects.
@@ -66,8 +66,8 @@ pub(super) enum Effect {
     Stream { inbox: Arc<Inbox>, stream: Stream },
 }
 
-/// The state that one connection needs to deliver received data to applications. `effects` is the queue of work that
-/// must run without the connection's lock.
+/// The state that one connection needs to deliver received data to applications. `effects` queues
+/// work that must wait until the connection is unlocked, such as calls of inline handlers.
 #[derive(Default)]
 pub(super) struct Delivery {
     pub(super) effects: VecDeque<Effect>,
@@ -87,8 +87,8 @@ impl Delivery {
         !self.effects.is_empty() && !self.is_running
     }
 
-    /// Returns true if the peer has ever sent a message, a request or a datagram to an application. Also returns true
-    /// if `effects` contains work, such as a reply that must be passed to a callback.
+    /// Returns true if the peer has ever sent a message, a request or a datagram to an application.
+    /// Also returns true if `effects` contains work, such as a reply for a callback.
     pub(super) fn is_used(&self) -> bool {
         self.asked_at.is_some() || !self.effects.is_empty()
     }
@@ -114,8 +114,8 @@ impl Connection {
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
-            // Sends what other threads have queued, so that it does not wait for a handler. Also sends after every
-            // `EFFECTS_AT_ONCE` effects, so that the peer gets its first replies early.
+            // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also sends
+            // after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait for the last.
             if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
                 self.finish_turn(&mut state, buffer, now);
             }
@@ -290,8 +290,8 @@ impl Host for Here<'_> {
             let (id, ..) = framing::split_request(unit).map_err(protocol)?;
             let (head, app) = (framing::reply_head(id, ReplyStatus::NoHandler), app.into());
             if !outbox.has_room_for_stranger(&app, head.len()) {
-                // The peer does not read the error replies, but keeps sending requests for which this node has no
-                // handler. So this node closes the connection.
+                // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
+                // replies. So this node closes the connection.
                 return Err(refusal(CloseCode::Overloaded));
             }
             outbox.push_reply(&app, &Unit::new(&head, &[]));

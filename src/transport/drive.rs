@@ -48,15 +48,19 @@ use crate::{
 const MAX_RECEIVES: usize = 64;
 const MAX_RECEIVED_BYTES: usize = 256 * 1_024;
 
-/// While requests are under way, a turn reads at most this many bytes, so that the peer gets its first replies early.
-/// A bulk transfer would be slower with this limit, because each turn sends an acknowledgement.
+/// A turn stops reading after this many bytes, so that the peer gets its first replies early.
+///
+/// The limit does not apply if the peer is quiet and this node expects no reply (`is_quiet`). Each
+/// turn sends an ACK, so more turns would slow down bulk transfers.
 const MAX_URGENT_BYTES: usize = 32 * 1_024;
 
-/// The maximum number of batches of datagrams that a thread sends in one turn. The worker sends the rest. Without the
-/// limit, a caller could miss its deadline while it sends the data of other threads.
+/// A turn makes at most this many send calls, and leaves the rest to the worker. Without the limit,
+/// data from other threads could keep a caller sending beyond its deadline, or keep the timer
+/// thread from serving other connections.
 const MAX_SENDS: usize = 64;
 
-/// After a small read, a turn assumes that the socket is empty. A check with an extra read comes after this many turns.
+/// To save a system call, a turn stops after a small read and assumes that the socket is empty.
+/// After `LOOK_FOR_MORE` turns, one turn tests this assumption with another read.
 const LOOK_FOR_MORE: u32 = 16;
 
 /// A peer counts as quiet if it has sent no message, request or application datagram for this long.
@@ -73,7 +77,8 @@ const IDLE_LOOK: Duration = Duration::from_secs(60);
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
 
 impl State {
-    /// Returns true if the peer is quiet ([`QUIET_AFTER`]) and no request of this node waits for a reply.
+    /// Returns true if the peer has sent no message, request or application datagram for
+    /// [`QUIET_AFTER`], and this node expects no reply from it.
     fn is_quiet(&self, now: Instant) -> bool {
         !self.delivery.is_asked(QUIET_AFTER, now) && self.session.outbox.requests.is_empty()
     }
@@ -90,9 +95,8 @@ impl Connection {
         self.context.count(|counts| counts.worker_panics += 1);
         let mut state = self.state.lock();
         state.is_broken = true;
-        // This thread may have panicked while it delivered data to applications, or after it took the `Sender` object
-        // out of the state. Without this reset, other threads would think that this thread is still at work, and would
-        // never deliver or send again.
+        // When it panicked, this thread may have been delivering data, or may have taken the `Sender` out
+        // of `state`. Without these two resets, no other thread could ever deliver or send again.
         state.delivery.is_running = false;
         state.sender.get_or_insert_default();
         drop(state);
@@ -125,8 +129,10 @@ impl Connection {
         self.send_now(state, now);
     }
 
-    /// Sends the `bytes` bytes that the caller has just written to a stream. In a bulk transfer, this thread first
-    /// reads the peer's acknowledgements. Waking the worker for each of them would slow the transfer by a tenth.
+    /// Sends the data that the caller has just written to a stream. `bytes` is its length.
+    ///
+    /// In a bulk transfer, this thread first reads the peer's acknowledgements itself. Waking the
+    /// worker for each acknowledgement would slow the transfer by a tenth.
     pub(super) fn send_written(&self, mut state: Guard<'_>, bytes: usize) {
         let now = clock();
         let is_bulk = bytes > LITTLE_BYTES && state.is_quiet(now) && self.waiting.load(SeqCst) == 0;
@@ -142,7 +148,7 @@ impl Connection {
         });
     }
 
-    /// Sends what waits in the outbox, without handing the job to the worker.
+    /// Sends the data in the outbox on the calling thread, instead of waking the worker to send it.
     pub(super) fn send_now(&self, mut state: Guard<'_>, now: Instant) {
         self.contain(move || self.finish_turn(&mut state, &mut buffers::take().0, now));
     }
@@ -243,8 +249,8 @@ impl Connection {
         now: Instant,
     ) {
         if state.session.is_closing() && state.farewell.is_empty() {
-            // Drops the unsent datagrams. They could fill the socket's send buffer again, and then the loop below would
-            // never get as far as sending CONNECTION_CLOSE.
+            // The connection is closing, so the unsent datagrams are dropped. Otherwise, they could fill the
+            // socket's send buffer again, and the loop below would never send CONNECTION_CLOSE.
             sender.unsent = Vec::new();
         }
         let mut was_refused = sender.is_full() && sender.retry(&self.path);
@@ -259,8 +265,8 @@ impl Connection {
             }
             was_refused |=
                 Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment));
-            // The sends of a closing connection do not use up `sends_left`. Otherwise, this turn could stop before
-            // CONNECTION_CLOSE is sent, and the worker could end the connection without it.
+            // Sends do not count against `sends_left` while the connection closes. Otherwise, this loop could
+            // stop before CONNECTION_CLOSE, and the worker could end the connection without sending that frame.
             *sends_left -= usize::from(!state.session.is_closing());
             if batch.is_last {
                 break;
@@ -271,10 +277,11 @@ impl Connection {
         }
     }
 
-    /// Reports to the reactor, makes sure that a thread reads the socket, and sets the timer.
+    /// Sends pending notices to the reactor, makes sure that some thread reads the socket, and tells
+    /// the timer when the connection needs its next turn.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
-        // If data or notices are still unsent, the timer tries again soon. The worker might be busy, or might not be
-        // watching the socket.
+        // The timer retries soon if packets or notices to the reactor are still unsent. The retry cannot
+        // rely on the worker, which may be busy or may not be watching the socket.
         let is_untold = self.tell_reactor(&mut state.session);
         let must_retry = is_untold || state.is_socket_full() || state.has_more;
         let retry = must_retry.then(|| now + RETRY_AFTER);
@@ -294,15 +301,16 @@ impl Connection {
         let is_idle = urgent.is_none() && session.is_idle(now);
         let latest = urgent.unwrap_or(now + IDLE_LOOK);
         let due = match state.reading.by {
-            // A vacant socket gets a full turn within a few milliseconds, and that turn checks the other deadlines.
+            // No thread reads the socket now, so `latest` is at most a few milliseconds away. The turn at that
+            // time also checks the session's deadlines, so the timer can ignore them.
             Reader::Vacant(_) => latest,
             _ => session.next_deadline().map_or(latest, |it| it.min(latest)),
         };
         self.context.timer.set(self, due.max(now), is_idle);
     }
 
-    /// Sets the socket events that wake the worker. If the worker is not the socket's reader, switches these events
-    /// off.
+    /// Sets the socket events that wake the worker. The worker waits for such events only while it is
+    /// the thread that reads the socket (`Reader::Worker`).
     pub(super) fn watch(&self, state: &mut State) {
         let interest = match state.reading.by {
             Reader::Worker if state.is_socket_full() => Interest::IN | Interest::OUT,
@@ -332,8 +340,8 @@ impl Connection {
             self.context.reactor.wake();
         }
         if was_crowded && session.notices.len() <= MAX_KEPT_NOTICES {
-            // While too many notices were waiting, the session did not read the streams that cause new notices. The
-            // worker can now read these streams again.
+            // The session had paused reading the control stream and the sync streams, because too many
+            // notices were waiting. The worker can now read them again.
             self.waker.wake();
         }
         !session.notices.is_empty()
@@ -341,12 +349,12 @@ impl Connection {
 
     // ---- receiving
 
-    /// Sends the waiting data. Then waits until `slot` is filled or `deadline` is reached. If no
-    /// other thread is waiting, this thread reads the socket while it waits.
+    /// Sends the queued data. Then waits until `slot` is filled or `deadline` is reached. If no other
+    /// thread is waiting, this thread reads the socket meanwhile.
     ///
-    /// If this thread reads the socket and finds `slot` filled, it calls `then` before it sends again. So data that
-    /// `then` queues can share a datagram with the acknowledgement. The caller must also handle the case that `then`
-    /// did not run.
+    /// If this thread reads the socket and finds `slot` filled, it calls `then` before its next send.
+    /// Data that `then` queues can thus share a datagram with the ACK. The caller must also handle the
+    /// case that `then` did not run.
     pub(super) fn send_and_wait<T>(
         &self,
         state: Guard<'_>,
@@ -366,12 +374,11 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Reads the socket while the peer sends one request after the other. Only the worker calls this function.
-    /// Blocking in the receive call saves a system call for each request, compared with first waiting for a socket
-    /// event.
+    /// Keeps the worker blocked in a receive call while the peer sends one request after another. This
+    /// saves one system call per request, because the worker does not wait for a socket event first.
     ///
-    /// Other threads cannot wake the worker from the receive call. So a command may wait for up to
-    /// [`RECEIVE_PATIENCE`]. The function stops reading after twice that time at the latest.
+    /// No thread can wake the worker from a receive call, so a command from the reactor may wait for up
+    /// to [`RECEIVE_PATIENCE`]. This function reads for at most `2 * RECEIVE_PATIENCE` in total.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let deadline = clock() + 2 * RECEIVE_PATIENCE;
@@ -382,11 +389,11 @@ impl Connection {
         self.waiting.fetch_sub(1, SeqCst);
     }
 
-    /// Sends the waiting data. Then reads the socket until `is_done` returns `true`. Returns earlier, and leaves the
-    /// socket to the worker, if a receive times out or this thread may no longer block (`may_block`).
+    /// Sends the queued data. Then reads the socket until `is_done` returns `true`. If a receive times
+    /// out or `may_block` returns `false`, stops early and lets the worker read instead.
     ///
-    /// Reads only if no other thread waits for the peer (`is_alone`). With several waiting threads, letting the worker
-    /// read is faster than passing the socket from thread to thread.
+    /// `is_alone` is true if no other thread waits for the peer. If it is false, this function only
+    /// sends: with several waiting threads, it is faster to let the worker read.
     fn send_and_read(
         &self,
         mut state: Guard<'_>,
@@ -401,8 +408,8 @@ impl Connection {
                 is_alone && !is_done(&mut state, now) && self.may_block(&state, now, deadline);
             if reads {
                 state.reading.take(now);
-                // This thread is now the reader, so `watch` turns the worker's socket events off. This must happen
-                // before the send below. Otherwise, the peer's answer would also wake the worker.
+                // This thread now reads the socket, so `watch` stops the worker from polling it. Do this before
+                // `finish_turn` sends anything. Otherwise, the peer's answer would also wake the worker.
                 self.watch(&mut state);
             }
             self.finish_turn(&mut state, buffer, now);
@@ -430,8 +437,8 @@ impl Connection {
         is_possible && !is_over && now + RECEIVE_PATIENCE <= deadline
     }
 
-    /// Waits in a receive until data arrives, and handles the data. Returns `true` if this thread must
-    /// continue to read. If nothing arrives in time, the worker takes over.
+    /// Blocks in one receive on the socket, and handles the data. Returns `true` if the calling thread
+    /// must keep reading. If the receive times out, this thread hands the reading back to the worker.
     fn read_once(
         &self,
         socket: &UdpSocket,
@@ -514,8 +521,8 @@ impl Connection {
                 },
             }
         }
-        // If `is_curious`, an extra read has checked that the socket is empty. If it found data, the next turn checks
-        // too.
+        // Most turns assume that a small read has emptied the socket. A turn with `is_curious` reads again
+        // to check. If it found more data, the next turn checks too.
         state.reading.trusted_turns = match is_curious {
             true if count > 1 => 0,
             true => LOOK_FOR_MORE,
@@ -541,14 +548,14 @@ impl Connection {
 
     // ---- the worker
 
-    /// Runs one turn on the worker, which has woken up for the reason `woken`. `is_guest` is true if the worker is an
+    /// Runs one turn on the worker thread. `woken` says what woke the thread. `is_guest` is true on an
     /// `nd-idle` thread, which must not run application code.
     ///
-    /// Returns `None` if the connection has ended. `Some(true)` tells the caller what to do next:
+    /// Returns `None` if the connection has ended. `Some(true)` has two meanings:
     ///
-    /// - If `is_guest` is true: give the connection a thread of its own, because applications use the connection.
-    /// - If `is_guest` is false: the peer seems to send one request after the other. A worker that serves only this
-    ///   connection then calls `attend`, which waits for the next request.
+    /// - On an `nd-idle` thread: applications now use the connection, so it needs its own thread.
+    /// - On other threads: the peer seems to send requests in a loop. A worker that serves only this
+    ///   connection then waits for the next request in `attend`.
     pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
         let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
         if is_asked.is_none() {
@@ -583,11 +590,12 @@ impl Connection {
             state = self.run_effects(state, buffer, now);
         }
         self.finish_turn(&mut state, buffer, now);
-        // An `nd-idle` thread (`is_guest`) must not run application code. So a used connection needs its own thread,
-        // even if it is closed: `end` runs the callbacks of unanswered requests.
+        // `is_guest` is true if a shared `nd-idle` thread runs this turn. That thread must not run
+        // application code, so a connection that an application has used needs its own thread. Even a
+        // closed connection needs one, because `end` runs the callbacks of unanswered requests.
         let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
-        // If `state.sender` is `None`, another thread is sending right now, and the connection must not end yet. That
-        // thread sends the closing datagram, and then wakes this worker thread for another turn.
+        // The connection must not end while another thread is sending (`state.sender` is `None`). That
+        // thread sends the closing datagram, and then wakes this worker for another turn.
         if state.session.is_over() && state.sender.is_some() && !needs_thread {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
@@ -610,12 +618,13 @@ impl Connection {
 
     // ---- the timer
 
-    /// The timer thread calls this function to do one round of work on the connection. Returns `false` if the
-    /// connection has ended and no longer needs the timer.
+    /// Runs one turn of the connection on the timer thread. Returns `false` if the connection has ended
+    /// and no longer needs the timer.
     #[cold]
     pub(super) fn look(&self, now: Instant) -> bool {
-        // The timer does not wait for a thread that has the lock or the sender. That thread normally sets the timer at
-        // the end of its turn, so the retry below is only a fallback.
+        // If another thread holds the lock or is sending (`sender` is `None`), the timer thread does not
+        // wait, but tries again after `RETRY_AFTER`. This is only a fallback: the other thread normally
+        // sets the timer itself when it is done.
         let state = self.state.try_lock().filter(|state| state.sender.is_some());
         let Some(mut state) = state else {
             self.context.timer.set(self, now + RETRY_AFTER, false);

@@ -32,14 +32,15 @@ pub(super) struct Due {
 }
 
 impl Due {
-    /// Returns the value for a new connection. Its worker takes the first turn, so the timer has no work yet.
+    /// Returns a `Due` without a deadline, for a new connection. The timer has nothing to do yet,
+    /// because the worker runs the connection's first turn.
     pub(super) fn never() -> Self {
         let [at, look_at] = [Time::MAX, LOOKING].map(AtomicU64::new);
         Self { at, look_at }
     }
 
-    /// Sets the time at which the connection next needs work. Returns `true` if the caller must
-    /// wake the timer.
+    /// Sets the time at which the connection next needs work. Returns `true` if that is before the
+    /// timer's next check, so that the caller must wake the timer.
     ///
     /// A caller that does not know the exact time sets a time in the near future. The timer then
     /// checks the connection again.

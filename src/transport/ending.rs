@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{observe::counts::DropReason, sys::udp, wire::close::CloseReason};
 
-/// The timer's thread waits at most this long for room in the reactor's queue.
+/// How long the timer thread waits for room in the reactor's queue when it sends `Notice::Gone`.
 const GONE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The datagram with CONNECTION_CLOSE can be lost. This node would not notice, because QUIC does not acknowledge that
@@ -78,14 +78,15 @@ impl Connection {
         all
     }
 
-    /// Repeats the datagram with CONNECTION_CLOSE (`state.farewell`). The first call only sets the timer, because this
-    /// node has just sent the datagram for the first time. Returns `true` if the timer must call this function again.
+    /// Resends the CONNECTION_CLOSE datagram (`state.farewell`), in case it was lost. The first call
+    /// only sets the timer, because the datagram has just been sent. Returns `true` if the timer must
+    /// call this function again.
     #[cold]
     pub(super) fn repeat_farewell(&self, state: &mut State, now: Instant) -> bool {
         let has_room = !self.context.notices.is_full();
         let Some(looks) = state.looks_after_end.filter(|_| has_room) else {
-            // Tries again later: either another thread is still ending the connection, or the reactor's queue has no
-            // room for `Notice::Gone`, which follows the last repeat.
+            // Tries again later. Either another thread is still ending the connection (`looks_after_end` is
+            // `None`), or the reactor's queue has no room for this connection's final `Notice::Gone`.
             self.context.timer.set(self, now + RETRY_AFTER, false);
             return true;
         };
@@ -103,11 +104,12 @@ impl Connection {
         next.is_some()
     }
 
-    /// Drops the timer's reference to the connection. Then tells the reactor that the connection is gone.
+    /// Drops `self`, which is the timer's reference to the ended connection. Then tells the reactor
+    /// that the connection is gone.
     pub(super) fn leave(self: Arc<Self>) {
         let (context, connection) = (Arc::clone(&self.context), self.id);
         drop(self);
-        // Ignores an error. If the reactor has ended, nobody needs this report.
+        // Ignores a send error: if the reactor has ended, nobody needs the notice.
         let gone = Box::new((connection, Notice::Gone));
         let _ = context.notices.send_timeout(gone, GONE_PATIENCE);
         context.reactor.wake();

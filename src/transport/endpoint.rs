@@ -54,7 +54,8 @@ use crate::{
 /// The maximum number of handshakes in progress with unvalidated source addresses. Above this limit, a sender must
 /// first validate its address with a Retry token (RFC 9000 §8.1).
 const MAX_UNPROVEN: usize = 32;
-/// The maximum number of handshakes in progress without a Retry token, for each source IP address.
+/// The maximum number of handshakes in progress from one unvalidated IP address. Above this limit,
+/// a sender at that address must first validate it with a Retry token.
 const MAX_UNPROVEN_PER_SOURCE: usize = 16;
 
 /// The maximum number of incoming handshakes in progress, with or without a validated source address.
@@ -95,8 +96,8 @@ const MAX_OWN_ACCEPTED: usize = 256;
 /// pause, peers could fill the log.
 const REFUSAL_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A counter that allows the listener at most [`MAX_ANSWERS_PER_SECOND`] answers in each second. Version negotiations,
-/// retries, closes and stateless resets each have their own counter.
+/// A rate limiter that allows [`MAX_ANSWERS_PER_SECOND`] answers per second. The listener has one
+/// for each kind of answer: version negotiation, retry, close and stateless reset.
 #[derive(Debug, Default)]
 struct PerSecond {
     since: Option<Instant>,
@@ -118,8 +119,8 @@ impl PerSecond {
 struct Link {
     connection: Arc<Connection>,
     ids: Vec<Vec<u8>>,
-    /// The peer's IP address, while an incoming handshake is in progress. The flag is true if a Retry token has
-    /// validated this address.
+    /// `Some` while an incoming handshake is in progress: the peer's IP address, and whether a Retry
+    /// token has validated it.
     half_open: Option<(IpAddr, bool)>,
     /// The fingerprint of the peer's certificate. `None` until the handshake is complete.
     certificate: Option<Fingerprint>,
@@ -140,7 +141,7 @@ pub(crate) struct Endpoint {
     retries: PerSecond,
     closes: PerSecond,
     resets: PerSecond,
-    /// The earliest time for the next log line about a connection that cannot be accepted.
+    /// The earliest time at which this node may log "cannot accept a connection" again.
     refusal_line_at: Option<Instant>,
     is_accepting: bool,
     strain: Strain,
@@ -295,7 +296,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns `None` if the listener drops the datagram.
+    /// Passes a datagram from the listener's socket to its connection. If there is no such connection,
+    /// may accept a new one or send a stateless answer. Returns `None` if the datagram is dropped.
     fn route(
         &mut self,
         now: Instant,
@@ -347,7 +349,8 @@ impl Endpoint {
         }
     }
 
-    /// Decides whether an Initial packet opens a new connection.
+    /// Handles an Initial packet: accepts a new connection, answers with a Retry or a close, or drops
+    /// the packet.
     fn admit(
         &mut self,
         now: Instant,
@@ -429,8 +432,9 @@ impl Endpoint {
             quiche::accept_with_buf_factory(&scid, odcid.as_ref(), local, addr, &mut config)
                 .map_err(|error| io::Error::other(error.to_string()))?
         };
-        // If no answer arrives, the client sends its Initial packet again. The repeated packet
-        // contains the id that the client chose, so this id must lead to the new connection too.
+        // `ids` are the connection ids that route packets to the new connection. A client that gets no
+        // answer repeats its Initial packet with the same `dcid`. So `ids` must contain `dcid` too. After a
+        // Retry, `scid` already equals `dcid`.
         let mut ids = vec![scid];
         if odcid.is_none() {
             ids.push(header.dcid.as_ref().to_vec());
@@ -575,9 +579,9 @@ impl Endpoint {
         }
     }
 
-    /// Removes a connection after `Notice::Gone`, and waits until its thread has ended.
+    /// Removes a connection after `Notice::Gone`, and waits until its worker thread has ended.
     ///
-    /// A failed handshake counts against the limits on handshakes until this call, because it still has a socket.
+    /// Until this call, a failed handshake still has a socket, so it counts as a handshake in progress.
     pub(crate) fn handle_gone(&mut self, id: ConnectionId) {
         if let Some(link) = self.links.remove(&id) {
             for route in &link.ids {

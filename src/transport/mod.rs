@@ -167,16 +167,14 @@ pub struct Config {
     /// microseconds. But polling keeps a CPU busy. Use 20 to 100 µs if the node has only a few connections, and its
     /// peers answer fast. Threads that serve several connections ([`workers`](Self::workers)) do not poll.
     pub spin: Duration,
-    /// Limits how much data a node encrypts with the AES-GCM key of one connection. The limit in bytes is this value
-    /// times 2,048. Each packet counts toward that limit with its actual length plus 16 bytes.
+    /// The maximum amount of data that a connection encrypts with one AES-GCM key, in units of 2,048
+    /// bytes. Each packet counts as its length plus 16 bytes.
     ///
-    /// The QUIC library quiche never changes the key, so the node opens a new connection long before the limit.
-    /// Streams that are already open stay on the old connection. If they use up the rest of the limit, they end with an
-    /// error.
+    /// The QUIC library quiche never changes the key, so the node opens a new connection long before
+    /// the limit. Open streams stay on the old connection, and fail if it reaches the limit.
     ///
-    /// The default is 2^28, the limit of RFC 9001 appendix B.1.1, minus a reserve of 2^16. The reserve is necessary
-    /// because the node does not check the limit before each packet. With the default, a connection can carry 549 GB in
-    /// each direction.
+    /// Default: 2^28 - 2^16, which allows 549 GB in each direction. 2^28 is the limit of RFC 9001
+    /// appendix B.1.1. The margin is needed because the node does not check before each packet.
     pub max_packets: u64,
     /// The number of threads that all connections share. With 0, each connection that applications
     /// use has its own thread. See [`Builder::workers`](crate::Builder::workers). Default: 0, or 1 if the
@@ -250,9 +248,9 @@ impl Config {
     /// Checks the settings. The error message names the settings that are wrong or do not fit
     /// together.
     pub(crate) fn check(&self) -> Result<(), String> {
-        // Unread streams must not fill `connection_window`, or they would block the whole connection. Applications can
-        // leave up to `stalling` streams unread, with `stream_window` bytes in each. The `+ 4` leaves room for replies
-        // and control data, which the node reads without delay.
+        // Unread data must not fill `connection_window`, or it would block the whole connection.
+        // Applications can leave up to `stalling` streams unread, each with `stream_window` bytes.
+        // `needed` adds four streams for replies and control data, which the node reads at once.
         let in_line = 2 * (crate::delivery::inbox::MAX_APPS + MAX_RAW_STREAMS);
         let stalling = (in_line + outbox::MAX_LARGE_STREAMS) as u64;
         let needed = (stalling + 4).saturating_mul(self.stream_window);
@@ -384,7 +382,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Datagram {
     pub(crate) from: SocketAddr,
-    /// The local address to which the datagram was sent. `None` if the listener has only one address.
+    /// The local address to which the peer sent the datagram. `None` if the listener's socket is bound
+    /// to a specific address instead of a wildcard address.
     pub(crate) asked: Option<IpAddr>,
     pub(crate) bytes: Vec<u8>,
 }
@@ -407,7 +406,7 @@ pub(crate) enum Notice {
         /// [`Control::GivesWay`].
         is_old: bool,
     },
-    /// The peer has sent the frame USE for this connection, so applications can now use it.
+    /// The peer has chosen this connection to carry the data of applications (the frame USE).
     Used,
     /// The peer has answered a health ping. The answer proves that the peer's reactor was running at the time `at` or
     /// later.
@@ -430,13 +429,13 @@ pub(crate) enum Notice {
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
     Stray { datagram: Datagram },
-    /// The connection has ended. After this notice, the connection sends only `Gone`.
+    /// The connection has ended. Only the notice `Gone` follows.
     Down {
         reason: CloseReason,
         unacknowledged: u64,
     },
-    /// The reactor can now forget the ended connection. The timer thread (`nd-time`), which repeats the closing
-    /// datagram, no longer uses the connection.
+    /// The reactor can now forget the ended connection. The timer thread (`nd-time`) has finished
+    /// retransmitting CONNECTION_CLOSE, and has dropped its reference to the connection.
     Gone,
 }
 
@@ -454,8 +453,8 @@ pub(crate) enum Command {
     /// This connection is replaced or no longer needed. Finish all open requests, messages and streams. Then close the
     /// connection with [`CloseCode::Duplicate`].
     Drain,
-    /// `true` means that the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
-    /// `false` means that the cluster considers the peer alive again.
+    /// Tells the connection whether the cluster considers the peer dead (`true`) or alive again
+    /// (`false`). While the peer is considered dead, the connection closes sooner if it is silent.
     Doubt(bool),
     /// Send a health ping now.
     Ping,
@@ -465,8 +464,8 @@ pub(crate) enum Command {
     StartSync(Vec<Vec<u8>>),
     /// The peer has started a sync on this stream. Answer with these frames.
     AnswerSync { stream: u64, frames: Vec<Vec<u8>> },
-    /// Apply this change to the session. A thread that already holds the lock of any connection must not take a second
-    /// one, so it sends this command instead.
+    /// Apply this change to the session. A thread sends this command if it cannot make the change
+    /// itself: it holds a connection's lock already, and must not take a second one.
     Change(Change),
     /// End the connection without informing the peer, like a killed process.
     Abandon,

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::{Connection, session::outbox::MAX_REFUSALS};
 use crate::observe::rows::ConnectionState;
 
-/// Counts the lost messages to one peer, for each application. If the map grows too large, the connection removes the
-/// entries of applications that are no longer registered. The size limit is borrowed from [`MAX_REFUSALS`].
+/// Counts the lost messages to one peer, by application name. If the map grows beyond
+/// [`MAX_REFUSALS`] entries, it keeps only the applications that are registered on this node.
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a
@@ -25,15 +25,15 @@ pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 pub(crate) struct Loss {
     pub(super) messages: u64,
     pub(super) told: u64,
-    /// True if the peer refused the last of these messages, because it had no such application.
+    /// True if the most recent loss happened because the peer had no such application.
     pub(super) was_refused: bool,
 }
 
 /// The information that a new connection needs about earlier connections to the same peer.
 #[derive(Default, Clone)]
 pub(crate) struct Past {
-    /// The lost messages. A message is lost if its connection ends before the peer has acknowledged
-    /// the message. Later connections to the same peer share this map.
+    /// Counts the lost messages. A message is lost if the peer refuses it, or if its connection ends
+    /// before the peer has acknowledged it. Later connections to the same peer share this map.
     losses: Losses,
     /// Earlier connections to the same peer that may not have ended yet. Messages on these
     /// connections must arrive before messages on this connection. The weak references do not keep
@@ -41,14 +41,14 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum number of earlier connections in `Past::replaced`. Beyond this number, the oldest are forgotten. New
-/// messages could overtake the messages of a forgotten connection, but so old a connection rarely has any left.
+/// The maximum length of `Past::replaced`. If there are more connections, this node forgets the
+/// oldest. New messages could then overtake those on the forgotten one, but it rarely has any left.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {
-    /// Returns the information that the next connection to the same peer needs. The information
-    /// includes this connection and the connections that it has replaced, because they may have
-    /// unfinished work.
+    /// Returns the `Past` that the next connection to the same peer inherits. Its list `replaced`
+    /// contains the earlier connections and, unless it is down, this one. They may still carry
+    /// messages, which must arrive before those on the next connection.
     #[cold]
     pub(crate) fn past(&self) -> Past {
         self.forget_gone();
@@ -68,8 +68,8 @@ impl Connection {
         *self.past.lock() = past;
     }
 
-    /// Removes ended connections from `replaced`. Even a weak reference keeps the memory of an
-    /// ended connection allocated.
+    /// Removes dropped connections from `Past::replaced`. This frees their memory, which stays
+    /// allocated as long as a weak reference exists.
     pub(super) fn forget_gone(&self) {
         let replaced = &mut self.past.lock().replaced;
         replaced.retain(|connection| connection.strong_count() > 0);
@@ -89,8 +89,8 @@ impl Connection {
             loss.was_refused = was_refused;
         }
         if losses.len() > MAX_REFUSALS {
-            // Keeps only registered applications, because no other can call `flush`. The event about the end of the
-            // connection still reports the number of lost messages.
+            // Forgets the lost messages of applications that are not registered, because nobody can ask for
+            // them with `flush`. The event about the end of the connection still includes their number.
             losses.retain(|app, _| self.context.registry.get(app).is_some());
         }
     }

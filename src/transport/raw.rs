@@ -122,8 +122,8 @@ impl Pipe for RawPipe {
             if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
-            // The closure reads the new bytes before this node acknowledges them. Reading raises the flow-control
-            // limit, so one datagram can carry both the ACK and the new limit.
+            // The closure reads the new bytes before this node sends the ACK for them. Reading raises the
+            // flow-control limit, and the new limit can then go out in the same datagram as the ACK.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
                 read = Some(session.read_raw(self.id, buffer));
             });

@@ -20,15 +20,18 @@
 
 use std::time::{Duration, Instant};
 
-/// If a caller sends its next request within this time after a reply, the caller counts as sending requests in a loop.
+/// If a caller sends its next request within this time after a reply, it counts as sending requests
+/// in a loop.
 const LOOP_PAUSE: Duration = Duration::from_millis(1);
 
-/// A caller that sends requests in a loop may leave the socket unread between two requests. After this time, the timer
-/// makes the worker thread read the socket again. The timer may be up to 2 ms late, so data waits at most about 3 ms.
+/// The longest time for which a caller that sends requests in a loop may leave the socket unread.
+/// The timer then makes the worker thread read it again. The timer may be up to 2 ms late, so data
+/// waits at most about 3 ms.
 const VACANT: Duration = Duration::from_micros(500);
 
-/// After this many large writes in a row, the writer takes the socket from the worker. A shorter burst leaves it to the
-/// worker, which can then send the rest of the burst without delay.
+/// After this many large writes in a row, the writing thread reads the socket instead of the
+/// worker. In a shorter burst, the worker keeps reading, so that it can send the rest of the burst
+/// without delay.
 const BULK_WRITES: u32 = 16;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -38,19 +41,22 @@ pub(super) enum Reader {
     /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true if the thread seems
     /// to send requests in a loop: it started to wait soon after the previous reply.
     Caller { in_loop: bool },
-    /// No thread reads the socket. The value is the time of the last read.
+    /// No thread reads the socket for now, because an application's thread will probably read it again
+    /// soon. The value is the time of the last read.
     Vacant(Instant),
 }
 
-/// Says which thread reads the socket (`by`). `left_at` is the time at which a caller last stopped waiting.
+/// Tracks which thread reads a connection's socket. `left_at` is when a `Reader::Caller` last got
+/// what it waited for, or when a thread last made a large write to a stream.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     pub(super) by: Reader,
     left_at: Option<Instant>,
-    /// Counts the large writes in a row. A pause only halves the count, because it may be a stall of the host.
+    /// Counts large stream writes in a row. A pause between two writes only halves the count, because
+    /// the pause may be a brief stall of the host and not the end of the transfer.
     writes: u32,
-    /// The number of turns until a turn again checks that the socket is really empty. Until then, a turn that receives
-    /// only a few bytes assumes that the socket is empty, and so saves a system call.
+    /// The number of remaining turns that stop reading the socket after a small read, because the
+    /// socket is then probably empty. This saves a system call. At 0, the next turn does read again.
     pub(super) trusted_turns: u32,
 }
 
@@ -72,8 +78,8 @@ impl Reading {
         };
     }
 
-    /// Notes that a thread has just written much data to a stream. Returns `true` if the socket is now vacant. The
-    /// thread must then read what has arrived.
+    /// Records a large write to a stream. Returns `true` if the socket is now *vacant*: no thread waits
+    /// on it. The caller must then read the received datagrams itself.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
         let divisor = if self.is_in_loop(now) { 1 } else { 2 };
         self.writes = (self.writes / divisor + 1).min(4 * BULK_WRITES);
@@ -88,8 +94,8 @@ impl Reading {
         self.left_at.is_some_and(|at| now <= at + LOOP_PAUSE)
     }
 
-    /// If no thread is reading the socket, gives it to the worker thread in two cases: the last read was at least
-    /// [`VACANT`] ago, or a request or a thread waits for the peer (`is_awaited`).
+    /// Gives a vacant socket (one that no thread reads) back to the worker thread after [`VACANT`].
+    /// Does so at once if `is_awaited`, which means that a request or a thread waits for the peer.
     pub(super) fn look(&mut self, now: Instant, is_awaited: bool) {
         if let Reader::Vacant(since) = self.by
             && (is_awaited || now >= since + VACANT)
@@ -98,9 +104,10 @@ impl Reading {
         }
     }
 
-    /// Returns the time at which the timer must check whether the socket has been without a reader for too long.
+    /// Returns when the timer must check whether the socket has been without a reader for too long.
     ///
-    /// A caller in a loop gets a check too, so that it can leave the socket vacant without waking the timer.
+    /// A caller that sends requests in a loop stops reading when its reply arrives. The check is
+    /// scheduled while that caller is still reading, so that it does not have to wake the timer later.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         match self.by {
             Reader::Vacant(since) => Some(since + VACANT),

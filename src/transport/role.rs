@@ -5,13 +5,13 @@ use std::cell::Cell;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The thread belongs to the application, or runs a handler that may wait.
+    /// The thread may block. It belongs to the application, or it runs a handler that is not inline.
     Free,
-    /// The thread runs an inline handler, or other code that must not wait. The value is the memory address of the
-    /// connection that has called the handler, if there is such a connection.
+    /// The thread runs an inline handler, or other code that must not wait. If a connection has called
+    /// the handler, the value is the memory address of that `Connection`.
     Inline(Option<usize>),
-    /// The thread holds the lock of a connection. The only application code that can run now is a logger that quiche
-    /// calls, or the `Drop` of bytes lent to a stream.
+    /// The thread holds the lock of a connection. Only two kinds of application code can run now: a
+    /// logger that quiche calls, and the `Drop` of a buffer that the application gave to a stream.
     Locked,
 }
 

@@ -81,8 +81,9 @@ impl Sender {
         self.send(path, &unsent, self.unsent_segment)
     }
 
-    /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be shorter. If the
-    /// socket is full, keeps the remaining datagrams. Returns true if the peer's host has reported a closed port.
+    /// Sends `batch`, which consists of datagrams of `segment` bytes. Only the last datagram may be
+    /// shorter. If the socket's send buffer is full, keeps the unsent datagrams for later. Returns true
+    /// if the peer's host has reported a closed port.
     pub(super) fn send(&mut self, path: &Path, batch: &[u8], segment: usize) -> bool {
         // With GSO, the kernel cuts each send into pieces of `self.segment` bytes. `fits` is true if those pieces would
         // be exactly the datagrams of `batch`.
@@ -92,8 +93,8 @@ impl Sender {
             batch.len() <= self.segment
         };
         if self.gso && !fits {
-            // Tells the kernel the size of the new datagrams. If the kernel refuses this size, the
-            // sender sends the datagrams one by one.
+            // Sets the socket's GSO segment size to `segment`. If that fails, the loop below sends the
+            // datagrams one by one.
             self.gso = path.cut_to(segment);
             self.segment = segment;
         }
@@ -131,12 +132,12 @@ impl Sender {
         was_refused
     }
 
-    /// Turns GSO off on the socket, because the kernel has refused a send. Returns `true` if the sender must try again.
+    /// Turns GSO off on the socket after a failed send. Returns `true` if the caller must send again.
     ///
-    /// If the refused send had several datagrams, GSO stays off. The network device may lack checksum offload, or the
-    /// datagrams may exceed the path MTU.
+    /// If the send had several datagrams, GSO stays off for good. The network device may lack checksum
+    /// offload, or the datagrams may exceed the path MTU.
     ///
-    /// If the refused send had one datagram (`is_single`), GSO is off only until the sender next has several datagrams.
+    /// If it had one datagram (`is_single`), the next batch of several datagrams turns GSO on again.
     /// Some systems refuse a single datagram while GSO is on.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {

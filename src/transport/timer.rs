@@ -68,9 +68,9 @@ impl Drop for Running {
 }
 
 pub(crate) struct Timer {
-    /// This is the `Mutex` of `std`, because the one of `parking_lot` sometimes hands the lock to a sleeping thread. On
-    /// a busy host, that thread would hold the lock while it waits for a CPU, and block all connections of the process
-    /// that need the timer.
+    /// Uses the `Mutex` of `std`, because the one of `parking_lot` sometimes hands the lock to a
+    /// sleeping thread. On a busy host, that thread would hold the lock while it waits for a CPU.
+    /// Meanwhile, no connection of the process could use the timer.
     state: Mutex<State>,
     wake: Condvar,
     began: Instant,
@@ -85,8 +85,8 @@ const TICK: Time = 2;
 /// control data.
 const IDLE_TICK: Time = 100;
 
-/// The planned checks, sorted by time. The key also contains the memory address of the connection,
-/// because several checks can have the same time.
+/// The connections whose deadlines the timer will check, sorted by the time of the check. Several
+/// checks can have the same time, so the key also contains the connection's memory address.
 type Looks = BTreeMap<(Time, usize), Arc<Connection>>;
 
 #[derive(Default)]
@@ -113,8 +113,8 @@ impl Timer {
         self.plan(&mut self.lock(), Arc::clone(connection));
     }
 
-    /// Notes that the connection needs work at the time `at`. If `is_idle` is true, the work can
-    /// wait until the next [`IDLE_TICK`].
+    /// Notes that the connection needs work at the time `at`. If `is_idle` is true, the work can wait
+    /// until the next multiple of [`IDLE_TICK`].
     pub(super) fn set(&self, connection: &Connection, at: Instant, is_idle: bool) {
         let tick = if is_idle { IDLE_TICK } else { TICK };
         if !connection.due.set(self.time_of(at, tick)) {

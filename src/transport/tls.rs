@@ -188,7 +188,7 @@ mod tests {
         .unwrap();
         let mut server: Quic =
             quiche::accept_with_buf_factory(&id, None, there, here, &mut server).unwrap();
-        // Ten rounds are enough, because a handshake needs far fewer rounds.
+        // A handshake needs far fewer than ten round trips.
         for _ in 0..10 {
             carry(&mut client, &mut server, there);
             carry(&mut server, &mut client, here);
@@ -204,8 +204,8 @@ mod tests {
         ssl.curve_name()
     }
 
-    /// quiche has only 128 bytes for the transport parameters of a node. These parameters need the
-    /// most room after a Retry, because they then contain three connection ids.
+    /// quiche encodes a node's QUIC transport parameters into a buffer of only 128 bytes. They are
+    /// longest after a Retry packet, because they then contain three connection ids.
     #[test]
     fn with_the_largest_settings_a_connection_is_accepted_after_a_retry() {
         let largest = (1 << 30) - 1;

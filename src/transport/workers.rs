@@ -38,11 +38,11 @@ use crate::{
 /// When a node ends, it waits at most this long for the worker threads that serve several connections.
 const END_PATIENCE: Duration = Duration::from_millis(250);
 
-/// The number of threads for connections that have no thread of their own. These threads mostly do handshakes. With two
-/// threads, a slow signature check delays only half of the handshakes.
+/// The number of threads that unused connections share if `Config::workers` is 0. They mostly do
+/// handshakes. With two threads, a slow signature check delays only half of the handshakes.
 pub(crate) const IDLE_THREADS: usize = 2;
 
-/// Numbers the worker threads of this process, for their names.
+/// Counts the worker threads that this process has started. The count becomes part of their names.
 static STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// A node's shared worker threads. Each of them serves several connections.
@@ -50,7 +50,7 @@ pub(super) struct Workers(Vec<Arc<Shared>>);
 
 /// A worker that serves several connections. It has a thread only while it has connections.
 pub(super) struct Shared {
-    /// The keys in this set are the ids of the connections.
+    /// The poll set of this worker's connections. The key of each entry is the connection's id.
     pub(super) set: PollSet,
     served: Mutex<Served>,
     /// True if this worker serves only connections that no application has used.
@@ -100,7 +100,8 @@ impl Workers {
 }
 
 impl Shared {
-    /// Gives a connection to this worker. Starts the worker's thread if it has no other connection.
+    /// Gives a connection to this worker. A worker without connections has no thread, so this function
+    /// starts one in that case.
     pub(super) fn give(self: &Arc<Self>, connection: Arc<Connection>) -> io::Result<()> {
         let mut served = self.served.lock();
         if served.connections.is_empty() {
@@ -113,7 +114,7 @@ impl Shared {
     }
 
     fn spawn(self: &Arc<Self>) -> io::Result<threads::Handle> {
-        // A thread's name can have only 15 bytes.
+        // The modulo keeps the thread's name within the Linux limit of 15 bytes.
         let number = STARTED.fetch_add(1, Relaxed) % 1_000_000;
         let worker = Arc::clone(self);
         if !self.is_for_idle {
@@ -131,8 +132,11 @@ impl Shared {
         })
     }
 
-    /// Serves the connections, and returns `None` when none is left. Returns earlier if this thread becomes the worker
-    /// of a single connection. The result is then that connection and its poll set.
+    /// Serves this worker's connections until none is left, and then returns `None`.
+    ///
+    /// A worker for unused connections (`is_for_idle`) returns early when an application starts to use
+    /// one. It returns that connection and a new poll set. The calling thread must then serve only that
+    /// connection.
     fn run(self: &Arc<Self>) -> Option<(Arc<Connection>, PollSet)> {
         // The connections that need work, and the events that woke them.
         let mut ready = Vec::<(u64, Woken)>::new();
@@ -154,8 +158,9 @@ impl Shared {
                     if let Ok(set) = self.stay_with(&connection) {
                         return Some((connection, set));
                     }
-                    // `stay_with` failed, for example to start a thread for the other connections. So this thread takes
-                    // `connection` back and serves it here, although the other connections must wait meanwhile.
+                    // This thread could not become the dedicated worker of `connection`, for example because no new
+                    // thread could start. So it puts `connection` back into the shared epoll set and serves it here.
+                    // The other connections must wait meanwhile.
                     let back = connection.move_to(self.set.clone(), key);
                     let _ = back.inspect_err(|error| fail(&connection, error));
                     outcome = connection.serve(Woken::BY_ALL, false);
@@ -171,8 +176,8 @@ impl Shared {
         }
     }
 
-    /// Makes this thread the worker of `connection` alone. Starts a new thread for the other connections, if there are
-    /// any.
+    /// Turns this shared worker thread into the dedicated worker of `connection`, and returns its new
+    /// poll set. If this thread serves other connections too, starts a new thread for them.
     fn stay_with(self: &Arc<Self>, connection: &Connection) -> io::Result<PollSet> {
         let set = PollSet::new()?;
         connection.move_to(set.clone(), 0)?;
@@ -192,7 +197,7 @@ fn fail(connection: &Connection, error: &io::Error) {
 
 /// Runs a worker thread that serves a single connection.
 fn run_alone(connection: &Connection, set: &PollSet) {
-    // The connection may already have data and commands, so check both.
+    // Starts as if every event source had fired, because datagrams and commands may already be waiting.
     let mut woken = Woken::BY_ALL;
     while let Some(is_asked) = connection.serve(woken, false) {
         if is_asked {

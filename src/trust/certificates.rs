@@ -48,7 +48,7 @@ static KNOWN: Checked<Leaf> = Checked::new();
 enum Origin {
     /// A third node has passed on the certificate.
     Claimed,
-    /// The owner has shown the certificate in a TLS handshake.
+    /// The node that owns the certificate has presented it to this node in a TLS handshake.
     Proven,
     /// The certificate of this node.
     Own,
@@ -151,11 +151,11 @@ impl Certificates {
         held.filter_map(|key| self.get(key))
     }
 
-    /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always keeps this node's
-    /// own certificate.
+    /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always
+    /// keeps this node's own certificate.
     ///
-    /// Returns `denied` plus the fingerprints of the denied certificates that were in the table. A certificate can have
-    /// two fingerprints (see `leaf::is_denied`), and `denied` may contain only the other one.
+    /// A certificate can have two fingerprints (see `leaf::is_denied`), and `denied` may list only one.
+    /// So the result is `denied` plus the fingerprint under which each denied certificate was stored.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
         let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));
@@ -204,7 +204,8 @@ impl Certificates {
         if held.len() >= MAX_PER_NODE {
             let held = held.iter().filter_map(|key| self.by_fingerprint.get(key));
             let least = held.min_by_key(|(held, origin)| (*origin, held.not_before));
-            // If `leaf` came from a third node (`Origin::Claimed`), it may replace only an older certificate.
+            // If a third node has passed `leaf` on (`Origin::Claimed`), `leaf` may evict only an older
+            // certificate.
             let is_newer = |(least, _): &&(Arc<Leaf>, _)| leaf.not_before > least.not_before;
             let least = least.filter(|least| origin > Origin::Claimed || is_newer(least));
             let Some(least) = least.map(|(least, _)| least.fingerprint) else {
@@ -326,12 +327,12 @@ mod tests {
         assert_eq!(refused.unwrap_err(), "newer certificates of n2 are known");
         let newest_key = certificates.insert_claimed(&newest, now()).unwrap();
         assert!(certificates.get(&proven_key).is_some() && certificates.get(&new_key).is_none());
-        // The table always accepts a proven certificate. Here, an old proven certificate replaces a newer
-        // claimed one.
+        // A certificate from a handshake (`insert_proven`) may replace a newer one that came from a
+        // third node (`insert_claimed`).
         let old_key = certificates.insert_proven(&old).unwrap();
         assert!(certificates.get(&old_key).is_some() && certificates.get(&newest_key).is_none());
-        // Another node may pass on a renewed certificate before the owner of the certificate connects to this
-        // node.
+        // A renewed certificate from a third node replaces the older proven one. It may arrive
+        // before its owner connects to this node.
         let newest_key = certificates.insert_claimed(&newest, now()).unwrap();
         assert!(certificates.get(&newest_key).is_some() && certificates.get(&old_key).is_none());
         assert_eq!(certificates.of(&node("n2")).count(), 2);

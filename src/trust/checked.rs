@@ -14,16 +14,18 @@ use super::sha256;
 /// The cache removes unused results only when it has at least this many entries.
 const MIN_CHECKED: usize = 1_024;
 
-/// The results of earlier checks. A result stays available as long as a node still uses it.
+/// A cache of the results of signature and certificate checks. A result stays in it as long as some
+/// node of this process uses it.
 ///
-/// The lock is the unfair `Mutex` of `std`, not the fair one of `parking_lot`. The fair one sometimes passes the lock
-/// directly to a sleeping thread. On a busy host, that thread would hold the lock while it waits for a CPU. It would
-/// then block all other nodes of the process, because they share the lock.
+/// Uses the `Mutex` of `std`, because the one of `parking_lot` sometimes hands the lock to a
+/// sleeping thread. On a busy host, that thread would hold the lock while it waits for a CPU, and
+/// would block all nodes of the process.
 pub(super) struct Checked<T>(Mutex<Results<T>>);
 
 struct Results<T> {
     by_facts: BTreeMap<[u8; 32], Weak<T>>,
-    /// When `by_facts` has this many entries, the next insertion first removes the results that no node uses.
+    /// When `by_facts` has this many entries, the next insertion first removes the results that no node
+    /// uses.
     limit: usize,
 }
 

@@ -309,11 +309,11 @@ impl Identity {
         verify(context, &self.0.authority, now)
     }
 
-    /// Returns the certificates that [`verify_chain`](Self::verify_chain) can use as issuers. To cache a result of that
-    /// function, use this list together with the leaf certificate as the cache key.
+    /// Lists the issuer certificates that [`verify_chain`](Self::verify_chain) can use. This list and
+    /// the leaf certificate form the key under which that function's result is cached.
     ///
-    /// The list contains the intermediate certificates, an empty entry as a separator, and the certificates of the
-    /// authority. Each certificate is in DER, followed by one byte that says whether it is valid at `now`.
+    /// The list has the intermediate certificates, an empty separator, and the authority's
+    /// certificates. Each entry is the DER bytes plus one byte: 1 if valid at `now`, otherwise 0.
     pub(super) fn issuers(&self, now: SystemTime) -> Vec<Vec<u8>> {
         let fact = |it: &X509| {
             let is_valid = validity_of(it).is_ok_and(|(from, until)| from <= now && now < until);
@@ -394,10 +394,10 @@ pub(crate) fn verify_chain(
 
 /// Verifies the certificate in `context`.
 ///
-/// BoringSSL finds an issuer by name and key identifier, and tries only the first authority that fits. If several
-/// authorities have the same name and there are no key identifiers, BoringSSL can pick the wrong one. So after a
-/// failure, this function tries again without the wrong authorities. An authority is wrong if a certificate in the
-/// chain names it as the issuer, but was not signed with its key.
+/// BoringSSL tries only the first authority whose name and key identifier match the issuer. Without
+/// key identifiers, it can pick the wrong one of several authorities with the same name. So after a
+/// failure, this function tries again. It then leaves out each authority that has an issuer's name
+/// but not that issuer's key.
 fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
     // A wrong authority causes one of two errors: the signature does not match, or that authority's certificate has
@@ -424,8 +424,9 @@ fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime
     is_valid
 }
 
-/// Checks that every intermediate certificate in `chain` is valid for both TLS clients and TLS servers. A TLS handshake
-/// makes the same check. Skips the first certificate (the leaf), because `Leaf::parse` checks it.
+/// Checks that every intermediate certificate in `chain` is valid for both TLS clients and TLS
+/// servers, as a TLS handshake does. Skips the leaf, because `Leaf::parse` checks it. Stops at the
+/// first certificate that is in `authority`.
 fn serve_both_ends(chain: Option<&StackRef<X509>>, authority: &[X509]) -> Result<(), String> {
     for issuer in chain.into_iter().flatten().skip(1) {
         let der = issuer.to_der().map_err(|error| error.to_string())?;
@@ -459,7 +460,7 @@ fn derivation(key: &PKey<Private>) -> Result<hkdf::Prk, String> {
     Ok(derivation)
 }
 
-/// The name of an unusable PEM input, and the reason why it is unusable.
+/// Which PEM input is unusable (`"certificate"`, `"key"` or `"authority"`), and why.
 type Malformed = (&'static str, String);
 
 /// Reads certificates and a key. The certificate that belongs to the key comes first in the returned list,
@@ -854,7 +855,8 @@ mod tests {
             let error = Identity::from_dir(&scratch.0).unwrap_err();
             assert!(matches!(error, IdentityError::KeyReadable { mode: m, .. } if m == mode));
         }
-        // systemd and Kubernetes provide keys with this mode. The group may read a key only if root owns the file.
+        // systemd and Kubernetes provide keys with mode 0440. `from_dir` accepts a key that the group can
+        // read only if root owns the file.
         scratch.write("node.key", &issued.key.serialize_pem(), 0o440);
         let is_root = rustix::process::geteuid().is_root();
         assert_eq!(Identity::from_dir(&scratch.0).is_ok(), is_root);

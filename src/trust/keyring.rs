@@ -58,11 +58,11 @@ const MAX_FIRST_GENERATION: u32 = 1 << 24;
 const ID_LABEL: &[u8] = b"nodosum group key id v1\0";
 const DIGEST_LABEL: &[u8] = b"nodosum keyring digest v1\0";
 
-/// A secret key for gossip, which all members of the cluster share. `Debug` does not show the secret, and `Drop`
-/// overwrites it.
+/// A secret key for gossip, which all members of the cluster share. `Debug` does not show the
+/// secret, and `Drop` overwrites it.
 ///
-/// Keys are sorted by generation, then by id, and then by secret. If two keys have the same id, all nodes
-/// keep the key with the higher secret. Two such keys are very unlikely.
+/// Keys are sorted by generation, then by id, and then by secret. In the unlikely case that two
+/// keys have the same generation and id, all nodes keep the one with the higher secret.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupKey {
     generation: u32,
@@ -120,8 +120,8 @@ impl Drop for GroupKey {
 pub struct Merged {
     /// True if the keyring has changed. The node must then send its keyring to the other nodes.
     pub changed: bool,
-    /// True if this node refused a key of the peer, because the key is too many rotations ahead. A node that has missed
-    /// rotations catches up over several merges.
+    /// True if this node refused one of the peer's keys, because the key is too many rotations ahead of
+    /// this node's keys. A node that has missed several rotations needs several merges to catch up.
     pub ahead: bool,
 }
 
@@ -158,10 +158,11 @@ pub struct Keyring {
     keys: Vec<GroupKey>,
     /// The newest removed key. All keys in the keyring are newer. `None` if no key was removed.
     floor: Option<(u32, KeyId)>,
-    /// The id of the key with which this node encrypts gossip. This field is `None` while `keys` is empty.
+    /// The id of the key with which this node encrypts gossip. `None` while `keys` is empty.
     send: Option<KeyId>,
-    /// The highest generation that this node has seen, except that a merge raises it by at most one. A merge refuses
-    /// keys above `seen_generation + 1`. For an empty keyring, both limits are [`MAX_FIRST_GENERATION`] instead.
+    /// The highest key generation (rotation number) that this node has seen. A merge refuses keys above
+    /// `seen_generation + 1`, and raises this field by at most one. An empty keyring instead accepts
+    /// any generation up to [`MAX_FIRST_GENERATION`].
     seen_generation: u32,
     confirmed: BTreeMap<NodeId, Vec<KeyId>>,
 }
@@ -239,8 +240,8 @@ impl Keyring {
         };
         let floor = id(&wire.floor_id, "floor")?.map(|id| (wire.floor_generation, id));
         let send = id(&wire.send, "send key")?;
-        // A keyring with a floor (its newest removed key) must have at least one key, and even its oldest key must be
-        // newer than the floor.
+        // The floor is the newest removed key. If there is a floor, the keyring must not be empty, and all
+        // its keys must be newer than the floor.
         if floor.is_some() && keys.first().map(GroupKey::rank) <= floor {
             return Err("no key above the floor");
         }
@@ -285,8 +286,9 @@ impl Keyring {
         self.keys.retain(|key| Some(key.rank()) > self.floor);
         self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
         let offered = offer.highest_generation();
-        // If the keyring was empty, only accepted keys count. Otherwise, one refused key would raise `seen_generation`
-        // to `MAX_FIRST_GENERATION`.
+        // A key whose generation is above `limit` was refused, but it still raises `seen_generation` to
+        // `limit`. If the keyring was empty, only accepted keys count, because `limit` is then the very
+        // high `MAX_FIRST_GENERATION`.
         let seen = if was_empty {
             self.highest_generation()
         } else {
@@ -300,19 +302,19 @@ impl Keyring {
         }
     }
 
-    /// Replaces the list of keys that a member has confirmed. A member confirms a key by sending the key's id
-    /// to this node.
+    /// Stores `ids` as the keys that the member `node` has confirmed, and forgets its earlier list. A
+    /// member confirms that it has a key by sending the key's id to this node.
     pub fn confirm(&mut self, node: &NodeId, ids: &[KeyId]) {
-        // The number of entries in `confirmed` is limited. If a member has no entry, this node assumes that
-        // the member has no keys. So a missing entry can only delay the use of a new key.
+        // If `confirmed` is full, a new member gets no entry and counts as having no keys. That is safe: it
+        // can only delay the switch to a new key.
         if self.confirmed.len() < MAX_MEMBERS || self.confirmed.contains_key(node) {
             let ids = ids.iter().copied().take(MAX_KEYS).collect();
             self.confirmed.insert(node.clone(), ids);
         }
     }
 
-    /// Adds `ids` to the keys that a member has confirmed. `ids` are the keys in a keyring that the member has offered.
-    /// Earlier confirmations stay, because an old offer may arrive after a newer confirmation.
+    /// Notes that the member `node` has the keys `ids`, because it has sent them in a keyring. The
+    /// member's earlier confirmations still count, because that keyring may be old and delayed.
     pub fn confirm_also(&mut self, node: &NodeId, ids: &[KeyId]) {
         let known = self.confirmed_by(node).iter();
         let known = known.filter(|id| !ids.contains(id));
@@ -327,15 +329,15 @@ impl Keyring {
         self.confirmed.remove(node);
     }
 
-    /// Selects the key with which this node encrypts gossip from now on: the newest key that every connected
-    /// member has confirmed. Returns its id, or `None` if the key does not change. `alive` contains all
-    /// connected members except this node.
+    /// Switches the encryption of gossip to the newest key that all members in `alive` have confirmed.
+    /// Returns the id of that key, or `None` if the key does not change. `alive` contains all connected
+    /// members except this node.
     pub fn select<'a>(&mut self, mut alive: impl Iterator<Item = &'a NodeId>) -> Option<KeyId> {
         let current = self.send_key()?.rank();
         let higher = self.keys.iter().filter(|key| key.rank() > current);
         let mut candidates: Vec<KeyId> = higher.map(GroupKey::id).collect();
-        // The reactor calls this function whenever it has handled events, so the function must be cheap. Without a
-        // newer key, it does not read `alive`.
+        // The loop does not read `alive` unless there is a newer key. This keeps the function cheap, which
+        // matters because the reactor calls it whenever it has handled events.
         while !candidates.is_empty()
             && let Some(node) = alive.next()
         {
@@ -434,8 +436,8 @@ impl Keyring {
     }
 }
 
-/// Sorts the keys and keeps only one key for each id. If two keys have the same id, all nodes keep the key
-/// with the higher secret.
+/// Sorts the keys and removes duplicates. Of two keys with the same generation and id, keeps the
+/// one with the higher secret, so that all nodes make the same choice.
 fn sort(keys: &mut Vec<GroupKey>) {
     keys.sort_by(|one, other| other.cmp(one));
     keys.dedup_by_key(|key| key.rank());
@@ -591,8 +593,8 @@ mod tests {
     #[test]
     fn merging_does_not_care_about_order_or_repetition() {
         let mut rng = Rng::new(3);
-        // Uses keys from only two rotations, so that a merge accepts all of them. Uses only a few secrets, so
-        // that the keyrings have common keys.
+        // The pool has only two generations of keys, because a merge refuses keys that are too many
+        // generations ahead. The pool is small, so that the random keyrings have keys in common.
         let pool: Vec<GroupKey> = (0..24)
             .map(|i| GroupKey::new(1 + i % 2, [i as u8; 32]))
             .collect();
@@ -656,7 +658,7 @@ mod tests {
             }
         );
         assert_eq!(ring.keys().len(), 1);
-        // This node has missed three rotations. After the rotations, another node has removed the old keys.
+        // `ring` misses three rotations of `others`. Then `others` removes all keys but the newest.
         let mut ring = created();
         let mut others = ring_of(ring.keys());
         for _ in 0..3 {

@@ -130,8 +130,8 @@ fn with_other_signature(der: &[u8]) -> Option<Vec<u8>> {
     element(SEQUENCE, &[signed, &bits])
 }
 
-/// Returns n − s, where (r, s) is the signature and n is the order of the curve. The pair (r, n − s) is the
-/// other valid signature; see [`is_denied`]. Returns `None` if r or s is not lower than n, because the
+/// Returns n − s for the signature (r, s), where n is the order of `curve`. The signature
+/// (r, n − s) is valid too; see [`is_denied`]. Returns `None` if r ≥ n or s ≥ n, because the
 /// signature then belongs to another curve.
 fn other_s(signature: &EcdsaSig, curve: Nid) -> Option<BigNum> {
     let mut order = BigNum::new().ok()?;

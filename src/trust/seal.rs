@@ -76,8 +76,8 @@ pub enum OpenError {
     /// This node's [`Keyring`] does not contain the group key of the datagram.
     #[error("datagram is sealed under unknown key {0}")]
     UnknownKey(KeyId),
-    /// The datagram comes from another process than the one that the sender's record names. Usually, the
-    /// sender has restarted.
+    /// The boot id in the datagram differs from the one in the sender's record. Usually, the sender has
+    /// restarted.
     #[error("datagram is from boot {0}, which is not the sender's current one")]
     WrongBoot(BootId),
     /// This node has already opened the datagram, or the datagram is too old.
@@ -245,8 +245,8 @@ impl Opener {
         self.senders.remove(node);
     }
 
-    /// Notes that this node has accepted the datagram with this header. The caller must have checked the
-    /// datagram.
+    /// Marks the datagram's counter as seen in the sender's replay window. The caller must have
+    /// authenticated the datagram.
     fn note(&mut self, ring: &Keyring, header: &Header<'_>) -> Result<(), OpenError> {
         if self.senders.len() >= MAX_MEMBERS && !self.senders.contains_key(header.node) {
             return Err(OpenError::Full);
@@ -305,7 +305,7 @@ impl ReplayWindow {
     }
 }
 
-/// Encodes a node id and a boot id. The length in front of the node id shows where the node id ends.
+/// Encodes the identity of a process: the node id with a length prefix, then the boot id.
 fn process(node: &str, boot: BootId) -> Vec<u8> {
     [prefixed(node), boot.0.to_vec()].concat()
 }
@@ -536,9 +536,8 @@ mod tests {
         ring.select(std::iter::empty()).unwrap();
         let heard = sealer.seal(ring.get(next).unwrap(), to(), PAYLOAD);
         assert_eq!(open(&mut opener, &ring, &heard).unwrap(), PAYLOAD);
-        // After the rotation, the opener still refuses the sender's earlier datagrams, which were encrypted
-        // with the stolen key. When the keyring no longer contains the stolen key, the opener also forgets
-        // the counters of this key.
+        // Under the stolen key, the opener still refuses the real sender's datagrams as replays. It forgets
+        // the counters of that key only after the key is removed from the keyring.
         assert_eq!(open(&mut opener, &ring, &silenced), old);
         ring.remove(stolen.id()).unwrap();
         let unknown = Err(OpenError::UnknownKey(stolen.id()));

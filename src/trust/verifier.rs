@@ -44,12 +44,12 @@ const MAX_REMEMBERED_PER_NODE: usize = 2;
 /// The maximum size of an ECDSA signature in DER, for a key on the curve P-256.
 const MAX_ECDSA_BYTES: usize = 72;
 
-/// The maximum number of records that wait for a certificate. Together, they take about 1 MiB. If more arrive, this
-/// node drops the oldest ones, and gets them again in a later sync.
+/// The maximum total number of records that wait for a certificate. Together, they take about
+/// 1 MiB. If more arrive, this node drops the oldest ones, and gets them again in a later sync.
 const MAX_WAITING: usize = 1_024;
 
-/// The maximum number of records that wait for the same certificate. With a limit of one, a forged record could evict
-/// the real one.
+/// The maximum number of unverified records that wait for the same missing certificate. A further
+/// record evicts the oldest. With a limit of 1, a single forged record could evict the real one.
 const MAX_WAITING_PER_CERTIFICATE: usize = 4;
 
 /// A cache of verified records. If several nodes run in one process, they share this cache. So only one of them has to
@@ -249,7 +249,8 @@ impl Verifier {
 
     fn remember(&mut self, verified: &Arc<VerifiedRecord>) {
         let node = verified.record.node.clone();
-        // If `remembered` is full, the verifier adds no new node. It then checks that node's signatures every time.
+        // `remembered` caches verified records. If it is full, a new node gets no entry, and its signatures
+        // are checked every time.
         if self.remembered.len() < MAX_MEMBERS || self.remembered.contains_key(&node) {
             let remembered = self.remembered.entry(node).or_default();
             if remembered.len() >= MAX_REMEMBERED_PER_NODE {

@@ -19,7 +19,7 @@ pub enum CloseCode {
     AddressChanged,
     /// The closing node has reached a limit. A later dial can succeed.
     Overloaded,
-    /// The node has dialled itself, and does not dial the same address again.
+    /// The node has dialled itself.
     SelfDial,
     /// An error inside the node, for example a panic in one of its threads.
     Internal,
@@ -114,11 +114,11 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// All words that [`kind`](Self::kind) can return. The words in the first list never mean a fault. The
-    /// second list contains all other words.
+    /// All labels that [`kind`](Self::kind) can return. The labels in the first list never mean a
+    /// fault. The second list contains all other labels.
     ///
-    /// The metrics use these lists to export a counter for each word from the start, even while it is 0. A monitoring
-    /// alert usually fires when a counter rises. It would miss a counter that first appears with the value 1.
+    /// The metrics export a counter for each label from the start, even while it is 0. Otherwise, an
+    /// alert on an increase would miss the step from 0 to 1.
     #[cfg(feature = "http")]
     pub(crate) const KINDS: (&[&str], &[&str]) = (
         &["duplicate", "shutdown"],

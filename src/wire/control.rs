@@ -43,9 +43,9 @@ pub struct Hello {
     pub keyring_digest: Vec<u8>,
 }
 
-/// Tells a peer which application events this node created before the peer joined. The peer must not deliver these
-/// events to its applications, although events normally go to all members. Two nodes send each other an `EventClock` at
-/// the start of a connection, and again in a sync.
+/// Tells a peer which application events the sender created before the peer joined. The peer must
+/// not deliver those events to its applications. Two nodes exchange this message at the start of a
+/// connection and in each sync.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventClock {
     /// The boot id, which identifies the sender's process. A node gets a new boot id each time it starts.
@@ -156,11 +156,11 @@ pub enum Control {
     /// The sender no longer waits for the reply to its request with this id.
     #[prost(uint64, tag = "15")]
     Withdrawn(u64),
-    /// Tells a leaving peer how many replies the sender still expects from it. After this frame, the sender sends no
-    /// new requests to the peer.
+    /// Tells a leaving peer how many replies the sender still expects from it. After this frame, the
+    /// sender sends no new requests to the peer.
     ///
-    /// If the sender expects replies, it sends this frame before it acknowledges the peer's leaving with `LeaveAck`.
-    /// Whenever the number changes, the sender sends the frame again.
+    /// If the number is not 0, this frame comes before the sender's `LeaveAck`. The sender repeats the
+    /// frame whenever the number changes.
     #[prost(uint64, tag = "16")]
     Unanswered(u64),
     /// Lists the sender's registered applications. The sender sends this frame as soon as the connection is
@@ -347,8 +347,9 @@ impl Hello {
         self.protocol.1 >= 2
     }
 
-    /// Returns true if the peer understands [`Control::GivesWay`]. A peer with protocol version 1 ignores that frame,
-    /// and dials again after each close, because it wants a connection to every member.
+    /// Returns true if the peer understands [`Control::GivesWay`], which ends a surplus connection.
+    /// A peer with protocol version 1 ignores that frame. It wants a connection to every member, so
+    /// it dials again after each close.
     pub fn gives_way(&self) -> bool {
         self.protocol.1 >= 2
     }

@@ -199,8 +199,9 @@ impl Decoder {
         self.max_unit_bytes = max_unit_bytes;
     }
 
-    /// Reads the first bytes of a stream, which name the kind of data and the application. Removes
-    /// these bytes from `input`. Returns `None` if some of them are still missing.
+    /// Reads the preamble: the first bytes of a stream, which name the kind of data and the
+    /// application. Removes the bytes that it reads from `input`. Returns `None` if the preamble is not
+    /// complete yet.
     ///
     /// # Errors
     ///

@@ -72,12 +72,12 @@ pub struct Record {
     pub apps: Option<Vec<String>>,
 }
 
-/// The maximum total size of the application names in a record, in bytes. The limit leaves room for a certificate in
-/// the datagram that carries the record.
+/// The maximum total size of the application names in a record, in bytes. The limit leaves room for
+/// a certificate in the datagram that carries the record.
 pub const MAX_APPS_BYTES: usize = 200;
 
-/// Returns the names of applications if a record has room for them. The names must fit into [`MAX_APPS_BYTES`].
-/// Together with `tags`, they must also fit into [`MAX_TAG_BYTES`].
+/// Returns `names` if these application names fit into a record. They may take at most
+/// [`MAX_APPS_BYTES`]. The names and `tags` together may take at most [`MAX_TAG_BYTES`].
 pub fn fitting_apps(names: Vec<String>, tags: &BTreeMap<String, String>) -> Option<Vec<String>> {
     // Protobuf adds two bytes to each name: the field number and the length.
     let bytes: usize = names.iter().map(|name| name.len() + 2).sum();

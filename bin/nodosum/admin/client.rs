@@ -22,8 +22,8 @@ use crate::{
     print::{Failure, cannot, clean},
 };
 
-/// How much longer than the command's time-out the client waits for a reply. The node reports a time-out with an error,
-/// which needs time to arrive. `PATIENCE` is also the time limit for sending a request.
+/// The client waits this much longer than the command's time-out, so that the node's own time-out
+/// error can still arrive. This is also the time limit for sending a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.
@@ -62,8 +62,8 @@ impl Client {
             (&stream).write_all(format!("{request}\n").as_bytes())?;
             (&stream).write_all(payload)
         };
-        // The node can refuse a request before it has read the whole request. It then sends the reason and closes the
-        // connection. This code ignores the failed write, because `reply` returns the reason later.
+        // The node can refuse a request and close the connection before it has read the whole request.
+        // So `BrokenPipe` is not an error here: `reply` later reads the reason for the refusal.
         if let Err(error) = send()
             && error.kind() != ErrorKind::BrokenPipe
         {

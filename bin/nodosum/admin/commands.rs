@@ -159,7 +159,7 @@ fn wait(
             return Err(Failure::new(Exit::Unmet, why));
         }
         thread::sleep(RETRY.min(deadline.remaining()));
-        // A disconnected client also ends the wait. The error text below may then be wrong, but nobody reads it.
+        // Also stop waiting if the client has disconnected. Nobody reads the error text in that case.
         if has_ended(node) || is_gone(client) {
             return Err(Failure::unreachable("the node has ended"));
         }

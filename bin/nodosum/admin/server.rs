@@ -40,12 +40,12 @@ use super::{
 };
 use crate::print::{Deadline, Failure, cannot, clock::uptime};
 
-/// The maximum number of clients at the same time. Each client needs a thread. This number is enough, because only
-/// people and scripts connect to the admin socket.
+/// The maximum number of clients at the same time. Each client needs a thread. This number is
+/// enough, because only people and scripts connect to the admin socket.
 const MAX_CLIENTS: usize = 64;
 
-/// The server refuses a new `nodosum events --follow` if more than this number of clients are connected. That command
-/// can run for days, so without this limit it could leave no room for short commands.
+/// The server refuses a new `nodosum events --follow` if more than this many clients are connected.
+/// Clients that follow events can stay for days, so they must leave room for short commands.
 const MAX_BESIDE_FOLLOWERS: usize = 48;
 
 /// How often the server checks whether its socket file exists. Other programs can delete the file.
@@ -149,8 +149,8 @@ fn admit(node: &Arc<Node>, stream: UnixStream) -> io::Result<()> {
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
     if clients(node) == MAX_CLIENTS {
         let why = format!("the node serves {MAX_CLIENTS} admin clients already");
-        // This write never blocks, because one short line fits into the buffer of a new socket. The code ignores
-        // errors, because the client can already be disconnected.
+        // This write never blocks, because one short line fits into the buffer of a new socket.
+        // An error is ignored, because the client may have disconnected already.
         let _ = write_failure(&stream, &Failure::failed(why));
         return Ok(());
     }
@@ -252,7 +252,7 @@ pub(super) fn write_lease(mut stream: &UnixStream, lease: &Lease) -> io::Result<
     while lease.is_held() {
         let until = uptime() + lease.remaining();
         let answer = Json::object().with("fence", lease.fence());
-        // The write can time out if `nodosum lock` is suspended and reads nothing. The command that it has started may
+        // The write can time out if `nodosum lock` is suspended and reads nothing. Its child process may
         // still be running, so the node ignores the error and keeps the lease.
         let _ = write_reply(stream, "lease", answer.with("until_seconds", until));
         if stream.read(&mut [0]).is_ok() {

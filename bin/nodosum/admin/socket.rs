@@ -76,7 +76,7 @@ impl Bound {
                 log::warn!(target: "admin", path:% = self.path.display();
                     "the admin socket had been removed; it is there again");
             }
-            // Logs only the first failed attempt, because the server repeats the attempt regularly.
+            // The server retries regularly. `take` clears `identity`, so only the first failure is logged.
             Err(failure) if self.identity.take().is_some() => {
                 log::warn!(target: "admin", error = failure.message.as_str();
                     "the admin socket has been removed");
@@ -134,10 +134,11 @@ fn unusable(why: String) -> Failure {
     Failure::configuration(why).hint("choose another place for the admin socket with --admin PATH")
 }
 
-/// Returns an error if another user owns the directory or has write access to the directory.
+/// Returns an error if the directory belongs to another user, or if its group or others may write
+/// to it.
 ///
-/// If `foreign` is true, any user may own the directory. Clients need this exception for `/run/nodosum`, which can
-/// belong to the user that runs the nodosum systemd service.
+/// If `foreign` is true, any user may own the directory. Clients need this for `/run/nodosum`,
+/// which can belong to the user of the nodosum systemd service.
 fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
     let refused = |why: &str| unusable(format!("the directory {} {why}", dir.display()));
     let found =
@@ -346,9 +347,10 @@ mod tests {
         };
         assert_eq!(mode(0o750, &dir.0), 0o660);
         assert_eq!(mode(0o700, &dir.0), 0o600);
-        // Outside the default directory, the group gets no access, even if it may enter the directory.
+        // Here the socket is outside the default directory `/run/nodosum`. So the group gets no access to
+        // the socket, although it may enter the socket's directory.
         assert_eq!(mode(0o750, Path::new("/run/nodosum")), 0o600);
-        // In the packaged unit, the default directory is `SYSTEM_DIR`, and the group may enter it.
+        // The packaged systemd unit makes `SYSTEM_DIR` the default directory, and lets the group enter it.
         let unit = include_str!("../../../docs/deployment/nodosum.service");
         for line in [
             "RuntimeDirectory=nodosum\n",
@@ -396,8 +398,8 @@ mod tests {
         let path = dir.0.join("made/n1.sock");
         let mut bound = bind(&path).unwrap();
         let address = bound.listener.local_addr().unwrap();
-        // systemd-tmpfiles does not delete a socket file if `/proc/net/unix` contains its path. For each open socket,
-        // `/proc/net/unix` contains the path that `local_addr` returns.
+        // systemd-tmpfiles does not delete a socket file whose path is in `/proc/net/unix`. That list shows
+        // what `local_addr` returns, so `local_addr` must return the real path of the file.
         assert_eq!(address.as_pathname(), Some(path.as_path()));
         fs::remove_dir_all(dir.0.join("made")).unwrap();
         bound.restore();

@@ -235,8 +235,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     let mut of_node = node(&args.admin);
     let is_certificate = |found: &Finding| found.subject == CERTIFICATE;
     if tls_dir.is_some() {
-        // The doctor has already reported on the certificate in `tls_dir`. The running node may still use an older
-        // certificate, so the doctor reports on that one too, but only if it has a problem.
+        // The certificate in `tls_dir` was checked above. But the running node may still use an older
+        // one. Reports the node's certificate too, but only if it has a problem.
         of_node.retain(|found| !is_certificate(found) || found.level != "ok");
     } else if !of_node.iter().any(is_certificate) {
         let told = "not looked at";
@@ -407,8 +407,8 @@ fn reach(subject: &str, addr: SocketAddr, patience: Duration) -> Finding {
                     (--bind, by default 7946), not the next one, where gossip goes";
         return fail(subject, format!("{addr} does not answer over UDP"), mend);
     };
-    // The doctor waits only a few round-trip times for each larger size. Otherwise, a datagram that is too large for
-    // the path would cost the whole `patience`.
+    // Tries the larger sizes with a time-out of a few round trips. A datagram that is too large for the
+    // path gets no answer, and would otherwise cost the whole `patience`.
     let brief = (rtt * 8).max(Duration::from_millis(100)).min(patience);
     let mut larger = SIZES[1..].iter();
     let too_large = larger.position(|size| ask(&socket, *size, brief).is_none());
@@ -451,9 +451,9 @@ fn ask(socket: &UdpSocket, size: usize, patience: Duration) -> Option<Duration> 
     None
 }
 
-/// Returns a QUIC datagram of `size` bytes with a long header (RFC 8999 §5.1) and the version [`NO_VERSION`], padded
-/// with zeros. Both connection ids encode `size`, and the server echoes them in its answer. So the doctor can ignore
-/// late answers to datagrams of other sizes.
+/// Returns a QUIC datagram of `size` bytes with a long header (RFC 8999 §5.1) and the version
+/// [`NO_VERSION`], padded with zeros. Both connection ids contain `size`. The server echoes the
+/// ids, so the caller can tell which size an answer belongs to.
 fn probe(size: usize) -> Vec<u8> {
     let id = (size as u64).to_be_bytes();
     let mut datagram = [&[0xc0][..], &NO_VERSION, &[8], &id, &[8], &id].concat();
@@ -489,8 +489,8 @@ fn node(admin: &Admin) -> Vec<Finding> {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
-    // An unreachable seed is a failure only if the node has no connection and some seed is another node. A node that is
-    // its own only seed is normally the first of its cluster.
+    // An unreachable seed is a failure if the node has no connection, and otherwise a warning. It is
+    // also only a warning if the node's only seed is itself, as is normal for a cluster's first node.
     let is_alone = status["connections"].number("established") == 0;
     let seeds = seeds(&status);
     let has_other = seeds.iter().any(|seed| !seed.is_this_node());
@@ -608,8 +608,9 @@ fn address(admin: &Admin) -> Result<Option<Finding>, Failure> {
     Ok(wrong.or_else(|| own.and_then(|[quic, _]| translated(quic))))
 }
 
-/// Warns if `told`, the address that the node advertises, is not an address of this host and does not answer a test
-/// datagram. This is only a warning: behind a router without NAT hairpinning, other hosts may still reach the address.
+/// Warns if the advertised address `told` does not belong to this host and does not answer a test
+/// datagram. That is not an error, because the address may still work from other hosts. For
+/// example, a router may lack NAT hairpinning.
 fn translated(told: SocketAddr) -> Option<Finding> {
     let is_reached = is_here(told.ip())
         || socket_to(told).is_ok_and(|it| ask(&it, SIZES[0], CLOCK_PATIENCE).is_some());
@@ -625,7 +626,8 @@ fn leases(admin: &Admin) -> Vec<Finding> {
     let mut voters = view.list("voters").to_vec();
     let all = voters.len();
     voters.retain(|voter| !voter["problem"].is_null());
-    // If at least half of the voters cannot vote, no node can get a lease.
+    // `voters` now holds only the voters with a problem. If they are half or more, no node can get a
+    // lease.
     let finding = if 2 * voters.len() < all { warn } else { fail };
     let told = |voter: &Json| format!("voter {}: {}", voter.text("node"), voter.text("problem"));
     let mend = "start it with the same 'voters' and 'lease_time' as all nodes";

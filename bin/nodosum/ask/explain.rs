@@ -175,8 +175,8 @@ fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
     };
     let ending = format!("{ending}; own health {}", verdict.number("health_score"));
     line(out, &clock(verdict.text("at")), &ending);
-    // Also prints the evidence from the end of the suspicion, if it differs from the current evidence. Evidence is the
-    // member's last answer, and any signs that its connection has failed.
+    // Also prints the evidence as it was when the suspicion ended, if it has changed since. Evidence is
+    // the member's last answer, and any signs that its connection has failed.
     if verdict["evidence"] != view["evidence"] {
         out.push_str("  What was known then:\n");
         evidence(out, &verdict["evidence"]);

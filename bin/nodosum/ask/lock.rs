@@ -113,7 +113,7 @@ fn supervise(
     fs::read(CHILDREN).map_err(refused)?;
     let child = Pid::from_child(&command.spawn().map_err(refused)?);
     let (mut code, mut told) = (None, Vec::new());
-    // `wait` fails when this process has no child left.
+    // Loops until this process has no child left. `wait` then returns an error.
     while let Ok(process) = wait(WaitOptions::NOHANG) {
         if let Some((pid, status)) = process {
             if pid == child {
@@ -124,8 +124,8 @@ fn supervise(
         }
         let asked = must_end.load(Relaxed).then_some(Signal::TERM);
         let signal = danger(code.is_some()).or(asked);
-        // Signals only the direct children. This process is a subreaper: when a child exits, this process adopts that
-        // child's children, and signals them in a later iteration.
+        // It is enough to signal the direct children, because this process is a subreaper. When a child
+        // exits, this process adopts the orphans, and a later iteration signals them.
         let children = fs::read_to_string(CHILDREN).unwrap_or_default();
         for child in children.split_whitespace() {
             let order = Pid::from_raw(child.parse().unwrap_or(0)).zip(signal);

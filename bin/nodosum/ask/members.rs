@@ -126,7 +126,7 @@ mod tests {
         );
         assert_eq!(selected(&["--tag", "zone=b"]), ["n3"]);
         assert_eq!(selected(&["--tag", "zone=c"]), [""; 0]);
-        // n2 is connected and does not name its applications.
+        // n2 is connected, but has sent no list of its applications. So it matches every `--app` filter.
         assert_eq!(selected(&["--app", "orders"]), ["n1", "n2"]);
         assert_eq!(selected(&["--app", "other"]), ["n2"]);
         assert_eq!(selected(&["--sort", "status"]), ["n1", "n2", "n3"]);

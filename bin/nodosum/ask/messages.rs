@@ -71,8 +71,9 @@ fn deliver(read: &Read, message: &Message, command: Command) -> Result<Exit, Fai
     Ok(exit_of(&delivery, "ok", "failed"))
 }
 
-/// Returns the exit code of a command that has sent something to several nodes. `view` is its result as JSON.
-/// `answered` and `failed` name two lists in `view`: the nodes that answered, and those that did not.
+/// Returns the exit code of a command that has sent something to several nodes. `view` is the
+/// command's result. `answered` is the JSON key of the list of nodes that answered, and `failed` is
+/// the key of the list of nodes that did not.
 pub(super) fn exit_of(view: &Json, answered: &str, failed: &str) -> Exit {
     match view.list(failed) {
         [] => Exit::found(view.list(answered)),

@@ -34,9 +34,10 @@ fn key_of(orders: &[Order], name: &str) -> &'static str {
     order.map_or("", |(_, key)| key)
 }
 
-/// Compares two rows by the values under `keys`. The first key with different values decides. Smaller numbers come
-/// first, or larger numbers if the key begins with `-`. Values that are not numbers come after all numbers, and are
-/// compared as text, except that a member's status has a fixed order.
+/// Compares two rows by the columns `keys`. The first column that differs decides.
+///
+/// Numbers sort in ascending order, or in descending order if the key begins with `-`. Other values
+/// come after the numbers and sort as text. The column `status` sorts like `MEMBER_STATUSES`.
 fn order(a: &Json, b: &Json, keys: &[&str]) -> Ordering {
     let compare = |key: &&str| {
         let largest = key.strip_prefix('-');

@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn of_many_counts_only_those_that_are_something_are_shown() {
-        // Nodes with an earlier release do not send all counts.
+        // A node that runs an older release may omit counts.
         assert_eq!(counts(&Json::default()), "none");
         assert_eq!(counts(&Json::of(&json!({"quic": 0}))), "none");
         let some = json!({"unproven_records": 1, "quic": 0, "gossip": 3});

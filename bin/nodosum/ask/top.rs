@@ -41,7 +41,8 @@ const MAX_FILTER: usize = 80;
 /// The connection state that `top` shows for a far member. The node connects to a far member only on demand.
 const FAR: &str = "on demand";
 
-/// The values of `--sort`. Numbers are sorted with the largest first, because people look for the largest numbers.
+/// The values of `--sort`, each with the JSON key to sort by. A leading `-` puts the largest value
+/// first.
 pub(crate) const ORDERS: [Order; 8] = [
     ("peer", "peer_name"),
     ("state", "state"),
@@ -104,11 +105,11 @@ fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
     peers.chain(far).collect()
 }
 
-/// Returns `conn` with two additional values: the bytes per second in each direction. The values are null if `before`
-/// does not contain this connection.
+/// Returns `conn` with `in_rate` and `out_rate` added, in bytes per second. `before` holds the
+/// connections of the previous sample. The rates are null if this connection is not among them.
 ///
-/// A rate is the growth of a byte counter, divided by the growth of the connection's age, `up_seconds`. The node
-/// updates both values only from time to time. If it has not updated them since `before`, the rates stay the same.
+/// A rate is the growth of a byte counter, divided by the growth of `up_seconds`. The node updates
+/// these values only now and then. Until it does, the previous rates are kept.
 fn with_rates(conn: &Json, before: &[Json]) -> Json {
     let keys = ["peer", "addr", "side"];
     let is_same = |earlier: &&Json| keys.iter().all(|key| earlier[key] == conn[key]);
@@ -121,8 +122,8 @@ fn with_rates(conn: &Json, before: &[Json]) -> Json {
 
 /// Returns the increase per second of a counter between the samples `before` and `now`.
 ///
-/// The array holds three JSON keys: `rate` for the previous result, `key` for the counter, and `clock` for the time of
-/// the sample in seconds. If no time has passed, returns the previous result.
+/// The array holds three JSON keys: `rate` for the previous result, `key` for the counter, and
+/// `clock` for the sample's time in seconds. If no time has passed, returns the previous result.
 fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
     let before = before?;
     let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);
@@ -182,7 +183,7 @@ pub(crate) fn run(args: &Top) -> Result<Exit, Failure> {
 }
 
 fn batch(args: &Top, view: &View, mut now: Look) -> Result<Exit, Failure> {
-    // The command needs two updates to calculate the rates and the CPU usage.
+    // Rates and CPU usage need two samples. `now` is the first, so this waits before taking the second.
     thread::sleep(view.delay.min(Duration::from_secs(1)));
     for round in 1.. {
         now = look(&args.admin, false, Some(&now))?;
@@ -208,8 +209,8 @@ fn watch(args: &Top, mut view: View, mut now: Look) -> Result<Exit, Failure> {
         if is_over && args.rounds == Some(round) && !view.paused {
             return Ok(Exit::Done);
         }
-        // An update fetches events only while the event list is on the screen. If the user has just switched to that
-        // list, there are no events to show yet, so the next update happens at once.
+        // `look` fetches events only while the event list is shown. So a list that the user has just
+        // opened is empty, and must be filled at once.
         let lacks_events = view.events && now.events.is_empty();
         if lacks_events || is_over && !view.paused {
             let next = look(&args.admin, view.events, Some(&now)).map(|next| now = next);
@@ -259,10 +260,10 @@ impl View {
     }
 }
 
-/// Returns the rows of the peer table: the peers that match the filter. Without a filter, leaves out far members
-/// (connected only on demand), unless they are suspect or dead.
+/// Returns the rows of the peer table, in the selected order. With a filter, returns the peers
+/// whose names match. Without one, omits only the healthy far (on-demand) members.
 ///
-/// If there are far members, suspect and dead peers come first. Apart from that, the rows have the selected order.
+/// If the cluster has far members, suspect and dead peers come first.
 fn rows<'a>(view: &View, now: &'a Look) -> Vec<&'a Json> {
     let filter = view.filter.as_ref();
     let is_far = |row: &Json| row.text("state") == FAR;

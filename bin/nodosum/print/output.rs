@@ -48,14 +48,14 @@ pub(crate) struct Column {
     /// Spaces at the start or the end of the title make the column wider. A command that prints its rows one at a time
     /// adds such spaces to keep the rows aligned.
     title: &'static str,
-    /// The key of this column's value in the JSON object of a row. TSV also uses the key as the title of the column. If
-    /// the row has no value for a key such as `members_alive`, the column shows `alive` from the nested object
-    /// `members`.
+    /// The key of this column's value in the JSON object of a row. TSV also uses it as the column
+    /// title. The key can name a nested value: if the row has no `members_alive`, the column shows
+    /// `members.alive`.
     key: &'static str,
     /// If this field is true, the normal table does not contain the column. `-o wide` and TSV always show the column.
     wide: bool,
     right: bool,
-    /// Creates the text of the cell in tables. If this field is `None`, tables show the value with its unit.
+    /// Formats the cell for table output. With `None`, the cell shows the value with its unit.
     shown: Option<fn(&Json) -> String>,
 }
 
@@ -83,7 +83,7 @@ impl Column {
         self
     }
 
-    /// Sets the function that creates the text of the cells in tables. TSV and JSON always contain the plain value.
+    /// Sets the function that formats this column's cells in tables. TSV and JSON show the plain value.
     pub(crate) const fn shown(mut self, text: fn(&Json) -> String) -> Self {
         self.shown = Some(text);
         self

@@ -26,8 +26,8 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// The maximum number of mistakes in one error message.
 const MAX_MISTAKES: usize = 20;
 
-/// For an unknown key in the file, the error message suggests the most similar known key, if their Jaro-Winkler
-/// similarity is at least this value. The similarity ranges from 0 for completely different keys to 1 for equal keys.
+/// How similar a known key must be to an unknown one, so that the error message suggests it. This
+/// is the Jaro-Winkler similarity: 0 for completely different keys, 1 for equal keys.
 const ALIKE: f64 = 0.75;
 
 /// Returns the text in a file. Returns an error if the file has more than `most` bytes.
@@ -236,8 +236,8 @@ pub(crate) fn template() -> String {
         let value = toml_value(&[value], is_many(arg));
         let _ = write!(out, "\n# {help} ({variable})\n#{key} = {value}\n");
     }
-    // Appends an example of tags, which `help.txt` writes as an inline table: `tags = { zone = "a" }`. With a header
-    // `[tags]` instead, every key that the user adds at the end of the file would become a tag.
+    // The example for `tags` in `help.txt` is an inline table: `tags = { zone = "a" }`. With a
+    // `[tags]` header, every key that the user appends to the file would become a tag.
     out + "\n" + help("tags in a configuration file") + "\n"
 }
 

@@ -76,10 +76,9 @@ pub(crate) fn check_combination(args: &Run) -> Result<(), Failure> {
 
 /// Checks the addresses of a node. Returns a problem and its fix, or `None` if there is no problem.
 ///
-/// `bind` is the address that the node is bound to. It must be an address of this host.
-///
-/// `told` holds the addresses that the node advertises, and `others` holds the addresses of other nodes. If one of
-/// those nodes is on another host, the node must not advertise a loopback address.
+/// - `bind`, the address that the node is bound to, must belong to this host.
+/// - `told`, the advertised addresses, must not be loopback addresses if a node in `others` is on
+///   another host.
 pub(crate) fn wrong_address(
     bind: SocketAddr,
     told: [SocketAddr; 2],

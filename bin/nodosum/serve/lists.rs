@@ -55,7 +55,8 @@ pub(crate) fn denied_of(run: &Run) -> Result<BTreeSet<Fingerprint>, String> {
     entries(&text).map(parse).collect()
 }
 
-/// Returns the entries of a list with the numbers of their lines.
+/// Returns the entries of a list file, each with its line number (from 1). Skips empty lines and
+/// `#` comments.
 fn entries(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let entries = text.lines().map(|line| line.split('#').next());
     let entries = entries.map(|entry| entry.unwrap_or_default().trim());

@@ -19,8 +19,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::print::{Deadline, note};
 
-/// The maximum number of bytes in the buffer. The buffer has room for the usual log lines of several minutes, or for
-/// thousands of lines at the level TRACE.
+/// The maximum total size of the log lines that wait to be written. This is enough for several
+/// minutes of normal logging, or for thousands of lines at the level TRACE.
 const MAX_WAITING_BYTES: usize = 1 << 20;
 
 pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
@@ -77,6 +77,7 @@ impl Lines {
     }
 
     /// The loop of the thread `nd-log`. Passes the buffered lines to `write`, until the process ends.
+    /// If lines were lost, `report` turns their number into an extra line.
     fn write_by(&self, write: impl Fn(&[u8]) -> io::Result<()>, report: impl Fn(u64) -> String) {
         let mut waiting = self.waiting.lock();
         loop {

@@ -77,14 +77,15 @@ struct ProcessLog {
 
 struct Filters {
     base: String,
-    /// An override of the configured filter `base`, and the time at which it expires, if any. [`set_other`] sets it.
+    /// A filter that overrides the configured filter `base`, and the time when the override ends
+    /// (`None`: never). [`set_other`] sets this field.
     other: Option<(String, Option<Instant>)>,
-    /// The parsed form of the current filter. The current filter is `other` if `other` exists. Otherwise the current
-    /// filter is `base`.
+    /// The parsed filter that applies now: `other` if it is set, otherwise `base`.
     in_force: Logger,
 }
 
-/// Starts the log. `filter` is the filter of the configuration. Only the first call in a process has an effect.
+/// Installs the logger with the configured log filter. Only the first call in a process has an
+/// effect.
 pub(crate) fn init(format: LogFormat, filter: &str) {
     let log = LOG.get_or_init(|| ProcessLog {
         format,
@@ -221,7 +222,8 @@ impl Filters {
 }
 
 impl ProcessLog {
-    /// Returns the current filters. If the override `other` has expired, this function removes it first.
+    /// Returns the current log filters. First removes `other`, the filter that overrides the configured
+    /// one, if it has expired.
     fn filters(&self) -> MutexGuard<'_, Filters> {
         let mut filters = self.filters.lock();
         let until = filters.other.as_ref().and_then(|(_, until)| *until);
@@ -265,8 +267,8 @@ impl ProcessLog {
     }
 }
 
-/// Formats a text that is written to the log but is not a log record, such as a panic message or the reason for a
-/// failed start. In the JSON format, the whole text becomes the message of one log line.
+/// Formats free text for the log, such as a panic message or the reason for a failed start. In the
+/// JSON format, the whole text becomes the message of one log line.
 pub(crate) fn between_lines(level: Level, text: &str) -> String {
     if format() == LogFormat::Text {
         return marked(level, text.to_owned());

@@ -60,7 +60,8 @@ impl Notify {
         self.send(&format!("READY=1\nSTATUS={text}"))
     }
 
-    /// Sends a report, such as `STOPPING=1`. Returns false if the report is lost.
+    /// Sends a report to systemd, such as `STOPPING=1`. Returns false if the send fails. Without a
+    /// notification socket, does nothing and returns true.
     pub(crate) fn send(&self, text: &str) -> bool {
         let Some((socket, addr)) = &self.socket else {
             return true;
@@ -71,8 +72,8 @@ impl Notify {
     }
 }
 
-/// Creates the socket for the reports. If `name` begins with `@`, it is a name in the abstract namespace of Linux.
-/// Otherwise `name` is the path of a socket file.
+/// Returns a socket for reports to systemd, and the address that `name` stands for. `name` is the
+/// path of a socket file, or `@` followed by a name in the abstract namespace of Linux.
 fn connect(name: &[u8]) -> Option<(UnixDatagram, SocketAddr)> {
     let addr = match name.split_first()? {
         (b'@', name) => SocketAddr::from_abstract_name(name),

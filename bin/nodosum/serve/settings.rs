@@ -58,8 +58,8 @@ impl Settings {
         from_env.unwrap_or_else(|| self.run.log.clone())
     }
 
-    /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the keys of the rows that
-    /// differed. `self.run` keeps the new values.
+    /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the keys of
+    /// the rows that differed. `self.run` keeps the new values.
     pub(crate) fn keep(&mut self, before: &Self, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
         let mut changed = Vec::new();
         for (row, old) in self.rows.iter_mut().zip(&before.rows) {
@@ -102,8 +102,7 @@ pub(crate) fn load() -> Result<Settings, Failure> {
     resolve(env::args_os().collect())
 }
 
-/// Loads the settings that `nodosum run --config FILE` would use, with `file` as `FILE`. If `file` is `None`, loads the
-/// settings of a plain `nodosum run`.
+/// Loads the settings that `nodosum run` would use. `file`, if given, is the value of `--config`.
 pub(crate) fn load_file(file: Option<&Path>) -> Result<Settings, Failure> {
     let config = file.map(|file| ["--config".into(), file.into()]);
     let line = ["nodosum".into(), "run".into()].into_iter();
@@ -128,8 +127,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     };
     let flags = flags();
     for arg in &flags {
-        // If the flag is on the command line, its environment variables are not read. So an invalid value in them is no
-        // error.
+        // A flag on the command line overrides its environment variables. They are not even read, so an
+        // invalid value in them causes no error.
         if matches.value_source(arg.get_id().as_str()) != Some(ValueSource::CommandLine) {
             read_variables(arg, &mut entries)?;
         }
@@ -145,8 +144,8 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
 /// and `config show`, because other subcommands have unrelated flags of the same name.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
     let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // If the value is a path from an environment variable, reads that variable again. The copy in `entry.values`
-        // is inexact if the path is not valid UTF-8.
+        // For a value from the environment, `entry.origin` is the name of the variable. A path is read from
+        // that variable again, because `entry.values` holds only a lossy UTF-8 copy.
         Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
             Some(exact) => arg.default_value(exact),
             None => arg.default_values(entry.values.clone()),

@@ -36,21 +36,21 @@ use crate::{
     },
 };
 
-/// The maximum time between two calls of [`Upkeep::turn`]. The time is short, because people look at the status in
-/// systemd immediately after they start a node.
+/// The maximum time between two calls of [`Upkeep::turn`], which updates the status that
+/// `systemctl status` shows. It is short, because people check that status right after a start.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How many times the upkeep checks the expiry date during the lifetime of a certificate. Each check in the last third
-/// of the lifetime warns that renewal is due. So there are about ten warnings, however long the lifetime is.
+/// How many times the node checks its certificate's expiry date during the certificate's lifetime.
+/// In the last third of the lifetime, each check warns that renewal is due: about ten warnings.
 ///
-/// Do not choose a multiple of three. One check would then fall exactly on the start of the last third. Tools renew the
-/// certificate at that moment, and a warning would be needless.
+/// Do not choose a multiple of three. Tools renew a certificate exactly when its last third begins.
+/// A check would then happen at the same moment, and would warn needlessly.
 const EXPIRY_CHECKS: u32 = 32;
 
 /// The minimum time between two checks of the certificate's expiry date.
 const MIN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The interval at which the upkeep logs an error while the certificate is expired.
+/// How often the node logs an error while its certificate is expired.
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The settings that a reload applies. All other settings need a restart of the node.
@@ -71,14 +71,14 @@ pub(crate) struct Upkeep {
     settings: Settings,
     /// The seeds that the node uses now. They come from the settings and from the seeds file.
     seeds: BTreeSet<String>,
-    /// The last error about the seeds. If the same error occurs again, the upkeep does not log it.
+    /// The last error about the seeds. It is kept so that a repeated error is logged only once.
     wrong_seeds: Option<String>,
     /// The inodes and change times of the certificate files. `certificate_seen` has the values from the last check.
     /// `certificate_read` has the values from the last attempt to load the files.
     certificate_seen: Stamps,
     certificate_read: Stamps,
-    /// The advice in the last warning about the node's addresses. The upkeep does not log the same advice twice in a
-    /// row. `None` if the last check found no problem.
+    /// The advice in the last warning about the node's addresses, kept so that the same advice is not
+    /// logged twice in a row. `None` if the last check found no problem.
     wrong_address: Option<&'static str>,
     pub(crate) notify: Notify,
     /// The last status text that this process has sent to systemd.
@@ -139,8 +139,9 @@ impl Upkeep {
         }
     }
 
-    /// Warns if other nodes cannot reach this node at the addresses that it advertises. Runs only when the status text
-    /// changes, because a change in reachability also changes the member or peer count in that text.
+    /// Warns if other nodes cannot reach the addresses that this node advertises. Runs only when the
+    /// status text for systemd changes. That is enough, because the text counts members and peers, and
+    /// these counts change with reachability.
     fn judge_address(&mut self, node: &Node) {
         let run = &self.settings.run;
         let seeds = run.seeds.iter().chain(&self.seeds);

@@ -73,8 +73,8 @@ impl Session {
             return Err((CloseCode::Denied, CloseReason::Local(CloseCode::Denied)));
         }
         match &self.expected {
-            // Refuses an unexpected name. If the peer has this node's own name, the refusal is left to `check_hello`,
-            // which can tell whether this node has dialled itself.
+            // Refuses a peer that is not the expected node. One exception is a peer with this node's own name.
+            // `check_hello` refuses that peer later, because it can tell whether this node has dialled itself.
             Some(expected) if *expected != node && node != own.node => Err(wrong(format!(
                 "certificate is for {node}, expected {expected}"
             ))),
@@ -82,8 +82,8 @@ impl Session {
         }
     }
 
-    /// Handles HELLO, the frame in which the peer sends its name. After the check of the frame, the dialler reports the
-    /// peer to the reactor, and the acceptor answers with its own HELLO.
+    /// Checks the peer's HELLO frame, which contains the peer's name. The dialling node then reports
+    /// the connection to its reactor. The accepting node answers with its own HELLO.
     #[cold]
     pub(super) fn take_hello(&mut self, turn: &Turn<'_>, hello: Hello) -> Result<(), Refusal> {
         self.check_hello(&turn.host.hello(), &hello)?;
@@ -118,8 +118,8 @@ impl Session {
         if self.peer.as_ref() != Some(&hello.node) || hello.cluster != own.cluster {
             return wrong(format!("HELLO says {}.{}", hello.node, hello.cluster));
         }
-        // The same name and boot id mean that this node has dialled itself. After `SelfDial`, it does not dial this
-        // address again. Another node cannot fake this, because the name matches the certificate.
+        // The same name and boot id mean that this node has dialled itself. Another node cannot fake this,
+        // because the name must match the certificate.
         match (hello.node == own.node, hello.boot == own.boot) {
             (true, true) => close(CloseCode::SelfDial),
             (true, false) => wrong("another process has this node's name and certificate".into()),
@@ -165,8 +165,8 @@ impl Session {
         });
     }
 
-    /// Returns true if the peer has dialled, and its TLS server name (SNI) names another node than this one. `own` is
-    /// the name of this node.
+    /// Returns true if the peer has dialled this node, but wanted to reach a different one. The TLS
+    /// server name (SNI) shows which node the peer wanted. `own` is the name of this node.
     #[cold]
     pub(super) fn is_mistaken(&self, own: &NodeId) -> bool {
         let wanted = self.quic.server_name();

@@ -26,9 +26,9 @@ use crate::{
     },
 };
 
-/// How long a connection waits for a datagram from the peer after an ICMP "port unreachable", or after a stateless
-/// reset with a wrong token. If nothing arrives, the connection closes. It does not close at once, because anybody can
-/// forge both signs.
+/// After an ICMP "port unreachable" or a stateless reset with a wrong token, the connection closes
+/// unless a datagram from the peer arrives within this time. It does not close at once, because
+/// anybody can forge these packets.
 const REFUSED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// After this number of unanswered health pings in a row, the peer may be gone.
@@ -41,13 +41,14 @@ const MAX_PINGS: usize = 64;
 /// proves little, because a single lost packet can cause it.
 const PROBE_TIMEOUTS: usize = 3;
 
-/// A health ping asks whether a node's reactor still runs. The session answers the ping on behalf of the reactor if the
-/// reactor has run within this time, or within a tenth of the ping interval if that is longer. Otherwise, the reactor
-/// must answer the ping itself.
+/// A peer's health ping tests whether this node's reactor still runs. The session answers the ping
+/// itself if the reactor has run within this time, or within a tenth of the ping interval if that
+/// is longer. Otherwise, the session passes the ping to the reactor.
 const REACTOR_FRESH: Duration = Duration::from_millis(100);
 
-/// On a silent connection, the acceptor delays its ping by at most this time. The dialler then pings first, and the two
-/// pings do not cross. The delay is short so that the acceptor still notices a crash early.
+/// On a silent connection, the accepting node pings up to this much later than the dialling node,
+/// so that the two do not ping at the same moment. The delay is short, so that the accepting node
+/// still notices a crash early.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
 pub(super) struct Health {
@@ -59,20 +60,21 @@ pub(super) struct Health {
     /// answer, the channel passes the round-trip time to the caller.
     pub(super) pings: BTreeMap<u64, (Instant, Option<Sender<Duration>>)>,
     next_ping: u64,
-    /// The time from which this node counts the interval until its next regular ping.
+    /// The start of the current ping interval. This is usually the time of the last regular ping.
     asked_at: Instant,
-    /// When the next regular ping is due. `look_after_peer` updates this time whenever something has arrived.
+    /// When the next regular ping is due. `look_after_peer` recomputes this time on each call.
     pub(super) ping_at: Option<Instant>,
-    /// The ping interval that the peer has asked for, but at least `Config::ping_interval`. This node's own interval
-    /// grows with the cluster, and the shorter of the two applies.
+    /// The ping interval that the peer has asked for, but at least `Config::ping_interval`. This node's
+    /// own interval grows with the cluster. The connection uses the shorter of the two.
     peer_interval: Duration,
     last_ping: Option<Duration>,
     missed: u64,
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. This node reports each
-    /// silence to the reactor only once. After the report, it sets the second value to `usize::MAX`.
+    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. The second
+    /// value becomes `usize::MAX` once this node has reported the silence to the reactor, which
+    /// prevents a second report.
     silence: (usize, usize),
 }
 
@@ -108,8 +110,8 @@ impl Health {
         self.asked_at = now;
     }
 
-    /// Returns true if the cluster considers the peer dead, or if the peer may have lost this connection. For example,
-    /// an ICMP "port unreachable" has arrived, and the peer has sent nothing after that; see `note_refused`.
+    /// Returns true if the cluster considers the peer dead, or if there is a sign that the peer has
+    /// lost this connection, such as an ICMP "port unreachable"; see `note_refused`.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_doubtful || self.refused.is_some()
     }
@@ -137,8 +139,8 @@ impl Session {
         self.phase == Phase::Draining || self.health.is_doubtful
     }
 
-    /// Returns the time between two health pings on this connection. `stretched` is the configured interval, made
-    /// longer to suit the size of the cluster.
+    /// Returns the time between two health pings on this connection. `stretched` is the node-wide
+    /// interval: `Config::ping_interval`, lengthened for a big cluster or a busy host.
     fn ping_interval(&self, stretched: Duration) -> Duration {
         let stretched = stretched.min(self.health.peer_interval);
         if self.is_watched() {
@@ -154,22 +156,24 @@ impl Session {
         stretched * (512 + u32::from(a.wrapping_add(b))) / 640
     }
 
-    /// Returns the time at which the connection closes if the peer stays silent. There is such a time only after a sign
-    /// that the peer has lost the connection, for example an ICMP "port unreachable".
+    /// Returns when this node will close the connection if the peer stays silent. Returns `None` if
+    /// there is no sign that the peer has lost the connection, such as an ICMP "port unreachable".
     pub(super) fn refused_until(&self) -> Option<Instant> {
         let refused = self.health.refused.as_ref();
         refused.map(|(at, _)| *at + REFUSED_PATIENCE)
     }
 
-    /// Returns the time at which this node must send its next health ping.
+    /// Returns when this node must send its next health ping, or `None` before the connection is up.
+    /// `stretched` is the configured ping interval, made longer to suit the size of the cluster.
     pub(super) fn next_ping_at(&self, stretched: Duration) -> Option<Instant> {
         self.up_at?;
         let interval = self.ping_interval(stretched);
         if self.is_watched() {
             return Some(self.health.asked_at + interval);
         }
-        // This node pings when `own` has passed since its last ping. It pings before that if the peer has been silent
-        // for `quiet`. Dialler and acceptor use different values, so that they do not ping at the same moment.
+        // This node pings at the latest `own` after its previous ping. It pings sooner if the peer
+        // has been silent for `quiet`. The two sides use different values, so that they do not ping
+        // at the same moment.
         let (own, quiet) = match self.side {
             Side::Dialed => (interval * 2, interval),
             Side::Accepted => (interval * 19 / 10, interval + MAX_LEAD.min(interval / 4)),
@@ -180,8 +184,9 @@ impl Session {
 
     /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
     pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
-        // The signs in `health.refused` can be forged. So the connection closes only after `REFUSED_PATIENCE`, unless
-        // the cluster also considers the peer dead.
+        // `health.refused` holds a sign that the peer is gone, such as an ICMP "port unreachable". Anybody
+        // can forge it. So the connection closes only after `REFUSED_PATIENCE`, or at once if the cluster
+        // also considers the peer dead.
         let is_over = self.refused_until().is_some_and(|at| now >= at);
         if (is_over || self.health.is_doubtful)
             && let Some((_, reason)) = self.health.refused.clone()
@@ -200,8 +205,8 @@ impl Session {
         }
     }
 
-    /// Sends a regular health ping. Counts a miss if an earlier ping has no answer yet. Pings that an application has
-    /// asked for do not count as misses.
+    /// Sends a regular health ping. Counts a miss if an earlier health ping is still unanswered.
+    /// Unanswered pings of applications, which have a `waiter`, do not count.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
         let mut pings = self.health.pings.values();
@@ -225,8 +230,8 @@ impl Session {
     /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
     pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
-        // Sends READY if this node still has to send it. The peer would close the connection if a ping came before
-        // READY.
+        // Sends READY, the last frame of the handshake, if it is still due. The peer would close the
+        // connection if the ping came first.
         self.accept(now);
         let id = self.health.next_ping;
         self.health.next_ping += 1;
@@ -265,11 +270,12 @@ impl Session {
             let interval = Duration::from_millis(pong.interval_ms);
             self.health.peer_interval = interval.max(self.config.ping_interval);
         }
-        // Forgets the pings that were sent before the answered one, unless a caller waits for them. A busy peer may
-        // never answer them, and each later health ping would then raise `missed`.
+        // Forgets the pings before the answered one, unless a caller waits for them. A busy peer may never
+        // answer them, and `send_health_ping` would then count a miss every time.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
-        // The peer answered after `sent_at`, so `at` is a lower bound for the time when its reactor last ran.
+        // The peer's reactor last ran `reactor_age_ms` before the peer sent the pong. The pong was
+        // sent after `sent_at`, so the reactor was still running at `at`.
         if let Some(at) = sent_at.checked_sub(Duration::from_millis(pong.reactor_age_ms)) {
             self.notices.push_back(Notice::Answered { at });
         }
@@ -294,8 +300,8 @@ impl Session {
         }
         let is_dial = self.up_at.is_none() && self.side == Side::Dialed;
         if is_dial || self.health.is_doubtful {
-            // There is no need to wait for the peer. Either this node failed to open the connection and will
-            // try again, or the cluster already considers the peer dead.
+            // Closes at once, although the ICMP error or reset may be forged. A mistake costs little here: a
+            // failed dial is repeated, and `is_doubtful` means that the peer is already considered dead.
             self.close_for(CloseCode::AddressChanged, reason);
             return;
         }
@@ -305,8 +311,8 @@ impl Session {
         self.doubt(Doubt::Refused);
     }
 
-    /// Tells the reactor that the peer may be gone, once QUIC has had [`PROBE_TIMEOUTS`] probe timeouts (PTO) without
-    /// any packet from the peer.
+    /// Tells the reactor that the peer may be gone, if QUIC's probe timeout (PTO) has expired
+    /// [`PROBE_TIMEOUTS`] times since the peer's last packet.
     #[cold]
     pub(super) fn note_silence(&mut self) {
         let Some(path) = self.quic.path_stats().next() else {

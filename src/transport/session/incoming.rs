@@ -63,7 +63,7 @@ pub(super) struct Incoming {
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
     fin: bool,
-    /// True in each of these cases:
+    /// True while the stream's data cannot be delivered yet, for one of these reasons:
     ///
     /// - Only a part of the preamble (the first bytes, which name the kind of the stream) has arrived.
     /// - [`Session::open`] holds the stream back until applications are allowed to use the connection.
@@ -116,10 +116,10 @@ impl Incoming {
         self.readers.drain(..).for_each(|reader| reader.fill(()));
     }
 
-    /// Adds a thread that waits for new bytes of this stream. Returns an error if too many threads already
-    /// wait.
+    /// Registers the calling thread as waiting for new bytes, and returns the slot on which it must
+    /// wait. Does not block. Returns an error if too many threads already wait.
     fn wait(&mut self) -> RawRead {
-        // Removes the threads that have stopped waiting. Each thread holds a clone of its `Arc` only while it waits.
+        // Removes the readers that have stopped waiting. A waiting thread holds a second `Arc` of its slot.
         self.readers.retain(|other| Arc::strong_count(other) > 1);
         if self.readers.len() >= MAX_READERS {
             let why = "too many threads read this stream";
@@ -133,7 +133,7 @@ impl Incoming {
 
 /// The result of reading a raw stream, on which applications exchange plain bytes.
 pub(crate) enum RawRead {
-    /// The number of bytes, or an error. The number is 0 at the end of the stream.
+    /// The read has finished, with the number of bytes read or an error. 0 means the end of the stream.
     Done(io::Result<usize>),
     /// The stream has no bytes now. The caller can block on this `Slot`, which wakes it when new bytes arrive or the
     /// stream ends.
@@ -158,8 +158,8 @@ fn is_bidirectional(stream: u64) -> bool {
 }
 
 impl Session {
-    /// Returns the streams on which the peer sends data. While `visit` reads a stream, it takes that stream out of
-    /// `self.streams`, so the stream is missing from the result.
+    /// Returns the streams on which the peer sends data. The result lacks the stream that `visit` is
+    /// reading right now, because `visit` temporarily takes it out of `self.streams`.
     pub(super) fn incoming(&self) -> impl Iterator<Item = (u64, &Incoming)> {
         let streams = self.streams.iter();
         streams.filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
@@ -187,8 +187,8 @@ impl Session {
         }
         let readable = self.quic.readable();
         let stalled = std::mem::take(&mut self.stalled);
-        // Reading the stalled streams opens their flow-control windows. QUIC must send the peer this update, even if
-        // nothing new has arrived.
+        // `stalled` holds the streams whose reading was paused. Reading them now opens their flow-control
+        // windows. QUIC must tell the peer so, even if no packet has arrived.
         self.pace.must_send |= !stalled.is_empty();
         let news = readable.filter(|id| !stalled.contains(id));
         // Takes the buffer out of `turn`, because decoded units borrow the buffer while other functions change `turn`.
@@ -201,9 +201,9 @@ impl Session {
         }
     }
 
-    /// Returns true if this node must pause reading the stream, because too many notices are queued for the reactor.
-    /// Only the control stream and syncs carry data for the reactor. They are bidirectional, so unidirectional streams
-    /// never pause for this reason.
+    /// Returns true if this node must pause reading the stream, because too many notices wait for the
+    /// reactor. The control stream and the sync streams cause such notices. They are bidirectional, so
+    /// only bidirectional streams pause.
     fn is_crowded(&self, id: u64) -> bool {
         self.notices.len() > MAX_KEPT_NOTICES && is_bidirectional(id)
     }
@@ -215,8 +215,8 @@ impl Session {
             // Until this node knows the peer, it reads only the control stream, on which the peer sends its
             // name.
             Phase::Hello | Phase::Ready => id == CONTROL,
-            // Syncs can already run, and use bidirectional streams. Raw streams are bidirectional too, but
-            // `Session::open` holds them back until the next phase.
+            // This node reads the control stream and the sync streams, which are bidirectional. Raw
+            // streams are bidirectional too, but `Session::open` holds them back until `InUse`.
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
@@ -238,7 +238,8 @@ impl Session {
         }
         let incoming = place.take();
         if incoming.is_none() && !self.quic.stream_readable(id) {
-            // `read_streams` had listed this stream, but the application has read it to its end since then.
+            // The stream was readable when `read_streams` began, but the application has since read it to its
+            // end.
             self.streams.remove(&id);
             return Ok(());
         }
@@ -263,8 +264,8 @@ impl Session {
             return Err(protocol(FramingError::Short));
         }
         if incoming.preamble.is_none() && self.is_theirs(id) {
-            // The peer has ended the stream before this node knew the purpose of the stream. This node must
-            // also end its own direction of the stream. Otherwise, the stream would stay open.
+            // The peer has ended the stream before its preamble (the header that names the kind of stream) was
+            // complete. This node must end its own direction too, or the stream would stay open.
             self.reset_half(id);
         }
         if incoming.is(StreamKind::LargeRequest) && incoming.frames == 0 {
@@ -376,8 +377,9 @@ impl Session {
         Ok(false)
     }
 
-    /// Delivers a unit. If the application has no room now, returns `true`, and the stream must wait. If no
-    /// application wants the stream, refuses the stream.
+    /// Delivers a unit: a message, a request, a reply, a control frame or a sync frame. Returns `true`
+    /// if the application has no room for it now, so that the stream must wait. Refuses the stream if
+    /// no application wants it.
     fn deliver(
         &mut self,
         turn: &mut Turn<'_>,
@@ -404,7 +406,7 @@ impl Session {
                     return Reading::Finished;
                 }
                 Ok((0, false)) | Err(quiche::Error::Done) => return Reading::Waiting,
-                // Neither node has sent anything on the stream yet.
+                // quiche does not know the stream yet, because neither node has sent anything on it.
                 Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
                     return Reading::Waiting;
                 }
@@ -414,8 +416,8 @@ impl Session {
         }
     }
 
-    /// Looks for streams that have ended unnoticed, because quiche does not report every FIN; see [`read_quic`]. Marks
-    /// these streams as stalled, so that the next call of `read_streams` visits them.
+    /// Finds streams whose FIN has arrived but was not reported by quiche; see [`read_quic`]. Adds them
+    /// to `stalled`, so that the next call of `read_streams` reads them.
     pub(super) fn find_missed_ends(&mut self) {
         for id in self.streams.keys().copied() {
             // `stream_finished` is also true for a stream that quiche does not know yet. For such a stream,
@@ -428,8 +430,8 @@ impl Session {
         }
     }
 
-    /// Handles the preamble, the first bytes of a stream, which name its kind and its application. Returns
-    /// `false` if the stream must wait.
+    /// Handles the preamble of an incoming stream: the first bytes, which name the stream's kind and
+    /// application. Returns `false` if the stream cannot be opened yet, so the caller must retry later.
     #[cold]
     fn open(
         &mut self,
@@ -445,8 +447,7 @@ impl Session {
             StreamKind::Sync => (id != CONTROL && is_bidirectional(id), MAX_CONTROL_BYTES),
             StreamKind::Raw => (id != CONTROL && self.is_theirs(id), 0),
             StreamKind::Messages => (!is_bidirectional(id), max_message),
-            // The header of a request is longer than the header of a reply. This limit is large enough for
-            // both.
+            // Requests and replies. The limit allows for a request header, which is longer than a reply header.
             _ => (
                 !is_bidirectional(id),
                 max_message + framing::REQUEST_HEAD_BYTES,
@@ -466,8 +467,9 @@ impl Session {
                 incoming.refuse(id, &mut self.outbox);
             }
         } else if kind.is_single() {
-            // If too many streams with a large request or reply are open, this stream waits. That is no protocol error:
-            // the peer may have finished an old stream whose last packet is still on its way.
+            // If the peer already has too many streams for large requests or replies, the new stream waits.
+            // This is no protocol error: the peer may have ended an older stream, whose last packet is still
+            // in flight.
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
@@ -509,8 +511,8 @@ impl Session {
             host.take_datagram(datagram);
         }
         self.datagrams_seen += count;
-        // Counts the datagrams that quiche has dropped. Its statistics are slow to read, so this runs only if its
-        // receive queue was full.
+        // Counts the datagrams that quiche has dropped. quiche drops datagrams only if its receive queue is
+        // full. `quic.stats()` is slow, so this code calls it only in that case.
         if count >= DATAGRAM_QUEUE {
             let received = self.quic.stats().dgram_recv;
             let dropped = received.saturating_sub(self.datagrams_seen);
@@ -649,8 +651,9 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
-            // `Drained` says that the peer has finished its work on this connection. This node ignores the frame while
-            // it still has work here itself, because the peer may not have seen this node's newest streams yet.
+            // `Drained` says that the peer has finished its work on this connection. This node ignores the
+            // frame until it has queued its own `Drained`, because the peer may not yet have seen this node's
+            // newest streams.
             (_, Some(Control::Drained(_))) => self.peer_drained = self.drained,
             // The reactor handles all other frames.
             (_, Some(frame)) => self.notices.push_back(Notice::Control(frame)),
@@ -682,8 +685,7 @@ impl Session {
 
     // ---- raw streams
 
-    /// Ends this node's direction of a stream that the peer has opened, because no application takes the
-    /// stream.
+    /// Resets this node's sending half of the peer's stream `id`, because no application accepts it.
     #[cold]
     fn reset_half(&mut self, id: u64) {
         self.early_refusals.remove(&id);
@@ -725,8 +727,8 @@ impl Session {
         }
         let end = match read_quic(&mut self.quic, id, buffer) {
             Err(quiche::Error::Done) => {
-                // The application has read all bytes that have arrived. QUIC must now tell the peer that
-                // there is room for more.
+                // The application has read all bytes that have arrived. That has freed room in the
+                // flow-control window, and this node must tell the peer.
                 self.pace.must_send |= self.read_bytes > 0;
                 return incoming.wait();
             }
@@ -742,8 +744,8 @@ impl Session {
                 }
                 Ok(0)
             }
-            // This node has opened the stream, but has not sent anything on it yet. So the peer does not know
-            // the stream.
+            // This node has opened the stream, but has not sent anything on it yet. So QUIC does not
+            // know the stream yet, and the peer cannot have sent data.
             Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
                 return incoming.wait();
             }

@@ -50,24 +50,27 @@ use crate::{
     },
 };
 
-/// While the reactor's queue is full, a connection keeps its notices itself. If the connection keeps more notices than
-/// this, it stops reading the streams that cause new notices.
+/// While the reactor's queue is full, a connection buffers its notices to the reactor. If it has
+/// more than this many, it stops reading the control stream and the sync streams, which cause new
+/// notices.
 pub(super) const MAX_KEPT_NOTICES: usize = 64;
 
-/// The maximum number of unfinished syncs on one connection, whichever node has started them.
+/// The maximum number of unfinished syncs on one connection, started by either node. The limit
+/// bounds memory, because this node keeps the frames of a sync until the peer has received them.
 ///
-/// In a sync, both nodes send frames, and this node keeps its own frames in memory until the peer has received them. So
-/// at this limit, this node starts no further sync. If the peer starts too many syncs, this node closes the connection.
+/// At the limit, this node starts no further sync. If the peer exceeds the limit, this node closes
+/// the connection.
 const MAX_SYNCS: usize = 4;
 
-/// The longest time that this node waits for the peer's `Drained`, if it knows that applications have never used the
-/// connection.
+/// The longest wait for the peer's `Drained` frame, if this node knows that no application has used
+/// the connection. Otherwise, `drain_timeout` applies.
 const UNUSED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered handshake.
 const HANDSHAKE_PROBES: usize = 2;
 
-/// [`Config::max_packets`] is measured in packets of this size. A smaller packet counts as a fraction of one.
+/// The unit of [`Config::max_packets`], which limits how much data one key may encrypt. This many
+/// bytes count as one packet, whatever size the real packets have.
 const FULL_PACKET_BYTES: u64 = 2_048;
 
 /// The phases of a connection.
@@ -169,44 +172,49 @@ pub(super) struct Session {
     /// Reports for the reactor. They wait here while the reactor's queue is full.
     pub(super) notices: VecDeque<Notice>,
     expected: Option<NodeId>,
-    /// The first frame of the peer (HELLO), if the peer has opened the connection. Kept until the handshake
-    /// is complete.
+    /// The peer's HELLO frame, kept until its READY frame completes the handshake. Always `None` if
+    /// this node has dialled.
     greeted: Option<Hello>,
-    /// The time by which the handshake must be complete. In the phase `Draining`, the time by which the connection must
-    /// close. `None` in the phases `Up` and `InUse`, and while an application's byte stream keeps a draining connection
-    /// open.
+    /// The time by which the handshake must finish or, in the phase `Draining`, the connection must
+    /// close. `None` in the phases `Up` and `InUse`, and while an application's byte stream keeps a
+    /// draining connection open.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
     /// The streams on which the peer sends data, by id. A value is `None` only while `visit` has taken it out to read
     /// the stream.
     streams: BTreeMap<u64, Option<Box<Incoming>>>,
-    /// The streams that this node has paused reading, for example because an application's inbox is full.
+    /// The streams that this node has paused reading, for example because an application's inbox is
+    /// full.
     stalled: BTreeSet<u64>,
     /// Streams with messages that have arrived, but that this node has not acknowledged yet.
     unacknowledged: Vec<u64>,
-    /// The peer's streams whose `Refused` frame has arrived before their first bytes. The peer wants no data on them.
+    /// The peer can open a stream and refuse all data on it. Its `Refused` frame may then overtake the
+    /// stream's first bytes. This set holds the ids of such streams until those bytes arrive.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
-    /// The version of the list of applications that this node has last sent to the peer. 0 before the first list.
+    /// The version number of the application list that this node last sent to the peer. 0 if it has
+    /// sent no list yet.
     told_apps: u64,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
     /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
     /// room in the flow-control window, and the peer learns of that room only from a packet.
     read_bytes: u64,
-    /// Why this node refuses the peer's certificate. The connection closes a little later, because the peer
-    /// first needs the last packets of the handshake.
+    /// The reason why this node refuses the peer's certificate. This node closes the connection only
+    /// after it has sent its last handshake packets. The peer needs them to decrypt CONNECTION_CLOSE.
     refusal: Option<Refusal>,
-    /// Why this node closes the connection. The QUIC library cannot store the reason, only the error code.
+    /// The close code and the reason, set when this node decides to close the connection. The QUIC
+    /// library gets only the code, so the reason is kept here.
     closing: Option<Refusal>,
     /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
     drained: bool,
-    /// True if the peer has finished too, and has said so after this node finished. An earlier `Drained` from the peer
-    /// does not count, because the peer may not have seen this node's newest streams yet.
+    /// True if the peer's `Drained` frame arrived after this node had queued its own. If the frame
+    /// arrives earlier, this node ignores it: the peer may not have seen this node's newest streams.
     peer_drained: bool,
-    /// The packet count ([`wear_of`]) at which this node next checks whether it needs a new connection. A key may
-    /// encrypt only a limited number of packets (the AEAD confidentiality limit).
+    /// When [`wear_of`] reaches this number of packets, this node checks whether it needs a new
+    /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
+    /// confidentiality limit).
     worn_at: u64,
     pub(super) pace: Pace,
 }
@@ -285,9 +293,9 @@ impl Session {
                 }
                 continue;
             }
-            // The datagram belongs to another connection. Either the datagram arrived before this socket was connected
-            // to the peer, or the peer opens a new connection from the same address. The reactor finds the right
-            // connection.
+            // The datagram belongs to another connection, so the reactor must route it. This happens in two
+            // cases: the datagram arrived between this socket's `bind` and `connect`, or the peer is opening a
+            // new connection from the same address.
             self.count(|counts| counts.strays += 1);
             if self.notices.len() <= MAX_KEPT_NOTICES {
                 let bytes = datagram.to_vec();
@@ -307,9 +315,9 @@ impl Session {
         if !is_reset {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
-            // The datagram looks like a stateless reset, but QUIC has not accepted it as one. The peer may have
-            // restarted with a new private key, or the datagram may be forged. So it is only a hint that the connection
-            // is gone.
+            // The datagram looks like a stateless reset, but its token is wrong. Either it is forged, or the
+            // peer has restarted with a new private key, which changes its tokens. So this node treats it only
+            // as a hint that the connection is gone.
             self.note_refused(now, CloseReason::Reset);
         }
     }
@@ -354,7 +362,8 @@ impl Session {
             // The peer does not use this connection yet, so there is no work to finish.
             Command::Drain if self.phase == Phase::Ready => self.close(CloseCode::Duplicate),
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
-                // The node with the lower id sends USE, so only that node knows that the connection is unused.
+                // An unused connection gets a shorter time-out. Only the node with the lower name can be sure that
+                // the connection is unused, because that node is the one that sends USE.
                 let is_lower = Some(&turn.host.hello().node) < self.peer.as_ref();
                 let patience = match self.phase {
                     Phase::Up if is_lower => self.config.drain_timeout.min(UNUSED_PATIENCE),
@@ -362,8 +371,8 @@ impl Session {
                 };
                 self.deadline = Some(turn.now + patience);
                 self.enter(Phase::Draining);
-                // Restarts the health pings, which are more frequent while draining. A dead peer must be noticed soon,
-                // because new messages to the peer wait until this connection has sent the old ones or has closed.
+                // Restarts the health pings, which are more frequent while draining. New messages to the peer are
+                // held back until this connection is drained or closed, so a dead peer must be detected quickly.
                 self.health.begin_anew(turn.now);
             }
             Command::Use | Command::Drain => {}
@@ -377,8 +386,8 @@ impl Session {
                     // stream it is.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Reports the sync as failed. It has no stream, so the id is a dummy whose lowest bit says that
-                    // this node started the sync.
+                    // Too many syncs are running, so this one fails before it gets a stream. `stream` is a dummy
+                    // id. The reactor reads its lowest bit to see which node started the sync (RFC 9000 §2.1).
                     self.notices.push_back(Notice::SyncEnd {
                         stream: u64::from(self.side == Side::Accepted),
                         is_whole: false,
@@ -424,7 +433,8 @@ impl Session {
         all.len()
     }
 
-    /// Processes the data that has arrived. Runs no application code, because the caller runs that code later.
+    /// Processes the data that has arrived. Does not run application handlers: the caller runs them
+    /// afterwards.
     pub(super) fn proceed(&mut self, turn: &mut Turn<'_>) {
         let stats = self.quic.stats();
         let wear = wear_of(&stats);
@@ -531,8 +541,8 @@ impl Session {
             let limit = now + self.config.drain_timeout;
             self.deadline.get_or_insert(limit);
         }
-        // If the peer is silent, this node closes this old connection early. Otherwise, its unsent messages would keep
-        // waiting, and applications cannot send on the new connection until those messages are gone.
+        // Closes this draining connection early if the peer is silent. Applications cannot send on the new
+        // connection while their earlier messages are still stuck on this one.
         let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
         let is_late = self.is_late(now);
         if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {
@@ -547,11 +557,14 @@ impl Session {
         streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
     }
 
-    /// Enforces the limit `max_packets` for a key that has encrypted `wear` packets so far. At the limit, closes this
-    /// connection. Long before that, asks the reactor for a new connection, which has new keys.
+    /// Keeps the connection's keys from encrypting too much data. `wear` is the number of packets that
+    /// the send key or the receive key has encrypted, whichever is more.
     ///
-    /// While applications have byte streams open, the request for a new connection waits until `wear` reaches half of
-    /// the limit. These streams keep the old connection open, so frequent replacements would pile up connections.
+    /// Below `max_packets`, asks the reactor for a new connection, which has new keys. At
+    /// `max_packets`, closes this connection.
+    ///
+    /// While raw streams are open, does not ask before `wear` reaches half of `max_packets`. Such
+    /// streams keep a replaced connection open, so frequent replacements would pile up connections.
     #[cold]
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
@@ -605,8 +618,8 @@ impl Session {
         self.closing.is_some() || self.quic.local_error().is_some()
     }
 
-    /// Tells all waiting callers that the connection has ended. Keeps the streams of plain bytes, because applications
-    /// can still read what has arrived on them.
+    /// Tells all waiting callers that the connection has ended. Keeps the raw streams (plain byte
+    /// streams), because applications can still read what has arrived on them.
     #[cold]
     pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.enter(Phase::Ended);
@@ -706,10 +719,11 @@ impl Session {
     }
 }
 
-/// Returns how much data the more heavily used key has encrypted, in packets of `FULL_PACKET_BYTES`.
+/// Returns how much data the connection has sent or received, whichever is more. The unit is
+/// packets of `FULL_PACKET_BYTES`.
 ///
-/// A connection has one key for each direction, and only a new connection brings new keys. This node also watches the
-/// key with which the peer sends, because the peer cannot always dial this node. This node must then dial instead.
+/// A key may encrypt only a limited amount, and only a new connection brings new keys. Received
+/// data counts too, because the peer may be unable to dial that new connection itself.
 fn wear_of(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
     // each packet.

@@ -71,15 +71,15 @@ pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
 /// is probably for an application that this node has removed.
 pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
 
-/// A request or reply with more bytes than this does not fit into one frame. Such a unit is *large*, and can get its
-/// own stream.
+/// A request or reply with more bytes than this is *large*: it does not fit into one frame. It can
+/// get its own stream, so that it does not delay smaller ones.
 const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
 
-/// The maximum number of large requests (larger than one frame) that have their own streams at the same time. Any
-/// further large request uses the application's ordinary request stream.
+/// The maximum number of large requests that have their own streams at the same time. A request is
+/// large if it needs more than one frame. Further ones use the application's usual request stream.
 ///
-/// Together, the requests on their own streams must not be larger than the size limit for one message. Otherwise, the
-/// peer could need too much memory for incomplete requests. Large replies have the same limits on number and size.
+/// The total size of the requests on their own streams is at most `max_message_bytes`. This bounds
+/// the peer's memory for incomplete requests. The same two limits apply to large replies.
 pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
 /// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. These frames are
@@ -90,10 +90,11 @@ pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 /// node that has opened the connection (RFC 9000 §2.1).
 pub(crate) const CONTROL: u64 = 0;
 
-/// The QUIC priority of every stream. The outbox prefers urgent streams by itself, with `urgency`.
+/// The QUIC priority of all streams. The outbox itself serves urgent streams first; see `urgency`.
 ///
-/// With different QUIC priorities, quiche 0.30 can stall. If data is declared lost but is then acknowledged, its stream
-/// stays in quiche's send queue with nothing to send. That stream blocks all lower priorities until it gets new data.
+/// With different QUIC priorities, quiche 0.30 can stall. If data is declared lost but is then
+/// acknowledged, its stream stays in quiche's send queue with nothing to send. That stream blocks
+/// all streams of lower priority until it gets new data.
 const PRIORITY: u8 = 127;
 
 /// Returns the urgency of a stream. A lower number is more urgent: the outbox gives QUIC that stream's data first.
@@ -108,7 +109,7 @@ fn urgency(kind: StreamKind) -> u8 {
     }
 }
 
-/// When `Outbox::requests` becomes empty, it keeps memory for at most this many requests.
+/// The largest capacity that `Outbox::requests` keeps when it becomes empty.
 const MAX_SPARE_REQUESTS: usize = 64;
 
 /// The data that waits to be sent on a connection, and this node's requests that wait for a reply.
@@ -123,19 +124,22 @@ pub(crate) struct Outbox {
     /// contains the id of the stream and the size of the request.
     pub(super) large: BTreeMap<u64, (u64, usize)>,
     max_message_bytes: usize,
-    /// The streams that QUIC must reset, with the error code for each stream.
+    /// The streams that QUIC must reset, as pairs of stream id and error code.
     resets: Vec<(u64, u64)>,
     /// Datagrams that applications want to send.
     pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
     pub(crate) max_datagram: usize,
-    /// The number of messages that the peer has refused and that no `SendStream` counts as unacknowledged any more.
+    /// The number of messages that the peer has refused, and that no `SendStream` counts any more. A
+    /// message moves here when its refusal is reported to the application, or its stream is removed.
+    /// `Outbox::unacknowledged` includes this number.
     refused: u64,
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
-    /// The reference count shows whether a finished raw stream has unacknowledged data. The last piece of each such
-    /// stream holds a clone, which QUIC drops when the peer acknowledges the piece.
+    /// The reference count of this `Arc` shows whether a finished raw stream has unacknowledged data.
+    /// The last buffer of each finished stream holds a clone. QUIC drops that buffer when the peer
+    /// acknowledges it.
     ending: Arc<()>,
     /// The id of the stream that last gave data to QUIC. Streams are served round robin, beginning after this id.
     last_served: u64,
@@ -147,16 +151,17 @@ pub(crate) struct Outbox {
     pub(crate) had_raws: bool,
     /// This node's requests that wait for a reply. The peer normally answers the oldest ones first.
     pub(crate) requests: VecDeque<Awaited>,
-    /// The earliest time at which a request in `requests` expires. A request does not count if a thread blocks on its
-    /// reply, because that thread handles the time-out itself.
+    /// The earliest deadline in `requests`. Blocking requests are left out, because their callers
+    /// handle the time-out themselves.
     pub(crate) next_expiry: Option<Instant>,
     /// Counts the peer's requests that an *inline* handler has yet to answer. An inline handler runs on the thread that
     /// has read the request.
     pub(crate) answering: usize,
-    /// The ids of the peer's unanswered requests. The requests in `answering` are not included.
+    /// The ids of the peer's requests that this node has not answered yet. Requests for inline
+    /// handlers are not in this set; `answering` counts those.
     pub(crate) asked: BTreeSet<u64>,
-    /// The number of replies that this node still expects from the peer, as last reported to the peer.
-    /// `None` unless the peer is leaving the cluster. This node sends no more requests to a leaving peer.
+    /// How many replies this node still expects from the peer, as last reported to the peer. `Some`
+    /// only if the peer is leaving the cluster. This node then sends it no new requests.
     pub(crate) told_unanswered: Option<usize>,
     /// The number of replies that the peer still expects from this node. The peer reports this number while this node
     /// is leaving the cluster. `None` if the peer has not reported it.
@@ -197,7 +202,7 @@ impl Outbox {
         Some(self.streams.remove(index(&self.streams, id).ok()?))
     }
 
-    /// Returns the stream `id`. If it is missing, adds it without the name of an application.
+    /// Returns the stream `id`. If it is missing, adds it with an empty application name.
     fn find_or_add(&mut self, id: u64, kind: StreamKind) -> &mut SendStream {
         let at = index(&self.streams, id).unwrap_or_else(|_| match self.is_ours(id) {
             true => self.add(SendStream::open(id, kind, &Arc::default())),
@@ -228,9 +233,9 @@ impl Outbox {
         self.control_bytes() > MAX_CONTROL_QUEUED_BYTES
     }
 
-    /// Reports to a leaving peer how many replies this node still expects. Does nothing if the peer is not
-    /// leaving the cluster, or if it already knows the number. The peer leaves after it has sent these
-    /// replies, or after a time limit.
+    /// If the peer is leaving the cluster, tells it how many replies this node still expects. The peer
+    /// delays its leave until it has sent them, up to a time limit. Sends nothing if the number has not
+    /// changed.
     pub(crate) fn tell_unanswered(&mut self) {
         let count = self.requests.len();
         if self.told_unanswered.is_some_and(|told| told != count) {
@@ -249,8 +254,8 @@ impl Outbox {
     fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
         let known = self.streams.iter().position(|it| it.is_of(kind, app));
         let at = known.unwrap_or_else(|| {
-            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. That can happen while an application that has
-            // ended still has busy streams.
+            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. `make_place` can fail to make
+            // room while a closed application still has busy streams.
             self.make_place();
             let id = take_id(&mut self.next_uni);
             self.add(SendStream::open(id, kind, app))
@@ -282,9 +287,9 @@ impl Outbox {
         stream.filter(|stream| stream.stopped.is_some())
     }
 
-    /// Forgets that the peer has refused messages from the local application `app`. The next message then opens a new
-    /// stream. Returns the number of refused messages that are not yet reported to `app`, or `None` if there was no
-    /// refusal.
+    /// Forgets that the peer has refused the message stream of the local application `app`. The next
+    /// message then opens a new stream. Returns how many refused messages `app` has not been told about
+    /// yet, or `None` if the peer has not refused the stream.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let id = self.refused(app)?.id;
         let untold = self.remove(id)?.unacknowledged();
@@ -292,9 +297,9 @@ impl Outbox {
         Some(untold)
     }
 
-    /// Returns how many messages of the local application `app` the peer has refused. The caller must report them to
-    /// `app`, because the next call does not count them again. Returns `None` if the peer has not refused the message
-    /// stream of `app`.
+    /// Returns how many messages of the local application `app` the peer has refused. The caller must
+    /// report them to `app`, because the next call does not count them again. Returns `None` if the
+    /// peer has not refused the message stream of `app`.
     #[cold]
     pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let stream = self.refused(app)?;
@@ -304,8 +309,8 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Notes that `app` has been told about one refused message. After the last one, removes the refused stream, so
-    /// that the next message opens a new stream.
+    /// Marks one message of `app` that the peer has refused as reported to `app`. If it was the last
+    /// unreported one, removes the refused stream, so that the next message opens a new stream.
     #[cold]
     pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
         let Some(stream) = self.refused(app) else {
@@ -347,9 +352,9 @@ impl Outbox {
         }
     }
 
-    /// Stops sending on a stream, because the peer wants no more data on it. Drops the waiting bytes and
-    /// resets the stream. Without the reset, the stream would still count towards the peer's limit for open
-    /// streams.
+    /// Stops sending on a message stream or a raw stream, because the peer wants no more data on it.
+    /// Drops the unsent bytes. Also resets the stream, so that it no longer counts towards the peer's
+    /// limit for open streams. Does nothing for other kinds of streams.
     #[cold]
     pub(crate) fn refuse(&mut self, id: u64, quic: &mut Quic, code: u64) {
         if let Some(StreamKind::Messages | StreamKind::Raw) = self.get(id).map(|it| it.kind) {
@@ -428,8 +433,8 @@ impl Outbox {
         self.app(StreamKind::Replies, app).push_unit(unit, 0);
     }
 
-    /// Returns whether the send queue has room for the application's replies. If not, this node must not read more
-    /// requests for the application.
+    /// Returns true if the send queue has room for more replies of `app`. While it has none, this node
+    /// must not read more requests for `app`.
     pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
         let stream = self.existing(StreamKind::Replies, app);
         stream.is_none_or(|stream| {
@@ -450,11 +455,11 @@ impl Outbox {
             || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
     }
 
-    /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this node has no
-    /// handler for `app`.
+    /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this
+    /// node has no handler for `app`.
     ///
-    /// Even when the process is at its memory limit, these replies are allowed to fill a sixteenth of the queue.
-    /// Otherwise, this peer would get no answer when other peers have used up the memory.
+    /// Even if the process is at its memory limit, the queue may hold 1/16 of `MAX_QUEUED_BYTES`. So
+    /// this peer still gets an answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let part = if fits_process(bytes) { 1 } else { 16 };
@@ -465,7 +470,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether a request or reply of this size now gets its own stream.
+    /// Returns whether a request or reply of this size gets its own stream. Only a large one does, and
+    /// only while the number and the total size of such streams stay within their limits.
     fn goes_alone(&self, kind: StreamKind, unit_bytes: usize) -> bool {
         if unit_bytes <= MAX_IN_LINE_BYTES {
             return false;
@@ -619,9 +625,11 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns true if this node has finished writing to a raw stream, but the peer has not yet acknowledged all data.
+    /// Returns true if this node has finished writing to some raw stream, and the peer has not yet
+    /// acknowledged all of its data. The stream's last buffer holds a clone of `ending` until then.
     ///
-    /// If the peer has protocol version 1, the result becomes false earlier: as soon as QUIC has taken all data.
+    /// In protocol version 1, that buffer is empty, so there is nothing to acknowledge. The result is
+    /// then false as soon as QUIC has taken all data.
     pub(crate) fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) > 1
     }
@@ -634,7 +642,8 @@ impl Outbox {
         self.has_room = true;
     }
 
-    /// Returns true if no bytes wait on the stream.
+    /// Returns true if nothing is left to send on the stream `id`. This includes a stream that is gone,
+    /// or that the peer has stopped.
     pub(crate) fn is_written(&self, id: u64) -> bool {
         let stream = self.get(id);
         stream.is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
@@ -662,9 +671,9 @@ impl Outbox {
     pub(crate) fn write(&mut self, quic: &mut Quic) -> Written {
         let mut written = Written::default();
         self.resets.retain(|(id, code)| {
-            // Resets the stream even if this node has sent nothing on it. Otherwise, the stream could stay open at the
-            // peer, because using a higher stream id also opens the lower ones (RFC 9000 §3.2). QUIC can reset only an
-            // open stream, so `stream_priority` opens the stream first.
+            // This node must reset the stream even if it has sent nothing on it. The peer may consider it
+            // open, because using a higher stream id opens all lower ones (RFC 9000 §3.2). quiche can reset
+            // only a stream that it knows, so `stream_priority` is called only to make quiche create it.
             match quic.stream_priority(*id, PRIORITY, true) {
                 Err(quiche::Error::StreamLimit) => true,
                 Ok(()) | Err(_) => {
@@ -686,8 +695,8 @@ impl Outbox {
                 written.lost_datagrams += 1;
             }
         }
-        // Starts with the stream after `last_served`. So all streams with the same urgency are served, even if QUIC
-        // accepts only a little data in each call.
+        // Streams with the same urgency are served round robin, starting after `last_served`. So none
+        // of them starves if QUIC accepts only a little data in each call.
         let ready = self.streams.iter().filter(|it| it.has_work());
         let ready = ready.map(|it| (urgency(it.kind), it.id <= self.last_served, it.id));
         let mut order = std::mem::take(&mut self.order);
@@ -752,7 +761,7 @@ impl Outbox {
         let fin = stream.fin && stream.is_empty();
         match quic.stream_send_zc(id, piece, fin) {
             Ok((taken, _)) => debug_assert_eq!(taken, bytes, "QUIC has room for the piece"),
-            // There was enough room, so this error means that the connection has ended.
+            // The piece fits into the stream's `capacity`, so an error means that the connection has ended.
             Err(_) => {
                 stream.taken(bytes);
                 return false;
@@ -778,8 +787,8 @@ impl Outbox {
         has_more
     }
 
-    /// Returns true if no data waits here and the peer has acknowledged all messages. Ignores raw streams. Also ignores
-    /// the control stream, because it keeps getting new health pings.
+    /// Returns true if no data waits to be sent and the peer has acknowledged all messages. Ignores raw
+    /// streams. Also ignores the control stream, because new health pings keep arriving in its queue.
     pub(crate) fn is_written_out(&self) -> bool {
         let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
         self.streams.iter().filter(ours).all(SendStream::is_settled)
@@ -792,7 +801,8 @@ impl Outbox {
         stream.is_none_or(|stream| stream.is_settled())
     }
 
-    /// Returns true if no request of either node waits for a reply. Ignores this node's requests with `id >= next`.
+    /// Returns true if all requests in both directions have been answered. Of this node's requests,
+    /// only those with an id below `next` count.
     pub(crate) fn has_answered(&self, next: u64) -> bool {
         self.requests.iter().all(|it| it.id >= next)
             && self.answering == 0
@@ -855,11 +865,13 @@ pub(crate) struct Written {
     pub(crate) pieces: usize,
     /// True if some of the data came from an application.
     pub(crate) has_spoken: bool,
-    /// The number of datagrams that were dropped because they no longer fit into a packet on this network path.
+    /// The number of datagrams that were dropped because they no longer fit into a packet on this
+    /// network path.
     pub(crate) lost_datagrams: u64,
 }
 
-/// Returns the stream `id`. A method of [`Outbox`] would borrow all fields, and callers need the other ones too.
+/// Returns the stream `id`. This is not a method of [`Outbox`], because callers use other fields of
+/// the outbox while they borrow the stream.
 fn find(streams: &mut [SendStream], id: u64) -> Option<&mut SendStream> {
     streams.get_mut(index(streams, id).ok()?)
 }

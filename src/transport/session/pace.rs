@@ -25,13 +25,13 @@ const ACK_AFTER: Duration = Duration::from_millis(8);
 /// part of a large transfer, in which each acknowledgement allows the peer to send more.
 pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
 
-/// After a write of more than `MUCH_BYTES`, every turn polls QUIC for packets until `AFTER_MUCH` has passed. QUIC may
-/// hold such data back until acknowledgements arrive.
+/// After a write of more than `MUCH_BYTES`, QUIC may hold data back until acknowledgements arrive.
+/// So for the next `AFTER_MUCH`, every turn asks QUIC for packets to send.
 const MUCH_BYTES: usize = 8 * 1_024;
 const AFTER_MUCH: Duration = Duration::from_millis(100);
 
-/// An upper bound for the size of the frames that QUIC sends for its own needs, such as flow control. If QUIC has built
-/// a packet and left more than this many bytes unused, then none of these frames is waiting to be sent.
+/// An upper bound for the size of QUIC's own frames, such as those for flow control. If a packet
+/// has more unused room than this, no such frame is waiting, because QUIC would have added it.
 const ROOM_FOR_A_FRAME: usize = 64;
 
 /// An upper bound for the size of an ACK frame, unless many packets were lost.
@@ -56,8 +56,8 @@ const DATAGRAM_OVERHEAD: usize = 1 + ID_BYTES + 4 + 16 + 3;
 /// The size of the largest application datagram that fits into one packet on every network path.
 pub(crate) const MIN_ROOM_BYTES: usize = MIN_DATAGRAM_BYTES - DATAGRAM_OVERHEAD;
 
-/// The state of a connection's delayed acknowledgements, recent writes and packet losses. The session uses this state
-/// to decide when to poll QUIC for outgoing packets.
+/// Decides when the session asks QUIC for outgoing packets. For this purpose, it tracks delayed
+/// acknowledgements, recent writes and packet losses.
 #[derive(Default)]
 pub(crate) struct Pace {
     /// True if QUIC may have packets to send, even if there is no new data.
@@ -68,27 +68,29 @@ pub(crate) struct Pace {
     pub(super) ack_due: Option<Instant>,
     /// When this node last sent an ACK-only packet.
     lone_ack_at: Option<Instant>,
-    /// True if the previous acknowledgement could not share a packet with data, because this node had no data to send
-    /// within [`ACK_AFTER`]. There will probably be no data for the next acknowledgement either, so a delay is useless.
+    /// True if delaying the previous ACK was useless: for [`ACK_AFTER`], this node had no data to send
+    /// in the same packet. That would probably happen again, so this node sends the next ACK at once.
     is_lonely: bool,
     wrote_much_at: Option<Instant>,
     /// When this node last sent application data.
     pub(super) talked_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
-    /// How many times `fill` retries if QUIC produces no packet. After a packet loss, each stream that has nothing to
-    /// send can cause one such failure.
+    /// How many times `fill` calls quiche's `send` again if it returns no packet. After a packet loss,
+    /// `send` can stop at a stream that has no data, although other streams have data. This happens at
+    /// most once per stream. So this is the number of streams after a loss, and 0 before.
     idle_streams: usize,
-    /// The size of QUIC's unsent data, if it is a single datagram or stream chunk. With it, `fill` can tell from a
-    /// packet's length that QUIC has nothing more to send.
+    /// The size of QUIC's unsent data, if that data is a single datagram or stream chunk. If the next
+    /// packet is long enough to hold this data, `fill` can skip a last, useless call of `quic.send`.
     lone_bytes: Option<usize>,
-    /// True if QUIC has ever declared a packet lost. `fill` then no longer concludes from a packet's length that the
-    /// packet carries data, because after losses an ACK alone can make a packet long.
+    /// True if QUIC has ever declared a packet lost. After a loss, even a packet with only an ACK can
+    /// be long. So `fill` can no longer tell from a packet's length whether it carries data.
     has_lost: bool,
 }
 
 impl Pace {
-    /// Stops delaying an acknowledgement that has waited for `ACK_AFTER`. The current turn then sends it without data.
+    /// This node delays an ACK for up to `ACK_AFTER`, so that it can share a packet with data. If that
+    /// time is over, this function makes the current turn send the ACK, even without data.
     pub(crate) fn on_time(&mut self, now: Instant) {
         if self.ack_due.is_some_and(|due| now >= due) {
             self.is_lonely = true;
@@ -96,13 +98,15 @@ impl Pace {
         }
     }
 
-    /// Notes that QUIC may need several packets for its waiting data. For a short time ([`AFTER_MUCH`]), this node
-    /// polls QUIC for outgoing packets in every turn.
+    /// Notes that QUIC may need several packets for its unsent data. During the next [`AFTER_MUCH`],
+    /// every turn asks QUIC for packets to send.
     pub(crate) fn expect_more(&mut self, now: Instant) {
         self.wrote_much_at = Some(now);
     }
 
-    /// Notes QUIC's packet losses and retransmissions. `streams` is the number of incoming and outgoing streams.
+    /// Notes QUIC's counts of lost and retransmitted packets. `streams` is the number of incoming and
+    /// outgoing streams. After a loss, quiche's `send` can fail once per stream although data is
+    /// waiting, so `fill` must retry that many times.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
         if repairs != std::mem::replace(&mut self.repairs, repairs) {
@@ -193,12 +197,12 @@ impl Session {
         {
             self.close_quic(code);
         }
-        // `size` is the size of a full datagram. There are two special cases while the path MTU is unknown:
+        // `size` is the size of a full datagram, normally the path MTU. While the path MTU is unknown:
         //
-        // - Before this node has sent application data, it needs no large datagrams. `size` is the minimum, so QUIC
-        //   gets too small a buffer for an MTU probe.
-        // - Afterwards, `size` is `None`, and QUIC probes the MTU. The datagrams differ in size, so each needs its own
-        //   system call.
+        // - Until this node sends application data, `size` is the minimum. This prevents MTU probes,
+        //   which are not needed yet.
+        // - After that, `size` is `None`, and QUIC probes the MTU. The datagrams then differ in size, so
+        //   each needs its own system call.
         let size = match self.quic.pmtu() {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
@@ -207,16 +211,18 @@ impl Session {
         let together = together && size.is_some();
         let quic = &mut self.quic;
         let idle_streams = self.pace.idle_streams;
-        // quiche's send queue can contain streams that have nothing to send. For each of them, one call of `send` may
-        // return no packet, although other streams have data. So this closure tries up to `idle_streams` more times. It
-        // ignores errors: either QUIC has nothing to send, or the connection has failed, and QUIC remembers the reason.
+        // `quic.send` can return no packet although data is waiting. This happens at most once for each
+        // stream in quiche's send queue that has nothing to send, so the closure retries up to
+        // `idle_streams` times. Errors need no handling: either there is nothing to send, or the
+        // connection has failed and quiche stores the reason.
         let make = |room: &mut [u8]| {
             let mut packets = (0..=idle_streams).map(|_| quic.send(room));
             packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
         };
         let mut batch = gather(buffer, max, together, make);
-        // Saves one call of `send`. A packet that is long enough for QUIC's only piece of data is more than an ACK, so
-        // it carries that piece. If it also has room to spare, QUIC has nothing more to send.
+        // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
+        // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
+        // long enough to contain the chunk, but is not full.
         let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
@@ -258,11 +264,12 @@ pub(crate) struct Batch {
     pub(crate) is_last: bool,
 }
 
-/// Fills `buffer` with datagrams of `max` bytes. The kernel later splits the buffer after every `max` bytes (GSO). So a
-/// shorter datagram must be the last one in the buffer.
+/// Fills `buffer` with a batch of datagrams. Each call of `make` writes one datagram into a slice
+/// of `max` bytes. The kernel later splits the buffer after every `max` bytes (GSO), so a shorter
+/// datagram ends the batch.
 ///
-/// `make` writes one datagram into the given slice. If `together` is false, the buffer gets only one
-/// datagram. The result is empty if `make` has nothing to write.
+/// The batch is empty if `make` has nothing to write. If `together` is false, the batch has at most
+/// one datagram.
 pub(crate) fn gather(
     buffer: &mut [u8],
     max: usize,

@@ -50,9 +50,8 @@ pub(crate) enum Confirmation {
     Received,
     /// The peer has no such application.
     Refused,
-    /// The peer did not have the application when the first message of the stream arrived. It has refused the whole
-    /// stream, and dropped this later message without checking again. The peer may have the application by now, so a
-    /// second attempt can succeed.
+    /// The peer dropped the message, because it had already refused an earlier one on the same stream.
+    /// The application was missing then. It may be registered by now, so a retry can succeed.
     Dropped,
     /// The connection ended before the peer acknowledged the message.
     Lost,
@@ -62,19 +61,20 @@ pub(crate) enum Confirmation {
 pub(super) struct SendStream {
     pub(super) id: u64,
     pub(super) kind: StreamKind,
-    /// The application that sends on the stream. The name is empty for control streams, for sync streams, and for
-    /// streams that the peer has opened.
+    /// The name of the application that sends on the stream. It is empty for control streams, sync
+    /// streams, and streams that the peer has opened.
     pub(super) app: Arc<str>,
     pub(super) queue: VecDeque<Bytes>,
-    /// Small pieces of data that follow the bytes in `queue`. They share one buffer, because each separate piece that
-    /// QUIC gets costs CPU time.
+    /// Small writes that follow the bytes in `queue`. They are collected in one buffer, because passing
+    /// each of them to QUIC separately would cost more CPU time.
     tail: Vec<u8>,
-    /// The length of the previous `tail`. The next one starts with this capacity, so that it rarely has to grow.
+    /// The length of `tail` when it was last moved to `queue`. The next `tail` reserves this many
+    /// bytes, so that it rarely has to grow.
     last_tail_bytes: usize,
     pub(super) queued_bytes: usize,
     pub(super) opened: bool,
     pub(super) fin: bool,
-    /// True if a thread waits for room on this stream.
+    /// True if a thread waits for room in the send queue of this stream.
     pub(super) is_awaited: bool,
     /// The time at which a handler thread first found no room for its reply, because the peer does not read the earlier
     /// replies. Becomes `None` as soon as QUIC takes bytes of this stream.
@@ -125,8 +125,8 @@ impl SendStream {
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
         if let Some(line) = &mut stream.line {
-            // `line` tracks the position of each request in the queue, so it must count the preamble's bytes too. The
-            // preamble gets the id 0, which no request has.
+            // `line` tracks the byte position of each request in `queue`, so it must count the preamble too.
+            // The preamble gets the request id 0, which no real request has.
             line.push(0, stream.queued_bytes);
         }
         stream
@@ -161,7 +161,7 @@ impl SendStream {
         }
     }
 
-    /// Lets `write` append a small piece of data to `tail`.
+    /// Calls `write`, which appends a few bytes to the buffer `tail`.
     fn push_small(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let before = self.tail.len();
         self.tail
@@ -190,10 +190,11 @@ impl SendStream {
 
     /// Returns whether the stream has room for `bytes` more bytes. An empty stream always has room.
     ///
-    /// Streams for replies have more room than other streams. So threads with finished replies rarely have to
-    /// wait, and can handle other requests.
+    /// Streams for replies have more room than other streams. So a handler thread rarely has to wait to
+    /// queue its reply, and can go on to the next request.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        // Up to `little` queued bytes count as empty, because even a new stream has its preamble in the queue.
+        // A stream with at most `little` queued bytes counts as empty, and accepts any size. `little` is
+        // never 0, because even a new stream has its preamble (the stream's header) queued.
         let (little, max) = match self.kind {
             StreamKind::Replies => (MAX_QUEUED_BYTES, MAX_AT_ONCE_BYTES),
             _ => (2 + framing::MAX_NAME_BYTES, MAX_QUEUED_BYTES),

@@ -1,8 +1,8 @@
 use super::{pace::gather, *};
 use crate::sys::udp::{self, MAX_BATCH_BYTES};
 
-/// Joins datagrams of the given sizes to batches. Then splits the batches into datagrams, as the kernel
-/// does, and returns the sizes of these datagrams.
+/// Gathers datagrams of the given sizes into batches, and splits each batch again as the kernel
+/// would. Returns the datagram sizes of each batch.
 fn cut(sizes: &[usize], max: usize, together: bool) -> Vec<Vec<usize>> {
     let mut sizes = sizes.iter().copied();
     let mut buffer = vec![0; udp::RECEIVE_BYTES];
@@ -153,7 +153,7 @@ mod of_two {
             self.turn(now, |session, turn| session.on_time(turn));
         }
 
-        /// Returns the next datagrams that this end has to send.
+        /// Returns the next datagrams that this end has to send, in one buffer, and their segment size.
         fn next_batch(&mut self, together: bool, now: Instant) -> Option<(Vec<u8>, usize)> {
             let mut buffer = vec![0; 65_536];
             let batch = self.session.fill(&mut buffer, together, now);
@@ -189,7 +189,8 @@ mod of_two {
         panic!("they never have enough");
     }
 
-    /// Lets both ends exchange datagrams, and gives the first end the reactor's command `Accept`.
+    /// Completes the handshake. The ends exchange datagrams, the first end gets `Command::Accept` as if
+    /// from the reactor, and they exchange datagrams again.
     fn settle(ends: &mut [End; 2], now: Instant) {
         exchange(ends, now);
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Accept));
@@ -294,7 +295,7 @@ mod of_two {
         });
         assert_eq!(waits, [3_200, 1_000, 5_000]);
 
-        // An older node leaves the interval out.
+        // An older version of nodosum sends a `Pong` without a ping interval. This node then uses its own.
         let session = &mut ends[0].session;
         session.health.pings.insert(0, (now, None));
         session.on_pong(now, &Pong::default());
@@ -323,7 +324,7 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         exchange(&mut ends, now);
-        // The ping comes before the command that accepts the peer.
+        // The ping comes before `Command::Accept`, which `settle` gives to the first end.
         ends[0].turn(now, |session, turn| session.ping(turn.now, None));
         settle(&mut ends, now);
         assert_eq!(ends.each_ref().map(|end| end.session.phase), [Phase::Up; 2]);
@@ -400,7 +401,8 @@ mod of_two {
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
         settle(&mut ends, now);
         let [first, second] = &mut ends;
-        // A stream of the dialler that no application takes. The acknowledgement of its bytes is lost.
+        // The dialler opens a raw stream to an application that does not exist. The acknowledgement of the
+        // stream's first bytes is lost.
         let id = 4;
         let preamble = Preamble {
             kind: StreamKind::Raw,
@@ -412,7 +414,8 @@ mod of_two {
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
         lose(second, now);
-        // The end of the stream is lost, too. So the dialler repeats both together.
+        // The ACK for the bytes was lost above. Now the packet with the FIN is lost too, so `first`
+        // retransmits the bytes and the FIN together.
         first.session.quic.stream_send(id, b"", true).unwrap();
         first.session.pace.must_send = true;
         lose(first, now);
@@ -441,14 +444,15 @@ mod of_two {
         let [first, second] = &mut ends;
         let id = first.session.outbox.open_raw(&"none".into()).unwrap();
         first.session.expect(id, StreamKind::Raw, "none", 0);
-        // No application takes the stream, so the second node gives it up at once.
+        // The second node has no application `none`, so it refuses the stream as soon as it arrives.
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
         first.session.outbox.finish_raw(id);
         first.session.stop_raw(id);
         assert!(lose(first, now) > 0);
         second.carry(first, now);
-        // Without a lost packet, the only time-out is that of an idle connection.
+        // Fires QUIC's retransmission timers. A time-out of 5 s or more is the idle time-out, which means
+        // that nothing is left to retransmit.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
         while let Some(timeout) = first.session.quic.timeout().filter(repeats_soon) {
             std::thread::sleep(timeout);
@@ -473,13 +477,15 @@ mod of_two {
         first.session.expect(id, StreamKind::Raw, "none", 0);
         first.carry(second, now);
         assert!(second.session.streams.contains_key(&id));
-        // The acknowledgement is late. So the first node repeats the bytes, and adds the end.
+        // The acknowledgement is late, so the first node retransmits the bytes. It adds the stream's FIN
+        // to that packet, which then gets lost.
         std::thread::sleep(first.session.quic.timeout().unwrap());
         let later = Instant::now();
         first.on_time(later);
         first.session.outbox.finish_raw(id);
         assert!(lose(first, later) > 0);
-        // Without a lost packet, the only time-out is that of an idle connection.
+        // The loop below fires QUIC's timers until nothing is left to retransmit. Then only the idle
+        // time-out remains, which is at least 5 s away.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
         second.carry(first, later);
         while let Some(timeout) = first.session.quic.timeout().filter(repeats_soon) {
@@ -494,7 +500,8 @@ mod of_two {
         );
     }
 
-    /// Returns two nodes whose keys are good for 655 KB, and a stream that the first node has opened.
+    /// Returns the two ends of a connection, and the id of a raw stream that the first end has opened.
+    /// The connection's keys may encrypt only 655 KB (320 packets of 2,048 bytes).
     fn with_a_stream(now: Instant) -> ([End; 2], u64) {
         let config = Config {
             max_packets: 320,
@@ -581,7 +588,8 @@ mod of_two {
             !ends.iter().any(|end| end.session.is_over())
         };
         assert!((0..10).all(|_| pass(&mut ends)), "nobody uses the stream");
-        // The second node finishes its direction first, and reads late.
+        // `ends[1]` finishes writing first, but does not read the last bytes from `ends[0]` yet. The
+        // connection must stay open until it has read them.
         ends[1].session.outbox.finish_raw(id);
         let bytes = Given::Borrowed(b"the last words");
         ends[0].session.outbox.write_raw(id, bytes).unwrap();
@@ -599,7 +607,9 @@ mod of_two {
         assert_eq!(reason, CloseReason::Peer(CloseCode::Duplicate));
     }
 
-    /// When two dials cross, the losing connection can come up after the winner is in use. Only one end then drains it.
+    /// If two nodes dial each other at once, they get two connections. The second one can come up when
+    /// the first is already in use. Only one of the nodes then gets `Command::Drain` for the second
+    /// connection. The test sends that command to each node in turn.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn only_the_lower_id_closes_an_unused_connection_after_a_second() {
@@ -673,7 +683,8 @@ mod of_two {
         for expected in [8, 0] {
             let count = ends[1].session.read_raw(id, &mut [0; 10]);
             assert!(matches!(count, RawRead::Done(Ok(count)) if count == expected));
-            // This node plans to look at streams whose end it may have missed.
+            // After the first read, `find_missed_ends` makes the session read the finished stream once more.
+            // `ends[1]` must still be able to write its answer below.
             if expected > 0 {
                 ends[1].session.find_missed_ends();
             }
@@ -705,7 +716,8 @@ mod of_two {
         );
         first.carry(second, now);
         assert_eq!(second.node.messages.len(), 1);
-        // The acknowledgement is late. When it arrives, the first node has repeated only a part of the message.
+        // Delays the ACK until `first` times out and retransmits. `first` may build only one 300-byte
+        // packet, so it has retransmitted only a part of the message when the ACK arrives.
         std::thread::sleep(first.session.quic.timeout().unwrap());
         let later = Instant::now();
         first.on_time(later);
@@ -718,13 +730,13 @@ mod of_two {
         assert_eq!(second.node.accepted, [id]);
     }
 
-    /// How an application ends its half of a stream, after it has written everything.
+    /// Says when an application ends its sending half of a stream, after it has written everything.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum Finish {
         /// Together with the last bytes.
         AtOnce,
         After(Duration),
-        /// When it has read the end of the other half, as a server does.
+        /// After the application has read the peer's data up to its FIN, as a server does.
         InAnswer,
     }
 
@@ -734,7 +746,8 @@ mod of_two {
         to_write: usize,
         to_read: usize,
         finish: Finish,
-        /// False if the application knows how much it gets. It then drops the stream without reading the end.
+        /// True if the application reads until the end of the stream. If false, it drops the stream after
+        /// `to_read` bytes, without seeing the end.
         reads_end: bool,
         written_at: Option<Instant>,
         read: usize,
@@ -806,12 +819,12 @@ mod of_two {
         }
     }
 
-    /// Carries datagrams between two sessions, late and not all of them.
+    /// A simulated network between two sessions. It delays every datagram and loses some.
     struct Wire {
         delay: Duration,
         lost_percent: usize,
         chance: Chance,
-        /// For each datagram: when it arrives, where, and its bytes.
+        /// The datagrams in transit: the arrival time, the index of the receiving end, and the bytes.
         under_way: VecDeque<(Instant, usize, Vec<u8>)>,
     }
 

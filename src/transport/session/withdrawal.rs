@@ -19,12 +19,13 @@ use std::{
 use super::outbox::{MAX_COURTESY_BYTES, Outbox};
 use crate::{transport::calls::Awaited, wire::control::Control};
 
-/// The error code with which this node resets the stream of a large request if the caller no longer waits.
+/// The error code with which this node resets the stream of a large request if the caller no longer
+/// waits.
 const WITHDRAWN: u64 = 2;
 
-/// A peer's `Withdrawn` frame can arrive before the request that it withdraws. [`Early`] remembers at most this many
-/// such withdrawals, and then forgets the oldest. This is harmless: if that request still arrives, this node handles
-/// it, and the peer drops the reply.
+/// A peer's `Withdrawn` frame can arrive before the request that it withdraws. [`Early`] remembers
+/// at most this many such withdrawals, and drops the oldest. Dropping one is harmless: this node
+/// then answers the request, and the peer ignores the reply.
 const MAX_EARLY: usize = 1_024;
 
 /// Whether this node had sent a part of a request when the caller gave up.

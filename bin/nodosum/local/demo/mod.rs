@@ -73,7 +73,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Ctrl-C.
 const SLICE: Duration = Duration::from_millis(200);
 
-/// After the last step, the nodes send requests in rounds. This is the pause between two rounds.
+/// After its last step, the demo keeps sending rounds of requests. This is the pause between two
+/// rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The name of the admin socket in the directory of the demo.
