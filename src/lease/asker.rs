@@ -17,7 +17,7 @@ const TURNS: u64 = 40;
 /// The text that explains why a voter does not vote, if no answer has come from that voter.
 pub const NO_ANSWER: &str = "it does not answer";
 
-/// A claim of this node.
+/// This node's attempt to get or keep one lease, and what the voters have answered.
 #[derive(Debug, Default)]
 pub struct Claimed {
     claim: Claim,

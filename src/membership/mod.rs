@@ -619,7 +619,7 @@ impl Swim {
     }
 
     /// Forces a dead member out of the cluster. Its status changes to left on all nodes that consider the member dead.
-    /// This node first requests a signature with [`Action::SignForcedLeave`].
+    /// This function only emits [`Action::SignForcedLeave`], which asks the caller to sign that statement.
     ///
     /// # Errors
     ///

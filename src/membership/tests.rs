@@ -1275,8 +1275,8 @@ fn a_forced_leave_that_cannot_act_is_not_worth_verifying() {
         ),
         (1, 1, 1)
     );
-    // This node keeps the forced leaves of the unknown `x` and of the alive `a` for now, because the
-    // same sync entry may also report the member's death.
+    // A forced leave of the unknown `x` or the alive `a` may still become useful, because the member's death can arrive
+    // together with it.
     assert!(bench.core.may_want_forced_leave(&forced("x", 1)));
     assert!(bench.core.may_want_forced_leave(&forced("a", 1)));
     assert!(!bench.core.may_want_forced_leave(&forced("a", 0)));

@@ -490,8 +490,8 @@ impl Mesh {
         }
     }
 
-    /// Ends the calls of [`Mesh::join`] for which `is_over` returns true. `reached` is the number
-    /// of seeds that each of these calls reached.
+    /// Removes the rounds for which `is_over` returns true, and reports that each has reached `reached` seeds. Each
+    /// call of [`Mesh::join`] starts one round.
     fn end_rounds(&mut self, reached: usize, is_over: impl Fn(&Round) -> bool) {
         let over = self.seeds.rounds.extract_if(.., |round| is_over(round));
         self.events.extend(over.map(|round| Event::JoinRoundOver {

@@ -195,8 +195,8 @@ impl Node {
     /// Returns the counters of this node, which never decrease. The result also contains some current
     /// values, such as the number of bytes that are waiting to be sent.
     ///
-    /// Only a node with an HTTP server measures requests, because measuring takes a little time. On
-    /// other nodes, the result contains no request durations, and the number of open requests is 0.
+    /// Timing the requests of applications has a small cost. So a node does that only if it serves metrics over HTTP.
+    /// On other nodes, the result contains no request durations, and the number of open requests is 0.
     pub fn figures(&self) -> Figures {
         self.handle.shared.figures()
     }

@@ -272,9 +272,8 @@ impl Connection {
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
-                // The peer has refused earlier messages, and the application has not yet been told about `untold`
-                // of them. Counts these as lost, so that `flush` reports them. Still sends the new message, because
-                // `slot` tells the caller whether it arrived.
+                // The peer has refused earlier messages. A caller with a `slot` learns the fate of its own message, so
+                // it may try again. The earlier messages count as lost, and `flush` reports them.
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }

@@ -446,7 +446,7 @@ pub(crate) enum Command {
     Inject(Datagram),
     /// Send these control frames in this order.
     Controls(Vec<Control>),
-    /// Accept the peer that this node has dialled. The peer can then use the connection.
+    /// Approve the identity of the peer that this node has dialled, and send it the frame READY.
     Accept,
     /// Allow applications to send data on this connection, and send the frame USE to the peer.
     Use,

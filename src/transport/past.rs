@@ -41,8 +41,8 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum length of `Past::replaced`. If there are more connections, this node forgets the
-/// oldest. New messages could then overtake those on the forgotten one, but it rarely has any left.
+/// The maximum length of `Past::replaced`. Beyond it, this node forgets the oldest connection. New messages could then
+/// overtake that connection's messages, but so old a connection rarely still carries messages.
 const MAX_REPLACED: usize = 16;
 
 impl Connection {

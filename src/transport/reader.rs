@@ -13,10 +13,8 @@
 //! not, the timer gives the socket to the worker after [`VACANT`]. If this node still waits for the
 //! reply to another request, the worker gets the socket immediately.
 //!
-//! A thread that writes much to a stream in a loop also keeps the socket vacant. It reads the socket at each write.
-//!
-//! A node can also *receive* requests in a loop. Its worker then blocks on the socket until the next request arrives.
-//! [`Reader::Caller`] stands for any thread that blocks on the socket, so it covers this worker too.
+//! A thread that writes much data to a stream in a loop does the same. It reads the socket at each write, and leaves it
+//! vacant between writes.
 
 use std::time::{Duration, Instant};
 
@@ -40,6 +38,8 @@ pub(super) enum Reader {
     Worker,
     /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true if the thread seems
     /// to send requests in a loop: it started to wait soon after the previous reply.
+    ///
+    /// The worker also has this state while it blocks in a receive call for the peer's next request.
     Caller { in_loop: bool },
     /// No thread reads the socket for now, because an application's thread will probably read it again
     /// soon. The value is the time of the last read.

@@ -274,8 +274,8 @@ impl Session {
         // answer them, and `send_health_ping` would then count a miss every time.
         (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
         self.counters.pings.lock().add(took);
-        // The peer's reactor last ran `reactor_age_ms` before the peer sent the pong. The pong was
-        // sent after `sent_at`, so the reactor was still running at `at`.
+        // The peer's reactor ran `reactor_age_ms` before the pong, and the pong came after the ping. So the ping's time
+        // minus that age is a safe lower bound for when the reactor last ran.
         if let Some(at) = sent_at.checked_sub(Duration::from_millis(pong.reactor_age_ms)) {
             self.notices.push_back(Notice::Answered { at });
         }

@@ -142,7 +142,7 @@ mod of_two {
             act(&mut self.session, &mut turn);
         }
 
-        /// Gives QUIC the queued data, as if a datagram had just arrived from the peer.
+        /// Moves outgoing data to QUIC. Pretends that an acknowledgement is owed, as after a received datagram.
         fn write(&mut self, now: Instant) {
             self.session.pace.has_received = true;
             self.session.write(now);
