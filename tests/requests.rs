@@ -702,12 +702,16 @@ fn a_connection_whose_key_wears_out_is_replaced_and_nobody_notices() {
     let nodes = [first, second.start().unwrap()];
     full_mesh(&nodes, PATIENCE);
     let apps = [0, 1].map(|i| nodes[i].register("long").unwrap());
-    let [idle, busy] = [(); 2].map(|()| apps[0].open_stream(nodes[1].id(), PATIENCE).unwrap());
+    // Opens one stream after the other, because streams that are opened together can arrive in any order.
     let mut far_ends = Vec::new();
-    for stream in [&idle, &busy] {
-        (&*stream).write_all(b"begun, ").unwrap();
+    let [idle, busy] = [(); 2].map(|()| {
+        let stream = apps[0].open_stream(nodes[1].id(), PATIENCE).unwrap();
+        (&stream).write_all(b"begun, ").unwrap();
         far_ends.push(apps[1].streams().recv_timeout(PATIENCE).unwrap());
-    }
+        stream.set_write_timeout(Some(PATIENCE));
+        stream
+    });
+    far_ends[1].set_read_timeout(Some(PATIENCE));
     // A node replaces only connections that are older than 3 s. So the test waits.
     thread::sleep(4 * SECOND);
     let chatter = Chatter::begin(&nodes);

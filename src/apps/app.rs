@@ -568,7 +568,7 @@ impl App {
 
     /// Returns the channel with the streams that peers have opened to this application. Call `recv` on the channel, or
     /// use it in `crossbeam_channel::select!`. The channel has room for 64 streams. If it is full, the node refuses new
-    /// streams.
+    /// streams. If a peer opens several streams at once, they can arrive in any order.
     pub fn streams(&self) -> &Receiver<Stream> {
         &self.0.inbox.streams
     }
