@@ -3,8 +3,8 @@
 //! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
 //! [`PollSet`], which is an epoll set. A [`Poller`] adds one socket and one waker to a `PollSet`.
 //!
-//! While a worker sleeps, another thread may read the worker's socket. That thread first switches off the socket's
-//! events with [`Poller::watch`], so that the worker stays asleep when data arrives.
+//! While a worker sleeps, another thread may read the worker's socket. That thread first takes the socket out of the
+//! set with [`Poller::watch`], so that the worker stays asleep when data arrives.
 
 use std::{
     cell::Cell,
@@ -106,22 +106,14 @@ fn rest() {
 /// An epoll set with all descriptors that can wake one thread. Each descriptor has a key, which identifies its
 /// connection.
 #[derive(Debug, Clone)]
-pub(crate) struct PollSet {
-    epoll: Arc<OwnedFd>,
-}
+pub(crate) struct PollSet(Arc<OwnedFd>);
 
 /// The maximum number of events that one sleep returns. The next sleep returns the other events.
 const MAX_READY: usize = 16;
 
 impl PollSet {
     pub(crate) fn new() -> io::Result<Self> {
-        let epoll = Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?);
-        Ok(Self { epoll })
-    }
-
-    fn add(&self, fd: BorrowedFd<'_>, data: epoll::EventData) -> io::Result<()> {
-        epoll::add(&self.epoll, fd, data, epoll::EventFlags::IN)?;
-        Ok(())
+        Ok(Self(Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?)))
     }
 
     /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the descriptor's key: the
@@ -133,7 +125,7 @@ impl PollSet {
             flags: epoll::EventFlags::empty(),
             data: epoll::EventData::new_u64(0),
         }; MAX_READY];
-        let count = match epoll::wait(&self.epoll, &mut events[..], None) {
+        let count = match epoll::wait(&self.0, &mut events[..], None) {
             Ok(count) => count,
             Err(rustix::io::Errno::INTR) => 0,
             Err(error) => return Err(error.into()),
@@ -175,49 +167,46 @@ fn data(key: u64, is_socket: bool) -> epoll::EventData {
 /// [`watch`](Self::watch), any thread can choose whether the socket wakes the set's thread.
 #[derive(Debug)]
 pub(crate) struct Poller {
-    set: PollSet,
+    /// `None` after [`leave`](Self::leave).
+    set: Option<PollSet>,
     key: u64,
-    /// The socket events that wake the thread that waits on `set`.
+    /// The socket events that wake the thread that waits on `set`. If there are none, the socket is not in the set.
     interest: Interest,
 }
 
 impl Poller {
-    /// Adds `waker` to `set` with the key `key`. If there is a socket, also adds the socket with the same key.
-    pub(crate) fn new(
-        set: PollSet,
-        key: u64,
-        waker: &Waker,
-        socket: Option<BorrowedFd<'_>>,
-    ) -> io::Result<Self> {
-        set.add(waker.as_fd(), data(key, false))?;
-        if let Some(socket) = socket {
-            set.add(socket, data(key, true))?;
-        }
-        let interest = Interest::IN;
+    /// Adds `waker` to `set` with the key `key`. The first call of [`watch`](Self::watch) adds the socket.
+    pub(crate) fn new(set: PollSet, key: u64, waker: &Waker) -> io::Result<Self> {
+        epoll::add(&set.0, waker, data(key, false), Interest::IN)?;
+        let (set, interest) = (Some(set), Interest::empty());
         Ok(Self { set, key, interest })
     }
 
-    /// Sets which events of the socket end a sleep. If `interest` is empty, the socket ends a sleep only with an error,
-    /// because the kernel always reports errors.
-    pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) {
-        if std::mem::replace(&mut self.interest, interest) == interest {
-            return;
-        }
-        // `modify` fails only if the socket is no longer in the epoll set. The socket's connection has then
-        // ended, so the error is harmless.
-        let done = epoll::modify(&self.set.epoll, socket, data(self.key, true), interest);
-        debug_assert!(
-            done.is_ok() || done == Err(rustix::io::Errno::NOENT),
-            "{done:?}"
-        );
+    /// Sets which events of the socket end a sleep. Returns `false` if the kernel refuses, for example because it is
+    /// out of memory. The caller must then try again.
+    ///
+    /// If `interest` is empty, the socket leaves the set. If it stayed there without events, the kernel would still
+    /// visit the set for each datagram that is sent or received.
+    pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) -> bool {
+        let Some(set) = self.set.as_ref().filter(|_| self.interest != interest) else {
+            return true;
+        };
+        let done = match (self.interest.is_empty(), interest.is_empty()) {
+            (_, true) => epoll::delete(&set.0, socket),
+            (true, _) => epoll::add(&set.0, socket, data(self.key, true), interest),
+            _ => epoll::modify(&set.0, socket, data(self.key, true), interest),
+        };
+        done.map(|()| self.interest = interest).is_ok()
     }
 
-    /// Removes the waker and the socket from the set. Closing them is not enough, because the kernel keeps a closed
-    /// descriptor in the set while a duplicate of it is open.
-    pub(crate) fn leave(&self, waker: &Waker, socket: Option<BorrowedFd<'_>>) {
-        for fd in [Some(waker.as_fd()), socket].into_iter().flatten() {
-            // Ignores the error, which only means that the set no longer contains the descriptor.
-            let _ = epoll::delete(&self.set.epoll, fd);
+    /// Removes the waker and the socket from the set for good. Closing them is not enough, because the kernel keeps a
+    /// closed descriptor in the set while a duplicate of it is open.
+    pub(crate) fn leave(&mut self, waker: &Waker, socket: Option<BorrowedFd<'_>>) {
+        if let Some(set) = self.set.take() {
+            for fd in [Some(waker.as_fd()), socket].into_iter().flatten() {
+                // Ignores the error, which only means that the set does not contain the descriptor.
+                let _ = epoll::delete(&set.0, fd);
+            }
         }
     }
 }
@@ -311,7 +300,8 @@ mod tests {
         let waker = Waker::new().unwrap();
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let set = PollSet::new().unwrap();
-        let mut poller = Poller::new(set.clone(), 7, &waker, Some(socket.as_fd())).unwrap();
+        let mut poller = Poller::new(set.clone(), 7, &waker).unwrap();
+        assert!(poller.watch(socket.as_fd(), Interest::IN));
         let sleep = || set.sleep_for(&waker).unwrap();
         socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
         assert!(sleep().by_socket);
@@ -324,12 +314,25 @@ mod tests {
         assert!(woken.by_socket && !woken.by_waker, "the waker was cleared");
         poller.leave(&waker, Some(socket.as_fd()));
         // A call of `watch` after `leave` has no effect.
+        poller.watch(socket.as_fd(), Interest::empty());
         poller.watch(socket.as_fd(), Interest::IN);
-        poller.set.add(waker.as_fd(), data(8, false)).unwrap();
+        Poller::new(set.clone(), 8, &waker).unwrap();
         waker.wake();
         let mut keys = Vec::new();
-        poller.set.sleep(|key, _| keys.push(key)).unwrap();
+        set.sleep(|key, _| keys.push(key)).unwrap();
         assert_eq!(keys, [8]);
+    }
+
+    #[test]
+    fn a_watch_that_the_kernel_refuses_is_told_and_can_be_tried_again() {
+        let (waker, set) = (Waker::new().unwrap(), PollSet::new().unwrap());
+        let mut poller = Poller::new(set.clone(), 7, &waker).unwrap();
+        // The kernel refuses this descriptor, because the set already contains it.
+        assert!(!poller.watch(waker.as_fd(), Interest::IN));
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
+        assert!(poller.watch(socket.as_fd(), Interest::IN));
+        assert!(set.sleep_for(&waker).unwrap().by_socket);
     }
 
     #[test]
@@ -339,7 +342,8 @@ mod tests {
             .map(|key| {
                 let waker = Waker::new().unwrap();
                 let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-                let poller = Poller::new(set.clone(), key, &waker, Some(socket.as_fd())).unwrap();
+                let mut poller = Poller::new(set.clone(), key, &waker).unwrap();
+                poller.watch(socket.as_fd(), Interest::IN);
                 (waker, socket, poller)
             })
             .collect();

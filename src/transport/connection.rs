@@ -12,7 +12,6 @@
 use std::{
     io,
     net::SocketAddr,
-    os::fd::AsFd,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -167,7 +166,7 @@ impl State {
     }
 }
 
-/// Creates a connection, and registers its socket and its waker in `set`, the epoll set of its worker.
+/// Creates a connection, and registers its waker in `set`, the epoll set of its worker. The first turn adds the socket.
 /// `commands` are the first commands that the worker handles.
 pub(super) fn new(
     context: Arc<Context>,
@@ -190,7 +189,7 @@ pub(super) fn new(
         }
     }
     let waker = Arc::new(Waker::new()?);
-    let poller = Poller::new(set, start.id.0, &waker, path.own().map(AsFd::as_fd))?;
+    let poller = Poller::new(set, start.id.0, &waker)?;
     let (id, side, addr) = (start.id, start.side, start.addr);
     let info = ConnectionInfo {
         peer: start.expected.clone(),

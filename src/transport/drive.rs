@@ -38,7 +38,7 @@ use crate::{
     sys::{
         threads::catch,
         udp::{self, RECEIVE_PATIENCE, Received},
-        waker::{Interest, PollSet, Poller, Woken, rest_after},
+        waker::{Interest, PollSet, Poller, Woken, deadline_after, rest_after},
     },
     wire::close::{CloseCode, CloseReason},
 };
@@ -210,7 +210,8 @@ impl Connection {
     pub(super) fn finish_turn(&self, state: &mut Guard<'_>, buffer: &mut [u8], mut now: Instant) {
         let Some(mut sender) = state.sender.take() else {
             state.has_more = true;
-            return self.watch(state);
+            self.watch(state);
+            return;
         };
         let mut sends_left = MAX_SENDS;
         while !state.is_over() {
@@ -280,14 +281,14 @@ impl Connection {
     /// Sends pending notices to the reactor, makes sure that some thread reads the socket, and tells
     /// the timer when the connection needs its next turn.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
-        // The timer retries soon if packets or notices to the reactor are still unsent. The retry cannot
-        // rely on the worker, which may be busy or may not be watching the socket.
         let is_untold = self.tell_reactor(&mut state.session);
-        let must_retry = is_untold || state.is_socket_full() || state.has_more;
-        let retry = must_retry.then(|| now + RETRY_AFTER);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
-        self.watch(state);
+        // The timer retries soon if packets or notices to the reactor are still unsent, or if `watch` has failed. The
+        // retry cannot rely on the worker, which may be busy or may not be watching the socket.
+        let must_retry =
+            !self.watch(state) || is_untold || state.is_socket_full() || state.has_more;
+        let retry = must_retry.then(|| now + RETRY_AFTER);
         let session = &state.session;
         // Wakes the worker to end the connection or to run application code. The current thread may be the timer, which
         // must not do such work.
@@ -310,16 +311,15 @@ impl Connection {
     }
 
     /// Sets the socket events that wake the worker. The worker waits for such events only while it is
-    /// the thread that reads the socket (`Reader::Worker`).
-    pub(super) fn watch(&self, state: &mut State) {
+    /// the thread that reads the socket (`Reader::Worker`). Returns `false` if the kernel refuses.
+    pub(super) fn watch(&self, state: &mut State) -> bool {
         let interest = match state.reading.by {
             Reader::Worker if state.is_socket_full() => Interest::IN | Interest::OUT,
             Reader::Worker => Interest::IN,
             Reader::Caller { .. } | Reader::Vacant(_) => Interest::empty(),
         };
-        if let Some(socket) = self.path.own() {
-            state.poller.watch(socket.as_fd(), interest);
-        }
+        let socket = self.path.own();
+        socket.is_none_or(|socket| state.poller.watch(socket.as_fd(), interest))
     }
 
     /// Moves the connection's notices to the queue of the reactor. Returns `true` if the queue has no room for some of
@@ -377,12 +377,12 @@ impl Connection {
     /// Keeps the worker blocked in a receive call while the peer sends one request after another. This
     /// saves one system call per request, because the worker does not wait for a socket event first.
     ///
-    /// No thread can wake the worker from a receive call, so a command from the reactor may wait for up
-    /// to [`RECEIVE_PATIENCE`]. This function reads for at most `2 * RECEIVE_PATIENCE` in total.
+    /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_PATIENCE`]. Each
+    /// receive is followed by a turn, which does that work. For a command or a paused stream, this function returns.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
-        let deadline = clock() + 2 * RECEIVE_PATIENCE;
-        self.send_and_read(self.state.lock(), is_alone, deadline, |state, now| {
+        let never = deadline_after(clock(), Duration::MAX);
+        self.send_and_read(self.state.lock(), is_alone, never, |state, now| {
             let is_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
             !is_asked || state.session.is_stalled() || !self.commands.lock().is_empty()
         });
@@ -407,7 +407,8 @@ impl Connection {
             let mut reads =
                 is_alone && !is_done(&mut state, now) && self.may_block(&state, now, deadline);
             if reads {
-                state.reading.take(now);
+                let is_quiet = !state.delivery.is_asked(QUIET_AFTER, now);
+                state.reading.take(now, is_quiet);
                 // This thread now reads the socket, so `watch` stops the worker from polling it. Do this before
                 // `finish_turn` sends anything. Otherwise, the peer's answer would also wake the worker.
                 self.watch(&mut state);
@@ -611,7 +612,7 @@ impl Connection {
         let socket = self.path.own().map(AsFd::as_fd);
         // Leaves the old set first, because it may be the same as `set`, and epoll refuses to add a descriptor twice.
         state.poller.leave(&self.waker, socket);
-        state.poller = Poller::new(set, key, &self.waker, socket)?;
+        state.poller = Poller::new(set, key, &self.waker)?;
         self.watch(&mut state);
         Ok(())
     }

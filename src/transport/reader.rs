@@ -37,7 +37,7 @@ pub(super) enum Reader {
     #[default]
     Worker,
     /// A thread that blocks on the socket until data arrives, normally a reply. `in_loop` is true if the thread seems
-    /// to send requests in a loop: it started to wait soon after the previous reply.
+    /// to send requests in a loop: it started to wait soon after the previous reply, and the peer was quiet.
     ///
     /// The worker also has this state while it blocks in a receive call for the peer's next request.
     Caller { in_loop: bool },
@@ -62,9 +62,9 @@ pub(super) struct Reading {
 
 impl Reading {
     /// Notes that the calling thread now reads the socket, normally to wait for a reply. No other thread may be waiting
-    /// on the socket.
-    pub(super) fn take(&mut self, now: Instant) {
-        let in_loop = self.is_in_loop(now);
+    /// on the socket. `is_quiet` is true if the peer has sent no message or request lately.
+    pub(super) fn take(&mut self, now: Instant, is_quiet: bool) {
+        let in_loop = is_quiet && self.is_in_loop(now);
         self.by = Reader::Caller { in_loop };
     }
 
@@ -127,20 +127,22 @@ mod tests {
     fn only_a_caller_in_a_loop_leaves_the_socket_vacant_and_not_for_long() {
         let now = Instant::now();
         let mut reading = Reading::default();
-        reading.take(now);
+        reading.take(now, true);
         reading.leave(now, true);
         assert_eq!(reading.by, Reader::Worker);
-        reading.take(now + LOOP_PAUSE);
+        reading.take(now + LOOP_PAUSE, true);
         let left = now + 2 * LOOP_PAUSE;
         reading.leave(left, true);
         assert_eq!(reading.by, Reader::Vacant(left));
         reading.look(left, false);
         assert_eq!(reading.deadline(left), Some(left + VACANT));
-        reading.take(left);
+        reading.take(left, true);
         reading.leave(left, false);
         assert_eq!(reading.by, Reader::Worker, "the peer asks as well");
+        reading.take(left, false);
+        assert_eq!(reading.deadline(left), None, "the timer can sleep");
         for (later, is_awaited) in [(Duration::ZERO, true), (VACANT, false)] {
-            reading.take(left);
+            reading.take(left, true);
             reading.leave(left, true);
             reading.look(left + later, is_awaited);
             assert_eq!(reading.by, Reader::Worker);
@@ -155,7 +157,7 @@ mod tests {
         let again = now + 2 * LOOP_PAUSE;
         assert!((0..BULK_WRITES / 2).all(|_| !reading.touch(again)));
         assert!(reading.touch(again));
-        reading.take(again);
+        reading.take(again, true);
         assert!(!reading.touch(again));
         reading.leave(again, true);
         let later = now + 10 * LOOP_PAUSE;

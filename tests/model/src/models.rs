@@ -82,7 +82,7 @@ impl Wire {
         let slot = &self.slots[id];
         let mut reads = is_alone;
         if reads {
-            reading.take(now);
+            reading.take(now, true);
             self.watch(&reading);
         }
         // A thread unlocks while it sends.
