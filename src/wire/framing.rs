@@ -175,7 +175,9 @@ fn append_frame(has_more: bool, head: &[u8], payload: &[u8], out: &mut Vec<u8>) 
 pub struct Decoder {
     max_unit_bytes: usize,
     preamble: Vec<u8>,
-    header: Vec<u8>,
+    /// The header of the next frame. Only its first `header_bytes` bytes have arrived.
+    header: [u8; HEADER_BYTES],
+    header_bytes: usize,
     /// The state of the frame that the decoder is reading: the number of body bytes that have not arrived yet, and
     /// whether more frames of the same unit follow. `None` if the next bytes are the header of a frame.
     current: Option<(usize, bool)>,
@@ -207,8 +209,7 @@ impl Decoder {
     ///
     /// [`FramingError::Preamble`] if the kind is unknown or the name is invalid.
     pub fn preamble(&mut self, input: &mut &[u8]) -> Result<Option<Preamble>, FramingError> {
-        while let Some((&byte, rest)) = input.split_first() {
-            *input = rest;
+        while let Some(&byte) = input.split_off_first() {
             self.preamble.push(byte);
             let [kind, name @ ..] = &*self.preamble else {
                 continue;
@@ -247,39 +248,37 @@ impl Decoder {
     ) -> Result<Option<Cow<'a, [u8]>>, FramingError> {
         loop {
             let Some((left, more)) = self.current else {
-                let missing = HEADER_BYTES - self.header.len();
-                let (header, rest) = input.split_at(missing.min(input.len()));
-                *input = rest;
-                self.header.extend_from_slice(header);
-                let Ok(header) = <[u8; HEADER_BYTES]>::try_from(&*self.header) else {
-                    return Ok(None);
-                };
-                self.current = Some(self.frame_header(header)?);
-                self.header.clear();
+                while self.header_bytes < HEADER_BYTES {
+                    let Some(&byte) = input.split_off_first() else {
+                        return Ok(None);
+                    };
+                    self.header[self.header_bytes] = byte;
+                    self.header_bytes += 1;
+                }
+                self.current = Some(self.frame_header()?);
+                self.header_bytes = 0;
                 continue;
             };
             let take = left.min(input.len());
             let (body, rest) = input.split_at(take);
             *input = rest;
             let is_whole = take == left && !more;
+            self.current = (take < left).then_some((left - take, more));
             if is_whole && self.unit.is_empty() {
-                self.current = None;
                 return Ok(Some(Cow::Borrowed(body)));
             }
             self.unit.extend_from_slice(body);
             if take < left {
-                self.current = Some((left - take, more));
                 return Ok(None);
             }
-            self.current = None;
             if is_whole {
                 return Ok(Some(Cow::Owned(std::mem::take(&mut self.unit))));
             }
         }
     }
 
-    fn frame_header(&self, header: [u8; HEADER_BYTES]) -> Result<(usize, bool), FramingError> {
-        let [flags, length @ ..] = header;
+    fn frame_header(&self) -> Result<(usize, bool), FramingError> {
+        let [flags, length @ ..] = self.header;
         if flags & !MORE != 0 {
             return Err(FramingError::Reserved);
         }
@@ -302,7 +301,7 @@ impl Decoder {
     /// Returns true if the decoder is not in the middle of a unit. A stream that ends in the middle of a unit is
     /// invalid.
     pub fn is_at_boundary(&self) -> bool {
-        self.current.is_none() && self.header.is_empty() && self.unit.is_empty()
+        self.current.is_none() && self.header_bytes == 0 && self.unit.is_empty()
     }
 }
 

@@ -674,13 +674,12 @@ impl Outbox {
             // This node must reset the stream even if it has sent nothing on it. The peer may consider it
             // open, because using a higher stream id opens all lower ones (RFC 9000 §3.2). quiche can reset
             // only a stream that it knows, so `stream_priority` is called only to make quiche create it.
-            match quic.stream_priority(*id, PRIORITY, true) {
-                Err(quiche::Error::StreamLimit) => true,
-                Ok(()) | Err(_) => {
-                    let _ = quic.stream_shutdown(*id, quiche::Shutdown::Write, *code);
-                    false
-                }
+            let created = quic.stream_priority(*id, PRIORITY, true);
+            let must_wait = created == Err(quiche::Error::StreamLimit);
+            if !must_wait {
+                let _ = quic.stream_shutdown(*id, quiche::Shutdown::Write, *code);
             }
+            must_wait
         });
         while let Some(datagram) = self.datagrams.pop_front() {
             if quic.is_dgram_send_queue_full() {
@@ -703,13 +702,10 @@ impl Outbox {
         order.extend(ready);
         order.sort_unstable();
         for class in order.chunk_by(|a, b| a.0 == b.0) {
-            loop {
-                let mut took = false;
+            let mut has_more = true;
+            while std::mem::take(&mut has_more) {
                 for &(_, _, id) in class {
-                    took |= self.write_frame(quic, id, &mut written);
-                }
-                if !took {
-                    break;
+                    has_more |= self.write_frame(quic, id, &mut written);
                 }
             }
         }
@@ -747,10 +743,8 @@ impl Outbox {
             // Any other error means that the connection has ended. The QUIC library remembers the reason.
             Err(_) => return false,
         };
-        if stream.queue.is_empty() {
-            stream.seal_tail();
-        }
-        let mut piece = stream.queue.pop_front().unwrap_or_default();
+        let first = stream.queue.pop_front();
+        let mut piece = first.unwrap_or_else(|| stream.take_tail());
         if piece.len() > capacity {
             stream.queue.push_front(piece.split_off(capacity));
         }

@@ -182,11 +182,10 @@ impl Session {
     /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must now send QUIC's
     /// packets, which also carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
-        let must_send = std::mem::take(&mut self.pace.must_send);
-        if must_send {
+        if self.pace.must_send {
             self.pace.ack_due = None;
         }
-        must_send
+        std::mem::take(&mut self.pace.must_send)
     }
 
     /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into

@@ -138,7 +138,7 @@ impl SendStream {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.stopped.is_none() && (self.fin || !self.is_empty())
+        self.stopped.is_none() && (self.fin || self.queued_bytes > 0)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -202,11 +202,16 @@ impl SendStream {
         self.queued_bytes <= little || self.queued_bytes + bytes <= max
     }
 
-    pub(super) fn seal_tail(&mut self) {
+    fn seal_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.last_tail_bytes = self.tail.len();
-            self.queue.push_back(std::mem::take(&mut self.tail).into());
+            let tail = self.take_tail();
+            self.queue.push_back(tail);
         }
+    }
+
+    pub(super) fn take_tail(&mut self) -> Bytes {
+        self.last_tail_bytes = self.tail.len();
+        std::mem::take(&mut self.tail).into()
     }
 
     fn count(&mut self, bytes: usize) {
