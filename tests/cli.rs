@@ -268,6 +268,20 @@ fn a_failed_start_is_told_in_the_format_of_the_log() {
 }
 
 #[test]
+fn the_words_of_another_program_do_not_change_how_an_error_is_told() {
+    for line in [
+        "lock x --wrong -- cargo run",
+        "lock run --wrong -- true",
+        "lock x --wrong -- ls --color=always",
+    ] {
+        let mut lock = nodosum(&line.split(' ').collect::<Vec<_>>());
+        let output = lock.env("NODOSUM_LOG_FORMAT", "json").output().unwrap();
+        let told = stderr(&output);
+        assert!(told.starts_with("error: "), "{line}: {told}");
+    }
+}
+
+#[test]
 fn the_journal_gets_the_level_of_a_failed_start() {
     let dir = Dir::new();
     let path = dir.path("stderr");

@@ -63,17 +63,25 @@ pub(crate) fn variable(long: &str) -> String {
     format!("NODOSUM_{}", long.to_uppercase().replace('-', "_"))
 }
 
+/// Returns the words of the command line up to `--`. The later words belong to another program.
+fn own_words() -> impl Iterator<Item = String> {
+    let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
+    words.skip(1).take_while(|word| word != "--")
+}
+
+/// Returns true if the command is `nodosum run`, even if clap rejects the command line.
+pub(crate) fn is_run() -> bool {
+    own_words().find(|word| Command::has_subcommand(word)) == Some("run".into())
+}
+
 /// Finds the value of a flag without clap. The program needs `--color` and `--log-format` even if clap rejects the
 /// command line, because they decide how the error is printed.
 pub(crate) fn early<T: ValueEnum>(flag: &str) -> Option<T> {
-    let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
-    let words: Vec<_> = words.collect();
+    let words: Vec<_> = own_words().collect();
     let at = words.iter().rposition(|word| word.starts_with(flag))?;
-    let value = match words[at].strip_prefix(flag)?.strip_prefix('=') {
-        Some(value) => value,
-        None => words.get(at + 1)?,
-    };
-    T::from_str(value, false).ok()
+    let joined = words[at].strip_prefix(flag)?.strip_prefix('=');
+    let next = words.get(at + 1).map(String::as_str);
+    T::from_str(joined.or(next)?, false).ok()
 }
 
 pub(crate) fn command() -> clap::Command {

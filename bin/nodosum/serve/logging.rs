@@ -109,12 +109,11 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
 /// messages are meant for people.
 pub(crate) fn format() -> LogFormat {
     let early = || {
-        env::args_os().find(|word| word == "run")?;
         let variable = env::var(args::variable("log-format")).unwrap_or_default();
         args::early("--log-format").or_else(|| LogFormat::from_str(&variable, false).ok())
     };
     let known = LOG.get().map(|log| log.format);
-    known.or_else(early).unwrap_or_default()
+    (known.or_else(|| args::is_run().then(early)?)).unwrap_or_default()
 }
 
 /// Parses a log filter. If the filter sets no level for a target, that target still logs warnings and errors. So a
