@@ -92,6 +92,27 @@ fn a_file_configures_a_node_and_hup_takes_over_what_changed_in_it() {
     });
 }
 
+#[test]
+fn a_reload_does_not_warn_of_an_address_that_only_a_restart_would_use() {
+    let lab = Lab::new("rebind");
+    let configure = |bind: &str| {
+        let text = format!("log = \"info\"\nbind = \"{bind}\"\n");
+        fs::write(lab.path("n1.toml"), text).unwrap();
+    };
+    configure("127.0.0.1:0");
+    let mut n1 = lab.node("n1").flags(&["--config", "n1.toml"]);
+    n1.bind("");
+    n1.start();
+    // No host has this address (RFC 5737).
+    configure("192.0.2.1:7000");
+    // The node judges its address after each reload. The second reload shows that it has done so.
+    reloaded(&n1, "reloaded");
+    reloaded(&n1, "reloaded");
+    let told = line(&n1, "changed settings that only a restart takes over").unwrap();
+    assert_eq!(told["keys"], "bind");
+    assert_eq!(line(&n1, "others cannot reach this node"), None);
+}
+
 /// Replaces the certificate of `node` with a new one.
 fn renew(lab: &Lab, node: &str, valid_for: &str) {
     let fresh = format!("{node}.fresh");

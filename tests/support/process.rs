@@ -194,6 +194,7 @@ impl Node<'_> {
         self
     }
 
+    /// Sets the value of `--bind`. An empty value omits the flag, so that a configuration file can name the address.
     pub fn bind(&mut self, bind: &str) {
         self.bind = Some(bind.to_owned());
         self.gossip_bind = None;
@@ -211,7 +212,10 @@ impl Node<'_> {
         let admin = self.file("sock");
         let free = free_addr().to_string();
         let bind = self.bind.as_ref().unwrap_or(&free);
-        let mut args = vec!["run", "--tls-dir", &self.name, "--bind", bind];
+        let mut args = vec!["run", "--tls-dir", &self.name];
+        if !bind.is_empty() {
+            args.extend(["--bind", bind]);
+        }
         args.extend(["--admin", &admin, "--ports-file", &ports]);
         args.extend(["--log-format", "json"]);
         if let Some(bind) = &self.gossip_bind {

@@ -248,6 +248,8 @@ impl Upkeep {
             log::warn!(target: "node", keys = restart.join(",").as_str();
                 "changed settings that only a restart takes over");
         }
+        // The sockets stay bound until a restart, so `judge_address` must go on judging their address.
+        new.run.bind = self.settings.run.bind;
         settings::publish(&new);
         self.settings = new;
         self.wrong_seeds = None;
