@@ -2024,6 +2024,35 @@ fn in_a_large_cluster_everybody_probes_a_suspect_only_when_somebody_calls_it_dea
     assert_eq!(asked, [0, 1]);
 }
 
+#[test]
+fn an_explanation_tells_whether_the_first_accuser_called_the_member_dead() {
+    for (is_sync, is_dead) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut bench = Bench::new(Config::lan(), &["a", "b"]);
+        let accusation = Accusation {
+            node: id("a"),
+            incarnation: 1,
+            accuser: id("b"),
+        };
+        let (statement, status) = match is_dead {
+            true => (Statement::Dead(accusation), MemberStatus::Dead),
+            false => (Statement::Suspect(accusation), MemberStatus::Suspect),
+        };
+        if is_sync {
+            let entry = SyncEntry {
+                record: signed(record("a", 1, 1)),
+                status,
+                forced: None,
+            };
+            bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
+        } else {
+            bench.tell("b", Body::Gossip, vec![statement]);
+        }
+        let case = bench.core.explain(&id("a")).unwrap().case.unwrap();
+        let told: Vec<_> = case.accusations.iter().map(|it| it.dead).collect();
+        assert_eq!(told, [is_dead], "by a sync: {is_sync}");
+    }
+}
+
 /// Returns a node in a cluster that counts as large. The node starts no regular probes.
 fn large_without_probes(mut config: Config) -> Bench {
     config.max_connections = 3;
