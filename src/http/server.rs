@@ -243,7 +243,7 @@ impl Sockets {
         if self.clients.len() >= MAX_CONNECTIONS {
             // Closes the oldest connection to make room. It is the least likely to carry another request.
             self.clients.remove(0);
-            log::debug!(target: "http", "too many clients; the slowest made room");
+            log::debug!(target: "http", "too many clients; the oldest made room");
         }
         self.clients.push(Client {
             stream,

@@ -273,8 +273,8 @@ impl Builder {
     }
 
     /// Sets how long a lease lasts unless this node renews it. If a holder crashes, other nodes must wait this long for
-    /// the lease. All nodes of the cluster must use the same value, which can be from 0.5 s to 10 min. Default: 10 s,
-    /// and 2 s with [`Profile::Local`].
+    /// the lease. All nodes of the cluster must use the same value. A value below 0.5 s counts as 0.5 s, and one above
+    /// 10 min as 10 min. Default: 10 s, and 2 s with [`Profile::Local`].
     pub fn lease_time(mut self, time: Duration) -> Self {
         self.lease_time = Some(time);
         self
