@@ -33,7 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// The open file descriptors of this process and the threads of its nodes.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Held {
     descriptors: usize,
     threads: Vec<String>,
@@ -50,6 +50,12 @@ impl Held {
             descriptors: fs::read_dir("/proc/self/fd").unwrap().count(),
             threads: names.filter(|name| name.starts_with("nd-")).collect(),
         }
+    }
+
+    /// Returns true if nothing has leaked since `before`. Fewer descriptors are fine, because another thread may have
+    /// had a file open for a moment when `before` was counted.
+    fn is_back_to(&self, before: &Self) -> bool {
+        self.descriptors <= before.descriptors && self.threads == before.threads
     }
 }
 
@@ -106,10 +112,11 @@ impl Alone {
     fn end(&self) {
         let deadline = Instant::now() + 10 * SECOND;
         // The system lists an ended thread for a moment longer.
-        while Held::now() != self.baseline && Instant::now() < deadline {
+        while !Held::now().is_back_to(&self.baseline) && Instant::now() < deadline {
             std::thread::park_timeout(Duration::from_millis(5));
         }
-        assert_eq!(Held::now(), self.baseline);
+        let (now, before) = (Held::now(), &self.baseline);
+        assert!(now.is_back_to(before), "{now:?} after {before:?}");
         assert_eq!(*WARNINGS.lock().unwrap(), Vec::<String>::new());
     }
 }
@@ -633,11 +640,11 @@ fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory
         }
         drop(guest);
         if cycle == WARM_UP {
-            eventually("only the stayer is left", || Held::now() == idle);
+            eventually("only the stayer is left", || Held::now().is_back_to(&idle));
             warm = resident_bytes();
         }
     }
-    eventually("only the stayer is left", || Held::now() == idle);
+    eventually("only the stayer is left", || Held::now().is_back_to(&idle));
     let grown = resident_bytes().saturating_sub(warm);
     eprintln!("{warm} bytes resident after the warm-up, {grown} more at the end");
     assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");

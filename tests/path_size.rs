@@ -121,8 +121,12 @@ fn a_black_hole_in_mid_transfer_is_survived_and_the_next_connection_notices_its_
     narrow.transfer(2 << 20);
     assert!(narrow.path.lost() > 0, "some were lost");
     assert!(began.elapsed() < PATIENCE / 2, "{:?}", began.elapsed());
-    // `send_datagram` must now use the smaller limit.
+    // The limit of `send_datagram` shrinks when QUIC has found the new size. That search can outlast the transfer.
     let to = narrow.nodes[1].id();
+    eventually("the limit for datagrams has shrunk", || {
+        narrow.apps[0].request(to, [1], PATIENCE).unwrap();
+        narrow.apps[0].max_datagram_bytes(to).unwrap() < HOLE
+    });
     let error = narrow.apps[0].send_datagram(to, &[0; 2_000]).unwrap_err();
     assert!(matches!(error, DatagramError::TooLarge { .. }), "{error}");
     narrow.apps[0].send_datagram(to, &[7; 1_000]).unwrap();
