@@ -33,7 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// The open file descriptors of this process and the threads of its nodes.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 struct Held {
     descriptors: usize,
     threads: Vec<String>,
@@ -52,10 +52,11 @@ impl Held {
         }
     }
 
-    /// Returns true if nothing has leaked since `before`. Fewer descriptors are fine, because another thread may have
-    /// had a file open for a moment when `before` was counted.
-    fn is_back_to(&self, before: &Self) -> bool {
-        self.descriptors <= before.descriptors && self.threads == before.threads
+    /// Counts until two counts in a row agree, because another thread may have a file open for a moment.
+    fn settled() -> Self {
+        let mut last = None;
+        eventually("two counts agree", || last.replace(Self::now()) == last);
+        last.unwrap()
     }
 }
 
@@ -103,7 +104,7 @@ impl Alone {
         });
         Self {
             _guard: guard,
-            baseline: Held::now(),
+            baseline: Held::settled(),
         }
     }
 
@@ -112,11 +113,10 @@ impl Alone {
     fn end(&self) {
         let deadline = Instant::now() + 10 * SECOND;
         // The system lists an ended thread for a moment longer.
-        while !Held::now().is_back_to(&self.baseline) && Instant::now() < deadline {
+        while Held::now() != self.baseline && Instant::now() < deadline {
             std::thread::park_timeout(Duration::from_millis(5));
         }
-        let (now, before) = (Held::now(), &self.baseline);
-        assert!(now.is_back_to(before), "{now:?} after {before:?}");
+        assert_eq!(Held::now(), self.baseline);
         assert_eq!(*WARNINGS.lock().unwrap(), Vec::<String>::new());
     }
 }
@@ -614,7 +614,7 @@ fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory
         let threads = Held::now().threads;
         own.iter().all(|name| threads.iter().any(|t| t == name))
     });
-    let idle = Held::now();
+    let idle = Held::settled();
     let seed = stayer.quic_addr().to_string();
     let identity = lab.identity("n2");
     let mut warm = 0;
@@ -640,11 +640,11 @@ fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory
         }
         drop(guest);
         if cycle == WARM_UP {
-            eventually("only the stayer is left", || Held::now().is_back_to(&idle));
+            eventually("only the stayer is left", || Held::now() == idle);
             warm = resident_bytes();
         }
     }
-    eventually("only the stayer is left", || Held::now().is_back_to(&idle));
+    eventually("only the stayer is left", || Held::now() == idle);
     let grown = resident_bytes().saturating_sub(warm);
     eprintln!("{warm} bytes resident after the warm-up, {grown} more at the end");
     assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");
