@@ -558,8 +558,7 @@ impl Swim {
         let me = self.id.clone();
         let is_news = match status {
             MemberStatus::Alive => {
-                self.suspect(now, node, me.clone());
-                self.note_accusation(now, node, &me, true, false);
+                self.suspect(now, node, me, true, false);
                 true
             }
             MemberStatus::Suspect => self.note_accusation(now, node, &me, true, false),

@@ -552,8 +552,7 @@ impl Swim {
                 self.warn_accused(now, &node, &accusation);
                 return;
             }
-            self.suspect(now, &node, from.clone());
-            self.note_accusation(now, &node, from, true, is_gone);
+            self.suspect(now, &node, from.clone(), true, is_gone);
             // The sender may only be repeating an old accusation. So if the suspicion later proves wrong, this node
             // does not count it as a false alarm of the sender.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {

@@ -194,8 +194,7 @@ impl Swim {
                 false
             }
             Belief::Alive => {
-                self.suspect(now, node, accuser.clone());
-                self.note_accusation(now, node, accuser, first_hand, is_dead);
+                self.suspect(now, node, accuser.clone(), first_hand, is_dead);
                 if is_dead {
                     self.condemn(now, node, accuser);
                 } else if self.is_large() {
@@ -227,7 +226,8 @@ impl Swim {
         false
     }
 
-    /// Records an accusation of a suspect. Returns true if the accusation confirms the suspicion, and so shortens it.
+    /// Handles a further accusation of a suspect. Returns true if the accusation confirms the suspicion, and so
+    /// shortens it.
     pub(super) fn note_accusation(
         &mut self,
         now: Instant,
@@ -403,9 +403,15 @@ impl Swim {
     // ---- suspicion
 
     /// Turns an alive member into a suspect. `by` is the accuser. If that is another member, this node
-    /// also schedules its own probe of the suspect, except in a large cluster. The caller then
-    /// records the accusation with [`note_accusation`](Self::note_accusation).
-    pub(super) fn suspect(&mut self, now: Instant, node: &NodeId, by: NodeId) {
+    /// also schedules its own probe of the suspect, except in a large cluster.
+    pub(super) fn suspect(
+        &mut self,
+        now: Instant,
+        node: &NodeId,
+        by: NodeId,
+        first_hand: bool,
+        dead: bool,
+    ) {
         let Some(member) = self.members.get(node) else {
             return;
         };
@@ -429,6 +435,7 @@ impl Swim {
         suspicion.is_refused = member.is_refused();
         let belief = Belief::Suspect(Box::new(suspicion));
         self.members.set_belief(node, belief, now);
+        self.note_accusation(now, node, &by, first_hand, dead);
         self.plan_verdict(now, node);
         // If another member has accused `node`, this node plans a probe of its own. In a large cluster, it
         // probes only once a member has declared `node` dead; see `condemn`.
