@@ -91,9 +91,10 @@ pub use delivery::{
     stream::Stream,
 };
 pub use error::{
-    CommandError, DatagramError, EventError, IdentityError, LeaseError, NotReady, RegisterError,
-    RenewError, RequestError, SendError, SendErrorKind, StartError,
+    CommandError, DatagramError, EventError, IdentityError, NotReady, RegisterError, RenewError,
+    RequestError, SendError, SendErrorKind, StartError,
 };
+pub use lease::error::LeaseError;
 pub use membership::{MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, QueryFilter};
 pub use names::{
     BootId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId, NodeId,

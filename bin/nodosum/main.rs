@@ -117,7 +117,7 @@ fn carry_out(cli: Cli) -> Result<Exit, Failure> {
         Command::Tags(args) => node::tags(&args),
         Command::Owners(args) => cluster::owners(&args),
         Command::Lock(args) => lock::run(&args),
-        Command::Leases(args) => cluster::leases(&args),
+        Command::Leases(args) => ask::leases::leases(&args),
         Command::Join(args) => cluster::join(&args),
         Command::Leave { timeout, admin } => cluster::leave(&admin, timeout),
         Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),

@@ -13,8 +13,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::{
     apps::{app::App, home::Home},
-    error::{LeaseError, RegisterError, SendErrorKind},
-    lease::{Core, MAX_NAME_BYTES, Now},
+    error::{RegisterError, SendErrorKind},
+    lease::{Core, MAX_NAME_BYTES, Now, error::LeaseError},
     sys::waker::{deadline_after, now},
 };
 

@@ -43,6 +43,7 @@
 //! the Unix time in microseconds. So fences rise even if all voters forget them, unless the clocks were set back.
 
 mod asker;
+pub(crate) mod error;
 mod voter;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

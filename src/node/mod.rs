@@ -8,6 +8,7 @@
 mod builder;
 mod calls;
 mod choice;
+mod leases;
 mod stop;
 #[cfg(feature = "ca")]
 #[cfg(test)]

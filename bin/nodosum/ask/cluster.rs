@@ -1,5 +1,4 @@
-//! Commands about the cluster as a whole: `nodosum join`, `leave`, `force-leave`, `wait`, `owners`, `leases` and
-//! `keys`.
+//! Commands about the cluster as a whole: `nodosum join`, `leave`, `force-leave`, `wait`, `owners` and `keys`.
 
 use std::{thread, time::Duration};
 
@@ -7,8 +6,8 @@ use nodosum::{NodeId, unversioned::json::Json};
 
 use crate::{
     admin::{Client, Command, call, protocol, unexpected},
-    args::{Admin, Join, Keys, Owners, Read, Wait},
-    print::{Column, Deadline, Exit, Failure, clean, duration, note, plural, print, show},
+    args::{Admin, Join, Keys, Owners, Wait},
+    print::{Column, Deadline, Exit, Failure, clean, duration, plural, print, show},
 };
 
 /// While no node is running, `nodosum wait` tries to connect at this interval.
@@ -71,25 +70,6 @@ pub(crate) fn owners(args: &Owners) -> Result<Exit, Failure> {
     let columns = [Column::text("NODE", "node")];
     show(&args.read, &columns, &rows, &view)?;
     Ok(Exit::found(&rows))
-}
-
-const LEASE_COLUMNS: [Column; 4] = [
-    Column::text("LEASE", "lease"),
-    Column::text("NODE", "node"),
-    Column::text("SINCE", "since"),
-    Column::number("FENCE", "fence"),
-];
-
-/// Shows who holds which lease, and which voters answer.
-pub(crate) fn leases(args: &Read) -> Result<Exit, Failure> {
-    let view = call(&args.admin, Command::Leases)?;
-    let leases = view.list("leases");
-    show(args, &LEASE_COLUMNS, leases, &view)?;
-    for voter in view.list("voters") {
-        let told = voter["problem"].as_str().unwrap_or("it votes");
-        note(&format!("voter {}: {told}", voter.text("node")));
-    }
-    Ok(Exit::Done)
 }
 
 /// How often `nodosum keys rotate` checks whether all members have confirmed the new key. The interval is short,

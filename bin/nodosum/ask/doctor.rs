@@ -35,6 +35,7 @@ use crate::{
     args::{Admin, DemoFormat, Doctor},
     ask::{
         debug::settings_in_use,
+        leases,
         status::{certificate_remaining, seeds},
     },
     print::{Deadline, Exit, Failure, Paint, clean, clock, duration, plural, print, until},
@@ -102,7 +103,7 @@ const NO_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Finding {
+pub(super) struct Finding {
     /// `ok`, `warn` or `fail`.
     level: &'static str,
     /// The name of the thing that the doctor has checked, such as `certificate`.
@@ -128,15 +129,15 @@ fn finding(
     }
 }
 
-fn ok(subject: &str, told: impl Into<String>) -> Finding {
+pub(super) fn ok(subject: &str, told: impl Into<String>) -> Finding {
     finding("ok", subject, told, "")
 }
 
-fn warn(subject: &str, told: impl Into<String>, mend: impl Into<String>) -> Finding {
+pub(super) fn warn(subject: &str, told: impl Into<String>, mend: impl Into<String>) -> Finding {
     finding("warn", subject, told, mend)
 }
 
-fn fail(subject: &str, told: impl Into<String>, mend: impl Into<String>) -> Finding {
+pub(super) fn fail(subject: &str, told: impl Into<String>, mend: impl Into<String>) -> Finding {
     finding("fail", subject, told, mend)
 }
 
@@ -512,7 +513,7 @@ fn node(admin: &Admin) -> Vec<Finding> {
     }
     findings.extend(connections(admin).unwrap_or_else(|why| vec![unfit("connections", &why)]));
     findings.extend(address(admin).unwrap_or_else(|why| Some(unfit(ADDRESS, &why))));
-    findings.extend(leases(admin));
+    findings.extend(leases::findings(admin));
     if status["members"].number("alive") > 1 {
         let clocks = clocks(admin, status.text("node"));
         findings.push(clocks.unwrap_or_else(|why| unfit("clocks", &why)));
@@ -618,21 +619,6 @@ fn translated(told: SocketAddr) -> Option<Finding> {
     let mend =
         "try it from another host; it must lead to the port of --bind (--advertise, --publish)";
     (!is_reached).then(|| warn(ADDRESS, why, mend))
-}
-
-/// Returns a finding for each voter that has a problem and therefore cannot vote about leases.
-fn leases(admin: &Admin) -> Vec<Finding> {
-    let view = call(admin, Command::Leases).unwrap_or_default();
-    let mut voters = view.list("voters").to_vec();
-    let all = voters.len();
-    voters.retain(|voter| !voter["problem"].is_null());
-    // `voters` now holds only the voters with a problem. If they are half or more, no node can get a
-    // lease.
-    let finding = if 2 * voters.len() < all { warn } else { fail };
-    let told = |voter: &Json| format!("voter {}: {}", voter.text("node"), voter.text("problem"));
-    let mend = "start it with the same 'voters' and 'lease_time' as all nodes";
-    let findings = voters.iter().map(|it| finding("leases", told(it), mend));
-    findings.collect()
 }
 
 /// Compares the clock of this machine with the clocks of the other nodes, and reports the largest difference.

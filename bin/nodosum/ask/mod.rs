@@ -6,6 +6,7 @@ pub(crate) mod debug;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod explain;
+pub(crate) mod leases;
 pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod messages;

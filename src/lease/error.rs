@@ -1,0 +1,26 @@
+//! Why a node did not get a lease.
+
+use crate::names::NodeId;
+
+/// The reason why a node did not get a lease.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaseError {
+    /// No voters are configured. Set the same list on all nodes with
+    /// [`Builder::voters`](crate::Builder::voters).
+    #[error("no voters are configured: name three or five nodes, the same on every node")]
+    NoVoters,
+    /// Another node holds the lease.
+    #[error("{0} holds the lease")]
+    Taken(NodeId),
+    /// This node did not get the votes of a majority. The string lists the voters whose votes are
+    /// missing, each with the reason.
+    #[error("no majority of the voters votes: {0}")]
+    NoMajority(String),
+    /// The name of the lease is empty, or longer than 128 bytes.
+    #[error("the name of a lease has 1 to 128 bytes")]
+    InvalidName,
+    /// The node is shut down.
+    #[error("node is shut down")]
+    Stopped,
+}
