@@ -107,6 +107,38 @@ impl Narrow {
 }
 
 #[test]
+fn a_black_hole_is_noticed_while_small_packets_keep_flowing() {
+    let narrow = Narrow::new("chatter", 9_000, false);
+    narrow.await_large();
+    let to = narrow.nodes[1].id();
+    let chatter = narrow
+        .nodes
+        .each_ref()
+        .map(|it| it.register("small").unwrap());
+    // With this delay, QUIC's timeout is so long that no pause of the small packets lets it fire.
+    narrow.path.set_delay(Duration::from_millis(50));
+    for _ in 0..10 {
+        narrow.apps[0].request(to, "x", PATIENCE).unwrap();
+    }
+
+    let is_over = AtomicBool::new(false);
+    let reply = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                let _ = chatter[0].send_datagram(to, b"x");
+                thread::sleep(Duration::from_millis(5));
+            }
+        });
+        narrow.path.set_max_bytes(HOLE);
+        let reply = narrow.apps[0].request(to, [0; 3_000], 10 * SECOND);
+        is_over.store(true, Relaxed);
+        reply
+    });
+    assert_eq!(reply, Ok(vec![0; 3_000]));
+    narrow.shut_down();
+}
+
+#[test]
 fn a_black_hole_in_mid_transfer_is_survived_and_the_next_connection_notices_its_end() {
     let narrow = Narrow::new("black-hole", 9_000, false);
     narrow.transfer(2 << 20);

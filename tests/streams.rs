@@ -452,6 +452,21 @@ fn a_reset_reaches_the_reader_and_a_stop_the_writer() {
 }
 
 #[test]
+fn a_stream_whose_writer_panics_does_not_look_complete() {
+    let pair = Pair::new("panics");
+    let (mut opened, mut accepted) = pair.open();
+    let writer = thread::spawn(move || {
+        opened.write_all(b"the first half").unwrap();
+        panic!("the second half is missing");
+    });
+    assert!(writer.join().is_err());
+
+    let error = accepted.read_to_end(&mut Vec::new()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+    pair.shut_down();
+}
+
+#[test]
 fn what_was_written_before_a_drop_arrives_and_clones_keep_a_stream_open() {
     let pair = Pair::new("drops");
     let (opened, mut accepted) = pair.open();

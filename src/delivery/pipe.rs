@@ -123,7 +123,6 @@ impl Pipe for Half {
             match state.end {
                 Some(End::Finished) => return Ok(0),
                 Some(End::Reset(code)) => {
-                    state.end = Some(End::Finished);
                     let why = format!("the peer reset the stream with code {code}");
                     return Err(io::Error::new(io::ErrorKind::ConnectionReset, why));
                 }
@@ -232,7 +231,7 @@ mod tests {
         here.reset(7);
         let error = there.read(&mut [0; 4]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
-        assert_eq!(there.read(&mut [0; 4]).unwrap(), 0);
+        assert!(there.read(&mut [0; 4]).is_err(), "it never looks complete");
         here.stop();
         assert_eq!(there.write(b"x").unwrap_err().kind(), ErrorKind::BrokenPipe);
         assert_eq!((&here).read(&mut [0; 4]).unwrap(), 0);

@@ -3,7 +3,10 @@
 use std::{
     fmt,
     io::{self, Read, Write},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -14,6 +17,9 @@ use crate::{
     names::NodeId,
     sys::waker::{deadline_after, now},
 };
+
+/// The error code of a stream that was dropped by a panic.
+const PANICKED: u64 = 3;
 
 /// The bytes for one call of [`Pipe::write`].
 #[derive(Debug, Clone, Copy)]
@@ -71,16 +77,17 @@ pub(crate) trait Pipe: Send + Sync {
 ///
 /// Each node can end its own sending direction with [`finish`](Self::finish), and continue to read.
 /// When you drop the last clone of a stream, the node still sends all written bytes, but reads
-/// nothing more.
+/// nothing more. If a panic drops an unfinished stream, the node resets it instead, so that the peer does not take a
+/// part of the data for all of it.
 ///
 /// The following events change the results of reads and writes on this node:
 ///
 /// | event | reads | writes |
 /// |---|---|---|
 /// | the peer called [`finish`](Self::finish) | `Ok(0)` | continue |
-/// | the peer called [`reset`](Self::reset) | `ConnectionReset` once, then `Ok(0)` | continue |
+/// | the peer called [`reset`](Self::reset) | `ConnectionReset` | continue |
 /// | the peer called [`stop`](Self::stop) | continue | `BrokenPipe` |
-/// | the peer refused the stream | `ConnectionReset` once, then `Ok(0)` | `BrokenPipe` |
+/// | the peer refused the stream | `ConnectionReset` | `BrokenPipe` |
 /// | this node called `finish` or `reset` | continue | `BrokenPipe` |
 /// | the connection ended | the bytes that have arrived, then `ConnectionAborted` | `ConnectionAborted` |
 #[must_use = "the stream ends when its last `Stream` is dropped"]
@@ -93,11 +100,17 @@ struct Shared {
     pipe: Arc<dyn Pipe>,
     read_timeout: Mutex<Option<Duration>>,
     write_timeout: Mutex<Option<Duration>>,
+    /// True if the application has called [`Stream::finish`].
+    is_finished: AtomicBool,
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.pipe.finish();
+        if std::thread::panicking() && !self.is_finished.load(Relaxed) {
+            self.pipe.reset(PANICKED);
+        } else {
+            self.pipe.finish();
+        }
         self.pipe.stop();
         self.pipe.release();
     }
@@ -120,6 +133,7 @@ impl Stream {
                 pipe,
                 read_timeout: Mutex::default(),
                 write_timeout: Mutex::default(),
+                is_finished: AtomicBool::new(false),
             }),
         }
     }
@@ -176,6 +190,7 @@ impl Stream {
     /// Ends the sending direction. The peer first reads all written bytes, and then the end of the
     /// stream.
     pub fn finish(&self) {
+        self.shared.is_finished.store(true, Relaxed);
         self.shared.pipe.finish();
     }
 

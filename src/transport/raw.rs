@@ -173,7 +173,7 @@ impl Pipe for RawPipe {
     }
 
     fn reset(&self, code: u64) {
-        self.change(move |session, id| session.outbox.reset_raw(id, code));
+        self.change(move |session, id| session.outbox.abort(id, code));
     }
 
     fn stop(&self) {

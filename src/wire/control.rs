@@ -94,6 +94,17 @@ pub struct MessageAck {
     pub count: u64,
 }
 
+/// Says that the sender has aborted its direction of a raw stream.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Aborted {
+    /// The id of the QUIC stream.
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    /// The application's error code.
+    #[prost(uint64, tag = "2")]
+    pub code: u64,
+}
+
 /// The applications of a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Apps {
@@ -150,7 +161,7 @@ pub enum Control {
     #[prost(bytes = "vec", tag = "13")]
     KeysHeld(Vec<u8>),
     /// Tells the peer that no application wants the peer's data on the QUIC stream with this id. The peer
-    /// then resets the stream. The sender of this frame drops the data that arrives before the reset.
+    /// then aborts the stream. The sender of this frame drops the data that arrives until then.
     #[prost(uint64, tag = "14")]
     Refused(u64),
     /// The sender no longer waits for the reply to its request with this id.
@@ -176,6 +187,9 @@ pub enum Control {
     /// A recent event of an application. The node that created the event has signed it.
     #[prost(message, tag = "21")]
     UserEvent(Signed),
+    /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].
+    #[prost(message, tag = "30")]
+    Aborted(Aborted),
 }
 
 /// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
@@ -247,7 +261,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30"
     )]
     body: Option<Control>,
 }
@@ -352,6 +366,12 @@ impl Hello {
     /// it dials again after each close.
     pub fn gives_way(&self) -> bool {
         self.protocol.1 >= 2
+    }
+
+    /// Returns true if the peer aborts a stream with a last byte and a FIN, and expects the same. Older peers use
+    /// QUIC's RESET_STREAM, which the reader can mistake for a clean end if packets are lost.
+    pub fn aborts_in_band(&self) -> bool {
+        self.protocol.1 >= 3
     }
 
     /// Returns true if this build and the peer support a common protocol version.

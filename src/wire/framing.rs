@@ -305,6 +305,12 @@ impl Decoder {
     }
 }
 
+/// The last byte of a raw stream whose writer has finished it. The application does not see this byte.
+pub const END_FINISHED: u8 = 0;
+
+/// The last byte of a raw stream whose writer has aborted it.
+pub const END_ABORTED: u8 = 1;
+
 /// The length of a request's header in bytes: 8 for the id and 4 for the time-out.
 pub const REQUEST_HEAD_BYTES: usize = 12;
 

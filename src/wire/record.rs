@@ -35,10 +35,9 @@ pub const MAX_RECORD_BYTES: usize = 900;
 /// most 72 bytes.
 pub const MAX_SIGNATURE_BYTES: usize = 128;
 
-/// The lowest and the highest protocol version that this build supports. In version 2, each direction of a raw stream
-/// (a stream of plain application bytes) ends with an extra byte. This byte keeps the stream's FIN from getting lost;
-/// see [`Hello::marks_ends`](super::control::Hello::marks_ends).
-pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 2);
+/// The lowest and the highest protocol version that this build supports. The functions of
+/// [`Hello`](super::control::Hello) tell what each version adds.
+pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 3);
 
 /// The content of a record. With a record, a node describes itself.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -88,6 +88,7 @@ impl Session {
     pub(super) fn take_hello(&mut self, turn: &Turn<'_>, hello: Hello) -> Result<(), Refusal> {
         self.check_hello(&turn.host.hello(), &hello)?;
         self.outbox.marks_ends = hello.marks_ends();
+        self.outbox.aborts_in_band = hello.aborts_in_band();
         self.phase = Phase::Ready;
         if self.side == Side::Dialed {
             self.report_up(hello);

@@ -6,16 +6,15 @@
 //! flow control slows the peer down.
 //!
 //! On a *raw* stream, applications exchange plain bytes instead of units. Applications read these bytes
-//! themselves. Until then, the bytes stay in the QUIC library (quiche).
+//! themselves; see [`raw_read`](super::raw_read).
 
-use std::{borrow::Cow, io, sync::Arc};
+use std::{borrow::Cow, sync::Arc};
 
 use super::{
     CONTROL, Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn, outbox, protocol,
-    refusal,
+    raw_read::Reset, refusal,
 };
 use crate::{
-    delivery::inbox::NOBODY_TAKES_IT,
     error::RequestError,
     observe::rows::Side,
     transport::{
@@ -39,10 +38,6 @@ const MAX_SYNC_FRAMES: usize = 20_000;
 /// this node closes the connection.
 const MAX_PARTIAL_UNITS: usize = 4;
 
-/// The maximum number of threads that may read one stream at the same time. An application that uses more than one or
-/// two threads probably has a bug.
-const MAX_READERS: usize = 16;
-
 /// One stream on which the peer sends data.
 #[derive(Default)]
 pub(super) struct Incoming {
@@ -50,7 +45,7 @@ pub(super) struct Incoming {
     preamble: Option<Preamble>,
     /// Bytes that this node has taken from quiche, but cannot process yet. On a raw stream, these are the bytes that
     /// came together with the preamble, and the application's next read returns them.
-    leftover: Vec<u8>,
+    pub(super) leftover: Vec<u8>,
     /// A complete message or request that waits for room in the application's inbox.
     blocked: Option<Vec<u8>>,
     /// `delivered` is the number of messages that have reached the application's inbox. `acknowledged` is the
@@ -62,7 +57,9 @@ pub(super) struct Incoming {
     pub(super) refused: bool,
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
-    fin: bool,
+    pub(super) fin: bool,
+    /// Set if the peer has aborted its direction of this raw stream.
+    pub(super) reset: Option<Reset>,
     /// True while the stream's data cannot be delivered yet, for one of these reasons:
     ///
     /// - Only a part of the preamble (the first bytes, which name the kind of the stream) has arrived.
@@ -70,7 +67,7 @@ pub(super) struct Incoming {
     /// - [`Session::open`] holds the stream back because too many large requests or replies are open.
     is_waiting: bool,
     /// The threads that wait for new bytes of this stream.
-    readers: Vec<Arc<Slot<()>>>,
+    pub(super) readers: Vec<Arc<Slot<()>>>,
 }
 
 impl Incoming {
@@ -79,6 +76,11 @@ impl Incoming {
             decoder: Decoder::new(max_unit_bytes),
             ..Self::default()
         }
+    }
+
+    /// Returns the state of a stream whose preamble has not arrived yet.
+    pub(super) fn unopened() -> Box<Self> {
+        Box::new(Self::new(MAX_HELLO_BYTES))
     }
 
     pub(super) fn is(&self, kind: StreamKind) -> bool {
@@ -101,48 +103,36 @@ impl Incoming {
         self.decoder.buffered() + self.leftover.len() + blocked
     }
 
+    /// Tells what the FIN of a stream of units means.
+    fn judge_end(&self, id: u64) -> Result<Reading, Refusal> {
+        if self.refused || self.decoder.is_at_boundary() {
+            return Ok(Reading::Finished);
+        }
+
+        // The peer has aborted the stream before it was opened, or has withdrawn a large request.
+        let is_unopened = self.preamble.is_none() && id != CONTROL;
+        if is_unopened || self.is(StreamKind::LargeRequest) {
+            return Ok(Reading::Reset);
+        }
+
+        Err(protocol(FramingError::Short))
+    }
+
     /// Tells the peer that no application on this node wants the stream.
     ///
     /// Sends the control frame `Refused` instead of QUIC's frame STOP_SENDING. After a STOP_SENDING, the QUIC
     /// library (quiche) never forgets the stream. The stream would then count towards the peer's limit for open
     /// streams forever.
     #[cold]
-    fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
+    pub(super) fn refuse(&mut self, id: u64, outbox: &mut outbox::Outbox) {
         self.refused = true;
         outbox.push_control(Control::Refused(id));
     }
-
-    pub(super) fn wake_readers(&mut self) {
-        self.readers.drain(..).for_each(|reader| reader.fill(()));
-    }
-
-    /// Registers the calling thread as waiting for new bytes, and returns the slot on which it must
-    /// wait. Does not block. Returns an error if too many threads already wait.
-    fn wait(&mut self) -> RawRead {
-        // Removes the readers that have stopped waiting. A waiting thread holds a second `Arc` of its slot.
-        self.readers.retain(|other| Arc::strong_count(other) > 1);
-        if self.readers.len() >= MAX_READERS {
-            let why = "too many threads read this stream";
-            return RawRead::Done(Err(io::Error::other(why)));
-        }
-        let reader = Arc::new(Slot::default());
-        self.readers.push(Arc::clone(&reader));
-        RawRead::Wait(reader)
-    }
-}
-
-/// The result of reading a raw stream, on which applications exchange plain bytes.
-pub(crate) enum RawRead {
-    /// The read has finished, with the number of bytes read or an error. 0 means the end of the stream.
-    Done(io::Result<usize>),
-    /// The stream has no bytes now. The caller can block on this `Slot`, which wakes it when new bytes arrive or the
-    /// stream ends.
-    Wait(Arc<Slot<()>>),
 }
 
 /// Why this node has stopped reading a stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reading {
+pub(super) enum Reading {
     /// No more bytes have arrived yet.
     Waiting,
     /// This node cannot process more bytes of the stream now, for example because an inbox is full.
@@ -167,7 +157,7 @@ impl Session {
 
     /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the id shows
     /// which node has opened the stream (RFC 9000 §2.1).
-    fn is_theirs(&self, stream: u64) -> bool {
+    pub(super) fn is_theirs(&self, stream: u64) -> bool {
         is_bidirectional(stream) && (stream & 1 == 0) != (self.side == Side::Dialed)
     }
 
@@ -234,6 +224,9 @@ impl Session {
         {
             // The bytes stay in the QUIC library until the application reads them.
             raw.wake_readers();
+            if raw.reset.is_some() {
+                self.discard_aborted(id);
+            }
             return Ok(());
         }
         let incoming = place.take();
@@ -243,7 +236,7 @@ impl Session {
             self.streams.remove(&id);
             return Ok(());
         }
-        let mut incoming = incoming.unwrap_or_else(|| Box::new(Incoming::new(MAX_HELLO_BYTES)));
+        let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
         let end = self.read(turn, piece, id, &mut incoming)?;
         if matches!(end, Reading::Waiting | Reading::Stalled) {
             if end == Reading::Stalled {
@@ -306,9 +299,7 @@ impl Session {
                 return Ok(self.discard(id));
             }
             if incoming.fin {
-                let is_whole = incoming.refused || incoming.decoder.is_at_boundary();
-                let error = protocol(FramingError::Short);
-                return is_whole.then_some(Reading::Finished).ok_or(error);
+                return incoming.judge_end(id);
             }
             if self.is_crowded(id) {
                 return Ok(Reading::Stalled);
@@ -356,7 +347,8 @@ impl Session {
             if incoming.is_waiting || preamble.kind == StreamKind::Raw {
                 incoming.leftover = input.to_vec();
                 if incoming.fin && self.outbox.marks_ends && !incoming.is_waiting {
-                    incoming.leftover.pop();
+                    let mark = incoming.leftover.pop();
+                    incoming.take_end_mark(mark);
                 }
                 return Ok(incoming.is_waiting);
             }
@@ -397,7 +389,7 @@ impl Session {
 
     /// Drops all bytes that have arrived on a stream. Returns the new state of the stream.
     #[cold]
-    fn discard(&mut self, id: u64) -> Reading {
+    pub(super) fn discard(&mut self, id: u64) -> Reading {
         self.pace.must_send = true;
         loop {
             match self.quic.stream_discard(id, framing::MAX_FRAME_BYTES) {
@@ -416,17 +408,26 @@ impl Session {
         }
     }
 
-    /// Finds streams whose FIN has arrived but was not reported by quiche; see [`read_quic`]. Adds them
-    /// to `stalled`, so that the next call of `read_streams` reads them.
+    /// Finds streams whose end has arrived but was not reported by quiche. That happens to some FINs (see
+    /// [`read_quic`]), and to a reset that follows a FIN. Adds the streams to `stalled`, so that the next call of
+    /// `read_streams` reads them.
+    #[cold]
     pub(super) fn find_missed_ends(&mut self) {
-        for id in self.streams.keys().copied() {
-            // `stream_finished` is also true for a stream that quiche does not know yet. For such a stream,
-            // `stream_capacity` returns an error.
-            let capacity = self.quic.stream_capacity(id);
-            let is_known = !matches!(capacity, Err(quiche::Error::InvalidStreamState(_)));
-            if is_known && self.quic.stream_finished(id) {
+        let open = self.incoming().filter(|(_, stream)| !stream.fin);
+        let open: Vec<u64> = open.map(|(id, _)| id).collect();
+        for id in open {
+            if self.has_received_all(id) {
                 self.stalled.insert(id);
             }
+        }
+    }
+
+    /// Returns true if quiche has nothing more to give on this stream, and never will.
+    pub(super) fn has_received_all(&mut self, id: u64) -> bool {
+        // `stream_finished` is also true for a stream that quiche does not know yet.
+        match self.quic.stream_capacity(id) {
+            Err(quiche::Error::InvalidStreamState(_)) => self.quic.stream_closed(id),
+            _ => self.quic.stream_finished(id),
         }
     }
 
@@ -495,7 +496,8 @@ impl Session {
         };
         let live = self.incoming().filter(|(id, stream)| {
             let is_same = same.iter().any(|kind| stream.is(*kind));
-            is_same && !stream.refused && (kind != Raw || self.is_theirs(*id))
+            let is_counted = kind != Raw || (self.is_theirs(*id) && stream.is_open_raw());
+            is_same && is_counted && !stream.refused
         });
         live.count() < max
     }
@@ -626,17 +628,8 @@ impl Session {
             (_, Some(Control::Ping(ping))) => self.on_ping(turn, ping.id),
             (_, Some(Control::Pong(pong))) => self.on_pong(turn.now, &pong),
             (_, Some(Control::MessageAck(ack))) => self.outbox.acknowledge(ack.stream, ack.count),
-            (_, Some(Control::Refused(stream))) => {
-                // The peer wants no data on this stream. If the peer has opened the stream itself, this frame may
-                // overtake the stream's first bytes. This node then remembers the refusal, and applies it when the
-                // stream arrives.
-                let is_to_come = self.outbox.get(stream).is_none() && self.is_theirs(stream);
-                self.outbox.refuse(stream, &mut self.quic, NOBODY_TAKES_IT);
-                if is_to_come && self.early_refusals.len() < outbox::MAX_RAW_STREAMS {
-                    self.early_refusals.insert(stream);
-                }
-                self.pace.must_send = true;
-            }
+            (_, Some(Control::Refused(stream))) => self.on_refused(stream),
+            (_, Some(Control::Aborted(aborted))) => self.on_aborted(&aborted)?,
             (_, Some(Control::Withdrawn(request))) => {
                 if self.outbox.asked.remove(&request) || self.withdraw_blocked(request) {
                     self.count(|counts| counts.requests_withdrawn += 1);
@@ -682,112 +675,17 @@ impl Session {
             }
         }
     }
-
-    // ---- raw streams
-
-    /// Resets this node's sending half of the peer's stream `id`, because no application accepts it.
-    #[cold]
-    fn reset_half(&mut self, id: u64) {
-        self.early_refusals.remove(&id);
-        self.outbox.adopt_raw(id);
-        self.outbox.reset_raw(id, NOBODY_TAKES_IT);
-    }
-
-    /// Offers the raw stream `id` to the application `app`. Returns `false` if this node has no application with that
-    /// name.
-    #[cold]
-    fn offer_raw(&mut self, turn: &mut Turn<'_>, id: u64, app: &str) -> bool {
-        if !turn.host.take_stream(app, id) {
-            return false;
-        }
-        self.outbox.adopt_raw(id);
-        if self.early_refusals.remove(&id) {
-            self.outbox.refuse(id, &mut self.quic, NOBODY_TAKES_IT);
-        }
-        true
-    }
-
-    /// Reads bytes from the raw stream `id` into `buffer`, for an application.
-    pub(crate) fn read_raw(&mut self, id: u64, buffer: &mut [u8]) -> RawRead {
-        let Some(Some(incoming)) = self.streams.get_mut(&id) else {
-            return RawRead::Done(Ok(0));
-        };
-        if incoming.refused {
-            return RawRead::Done(Ok(0));
-        }
-        if !incoming.leftover.is_empty() {
-            let count = incoming.leftover.len().min(buffer.len());
-            buffer[..count].copy_from_slice(&incoming.leftover[..count]);
-            incoming.leftover.drain(..count);
-            return RawRead::Done(Ok(count));
-        }
-        if incoming.fin {
-            self.streams.remove(&id);
-            return RawRead::Done(Ok(0));
-        }
-        let end = match read_quic(&mut self.quic, id, buffer) {
-            Err(quiche::Error::Done) => {
-                // The application has read all bytes that have arrived. That has freed room in the
-                // flow-control window, and this node must tell the peer.
-                self.pace.must_send |= self.read_bytes > 0;
-                return incoming.wait();
-            }
-            Ok((count, fin)) => {
-                self.read_bytes += count as u64;
-                self.pace.must_send |= self.read_bytes >= self.config.stream_window / 4 || fin;
-                incoming.fin = fin;
-                // If `marks_ends` is true, the peer sends an extra byte with the FIN. That byte is not application
-                // data.
-                let count = count.saturating_sub(usize::from(fin && self.outbox.marks_ends));
-                if !fin || count > 0 {
-                    return RawRead::Done(Ok(count));
-                }
-                Ok(0)
-            }
-            // This node has opened the stream, but has not sent anything on it yet. So QUIC does not
-            // know the stream yet, and the peer cannot have sent data.
-            Err(quiche::Error::InvalidStreamState(_)) if !self.quic.stream_closed(id) => {
-                return incoming.wait();
-            }
-            Err(quiche::Error::StreamReset(code)) => {
-                let why = format!("the peer reset the stream with code {code}");
-                Err(io::Error::new(io::ErrorKind::ConnectionReset, why))
-            }
-            Err(error) => Err(io::Error::other(error.to_string())),
-        };
-        self.streams.remove(&id);
-        RawRead::Done(end)
-    }
-
-    /// Stops reading a raw stream, because the application wants no more bytes from it.
-    pub(crate) fn stop_raw(&mut self, id: u64) {
-        let Some(Some(incoming)) = self.streams.get_mut(&id) else {
-            return;
-        };
-        let mut is_over = incoming.fin;
-        if !is_over && !incoming.refused {
-            incoming.leftover = Vec::new();
-            incoming.wake_readers();
-            incoming.refuse(id, &mut self.outbox);
-            is_over = self.discard(id) != Reading::Waiting;
-        }
-        if is_over {
-            self.streams.remove(&id);
-        }
-    }
-
-    /// Drops the state of a raw stream that the application no longer reads. Until this call, the session keeps that
-    /// state even after the connection has ended, so that the application can read the remaining bytes.
-    pub(crate) fn forget_raw(&mut self, id: u64) {
-        self.streams.remove(&id);
-    }
 }
 
 /// Reads a stream. Returns the number of bytes, and whether the stream has ended.
 ///
 /// `stream_recv` of quiche 0.30 misses a FIN that comes with a retransmission of bytes that have already arrived. A
 /// peer that speaks version 1 of nodosum's protocol can send such a FIN. So this function also asks `stream_finished`.
-fn read_quic(quic: &mut Quic, id: u64, buffer: &mut [u8]) -> quiche::Result<(usize, bool)> {
+pub(super) fn read_quic(
+    quic: &mut Quic,
+    id: u64,
+    buffer: &mut [u8],
+) -> quiche::Result<(usize, bool)> {
     match quic.stream_recv(id, buffer) {
         Ok((0, false)) | Err(quiche::Error::Done) if quic.stream_finished(id) => Ok((0, true)),
         Ok((0, false)) => Err(quiche::Error::Done),

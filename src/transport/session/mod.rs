@@ -7,11 +7,14 @@
 //! The *peer* is the other node of the connection. The *dialler* is the node that has opened the connection,
 //! and the *acceptor* is the other one.
 
+mod abort;
+mod black_hole;
 mod handshake;
 mod health;
 mod incoming;
 pub(super) mod outbox;
 mod pace;
+mod raw_read;
 pub(super) mod send_stream;
 pub(super) mod withdrawal;
 
@@ -23,10 +26,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::incoming::RawRead;
 pub(crate) use self::outbox::MAX_RAW_STREAMS;
 pub(super) use self::pace::{LITTLE_BYTES, MIN_ROOM_BYTES};
+pub(super) use self::raw_read::RawRead;
 use self::{
+    black_hole::BlackHole,
     health::Health,
     incoming::Incoming,
     outbox::{CONTROL, Outbox},
@@ -216,6 +220,9 @@ pub(super) struct Session {
     /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
     /// confidentiality limit).
     worn_at: u64,
+    /// The number of streams that the peer has reset, when this node last looked for their ends.
+    resets_seen: u64,
+    black_hole: BlackHole,
     pub(super) pace: Pace,
 }
 
@@ -256,6 +263,8 @@ impl Session {
             drained: false,
             peer_drained: false,
             worn_at: u64::MAX,
+            resets_seen: 0,
+            black_hole: BlackHole::default(),
             pace: Pace::default(),
         }
     }
@@ -443,6 +452,13 @@ impl Session {
         }
         let streams = self.streams.len() + self.outbox.streams.len();
         self.pace.note_repairs(&stats, streams, turn.now);
+        if self.black_hole.note_losses(stats.lost, stats.lost_bytes) {
+            self.quic.revalidate_pmtu();
+        }
+        if stats.reset_stream_count_remote != self.resets_seen {
+            self.resets_seen = stats.reset_stream_count_remote;
+            self.find_missed_ends();
+        }
         self.note_path_size();
         if self.phase == Phase::Handshaking {
             self.advance(turn);
@@ -467,6 +483,7 @@ impl Session {
     /// Does the work of all timers that have expired, except QUIC's.
     pub(super) fn on_time(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now;
+        self.drop_quic_events();
         self.pace.on_time(now);
         if self.up_at.is_none() && self.is_late(now) && self.closing.is_none() {
             let after = self.config.dial_timeout;
@@ -485,6 +502,13 @@ impl Session {
         if self.phase == Phase::Draining {
             self.drain(now);
         }
+    }
+
+    /// Empties the queues that quiche keeps for its user, and that have no limit. Each change of the path MTU adds a
+    /// path event. This node needs none of them, because it uses one path and one connection id.
+    fn drop_quic_events(&mut self) {
+        while self.quic.path_event_next().is_some() {}
+        while self.quic.retired_scid_next().is_some() {}
     }
 
     /// Handles QUIC's timeout if it is due.
@@ -554,7 +578,7 @@ impl Session {
     /// until it has ended in both directions.
     fn has_raws(&self) -> bool {
         let mut streams = self.incoming();
-        streams.any(|(_, it)| it.is(StreamKind::Raw)) || self.outbox.has_raws()
+        streams.any(|(_, it)| it.is_open_raw()) || self.outbox.has_raws()
     }
 
     /// Keeps the connection's keys from encrypting too much data. `wear` is the number of packets that

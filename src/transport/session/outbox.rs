@@ -22,6 +22,7 @@ use std::{
 };
 
 use super::{
+    abort::Abort,
     pace::MIN_ROOM_BYTES,
     send_stream::{
         Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
@@ -95,7 +96,7 @@ pub(crate) const CONTROL: u64 = 0;
 /// With different QUIC priorities, quiche 0.30 can stall. If data is declared lost but is then
 /// acknowledged, its stream stays in quiche's send queue with nothing to send. That stream blocks
 /// all streams of lower priority until it gets new data.
-const PRIORITY: u8 = 127;
+pub(super) const PRIORITY: u8 = 127;
 
 /// Returns the urgency of a stream. A lower number is more urgent: the outbox gives QUIC that stream's data first.
 fn urgency(kind: StreamKind) -> u8 {
@@ -124,8 +125,8 @@ pub(crate) struct Outbox {
     /// contains the id of the stream and the size of the request.
     pub(super) large: BTreeMap<u64, (u64, usize)>,
     max_message_bytes: usize,
-    /// The streams that QUIC must reset, as pairs of stream id and error code.
-    resets: Vec<(u64, u64)>,
+    /// The aborts of streams that QUIC has not taken yet.
+    pub(super) aborts: Vec<Abort>,
     /// Datagrams that applications want to send.
     pub(crate) datagrams: VecDeque<Vec<u8>>,
     /// The size of the largest datagram that fits into one packet on this network path.
@@ -137,6 +138,8 @@ pub(crate) struct Outbox {
     /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
     /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
     pub(super) marks_ends: bool,
+    /// See [`Hello::aborts_in_band`](crate::wire::control::Hello::aborts_in_band).
+    pub(super) aborts_in_band: bool,
     /// The reference count of this `Arc` shows whether a finished raw stream has unacknowledged data.
     /// The last buffer of each finished stream holds a clone. QUIC drops that buffer when the peer
     /// acknowledges it.
@@ -353,14 +356,16 @@ impl Outbox {
     }
 
     /// Stops sending on a message stream or a raw stream, because the peer wants no more data on it.
-    /// Drops the unsent bytes. Also resets the stream, so that it no longer counts towards the peer's
+    /// Drops the unsent bytes. Also aborts the stream, so that it no longer counts towards the peer's
     /// limit for open streams. Does nothing for other kinds of streams.
     #[cold]
-    pub(crate) fn refuse(&mut self, id: u64, quic: &mut Quic, code: u64) {
-        if let Some(StreamKind::Messages | StreamKind::Raw) = self.get(id).map(|it| it.kind) {
-            // This call fails if this node has not sent anything on the stream. Then there is nothing to
-            // reset.
-            let _ = quic.stream_shutdown(id, quiche::Shutdown::Write, code);
+    pub(crate) fn refuse(&mut self, id: u64, code: u64) {
+        let Some(stream) = self.get(id) else {
+            return;
+        };
+        let may_be_refused = matches!(stream.kind, StreamKind::Messages | StreamKind::Raw);
+        if may_be_refused && stream.stopped.is_none() {
+            self.aborts.push(Abort::after_refusal(id, code));
             self.stop(id, code);
         }
     }
@@ -615,10 +620,14 @@ impl Outbox {
     /// Ends this node's direction of a raw stream. The bytes that are already queued are still sent.
     pub(crate) fn finish_raw(&mut self, id: u64) {
         if self.get(id).is_some_and(|stream| stream.stopped.is_some()) {
-            // `refuse` has already reset this stream.
+            // `refuse` has already aborted this stream.
             self.remove(id);
         } else if let Some(stream) = find(&mut self.streams, id).filter(|it| !it.fin) {
-            let last: &[u8] = if self.marks_ends { &[0] } else { &[] };
+            let last: &[u8] = if self.marks_ends {
+                &[framing::END_FINISHED]
+            } else {
+                &[]
+            };
             stream.push(buffers::end(last, &self.ending));
             stream.fin = true;
         }
@@ -634,10 +643,13 @@ impl Outbox {
         Arc::strong_count(&self.ending) > 1
     }
 
-    /// Ends this node's direction of a stream immediately. Drops the bytes that wait.
-    pub(crate) fn reset_raw(&mut self, id: u64, code: u64) {
-        if self.remove(id).is_some() {
-            self.resets.push((id, code));
+    /// Aborts this node's direction of a raw stream or of a large request. Drops the bytes that wait.
+    pub(crate) fn abort(&mut self, id: u64, code: u64) {
+        // If the peer has refused the stream, `refuse` has already aborted it.
+        if let Some(stream) = self.remove(id)
+            && stream.stopped.is_none()
+        {
+            self.aborts.push(Abort::of(&stream, code));
         }
         self.has_room = true;
     }
@@ -652,7 +664,7 @@ impl Outbox {
     /// Returns whether anything waits to be sent.
     pub(crate) fn has_work(&self) -> bool {
         let mut streams = self.streams.iter();
-        streams.any(SendStream::has_work) || !self.resets.is_empty() || !self.datagrams.is_empty()
+        streams.any(SendStream::has_work) || !self.aborts.is_empty() || !self.datagrams.is_empty()
     }
 
     /// Queues a datagram of an application. Returns `false` if the queue is full.
@@ -670,17 +682,9 @@ impl Outbox {
     /// Drops datagrams that do not fit into a packet on this network path.
     pub(crate) fn write(&mut self, quic: &mut Quic) -> Written {
         let mut written = Written::default();
-        self.resets.retain(|(id, code)| {
-            // This node must reset the stream even if it has sent nothing on it. The peer may consider it
-            // open, because using a higher stream id opens all lower ones (RFC 9000 §3.2). quiche can reset
-            // only a stream that it knows, so `stream_priority` is called only to make quiche create it.
-            let created = quic.stream_priority(*id, PRIORITY, true);
-            let must_wait = created == Err(quiche::Error::StreamLimit);
-            if !must_wait {
-                let _ = quic.stream_shutdown(*id, quiche::Shutdown::Write, *code);
-            }
-            must_wait
-        });
+        if !self.aborts.is_empty() {
+            self.write_aborts(quic, &mut written);
+        }
         while let Some(datagram) = self.datagrams.pop_front() {
             if quic.is_dgram_send_queue_full() {
                 self.datagrams.push_front(datagram);
@@ -828,7 +832,7 @@ impl Outbox {
         // Drops the waiting data now, because it counts towards the memory limit of the process.
         self.streams = Vec::new();
         self.large.clear();
-        self.resets.clear();
+        self.aborts.clear();
         self.datagrams.clear();
         self.refused = 0;
         std::mem::take(&mut self.requests)

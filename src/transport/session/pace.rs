@@ -226,6 +226,7 @@ impl Session {
         batch.is_last |= lone_bytes.is_some_and(|lone| {
             batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
         });
+        self.black_hole.note_sent(batch.bytes, batch.segment);
         if batch.bytes > MUCH_BYTES {
             self.pace.expect_more(now);
         }

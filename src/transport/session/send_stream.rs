@@ -72,6 +72,8 @@ pub(super) struct SendStream {
     /// bytes, so that it rarely has to grow.
     last_tail_bytes: usize,
     pub(super) queued_bytes: usize,
+    /// The number of bytes of the preamble that QUIC has not taken yet.
+    pub(super) preamble_left: usize,
     pub(super) opened: bool,
     pub(super) fin: bool,
     /// True if a thread waits for room in the send queue of this stream.
@@ -106,6 +108,7 @@ impl SendStream {
             tail: Vec::new(),
             last_tail_bytes: 0,
             queued_bytes: 0,
+            preamble_left: 0,
             opened: false,
             fin: false,
             is_awaited: false,
@@ -124,6 +127,7 @@ impl SendStream {
         let mut stream = Self::answer(id, kind, app);
         let app = app.to_string();
         stream.push(Preamble { kind, app }.encode());
+        stream.preamble_left = stream.queued_bytes;
         if let Some(line) = &mut stream.line {
             // `line` tracks the byte position of each request in `queue`, so it must count the preamble too.
             // The preamble gets the request id 0, which no real request has.
@@ -143,6 +147,12 @@ impl SendStream {
 
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.tail.is_empty()
+    }
+
+    /// Returns the bytes that QUIC has not taken yet.
+    pub(super) fn unsent(&self) -> impl Iterator<Item = u8> + '_ {
+        let queued = self.queue.iter().flat_map(|piece| piece.iter());
+        queued.chain(&self.tail).copied()
     }
 
     pub(super) fn push(&mut self, bytes: impl Into<Bytes>) {
@@ -227,6 +237,7 @@ impl SendStream {
     /// Notes that QUIC has taken `bytes` bytes of the stream.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.taken(bytes);
+        self.preamble_left = self.preamble_left.saturating_sub(bytes);
         self.stuck_since = None;
         if let Some(line) = &mut self.line {
             line.take(bytes);

@@ -730,6 +730,157 @@ mod of_two {
         assert_eq!(second.node.accepted, [id]);
     }
 
+    /// Exchanges datagrams and fires QUIC's timers until nothing is left to retransmit.
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn repair(ends: &mut [End; 2]) {
+        loop {
+            exchange(ends, Instant::now());
+            // A longer timeout is the idle timeout.
+            let timeouts = ends.iter().filter_map(|end| end.session.quic.timeout());
+            let Some(timeout) = timeouts.min().filter(|it| *it < Duration::from_secs(5)) else {
+                return;
+            };
+            std::thread::sleep(timeout);
+            for end in &mut *ends {
+                end.on_time(Instant::now());
+            }
+        }
+    }
+
+    /// Returns two ends in use, which treat each other as peers of protocol `version`.
+    fn in_use(version: u32, now: Instant) -> [End; 2] {
+        let mut ends = pair(now);
+        for end in &mut ends {
+            end.node.hello.protocol = (1, version);
+        }
+        settle(&mut ends, now);
+        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        settle(&mut ends, now);
+        ends
+    }
+
+    fn open_stream(end: &mut End) -> u64 {
+        let id = end.session.outbox.open_raw(&"orders".into()).unwrap();
+        end.session.expect(id, StreamKind::Raw, "orders", 0);
+        id
+    }
+
+    /// Sends a few datagrams of the first end, and calls `abort` while QUIC still has unsent data. Of the datagrams that
+    /// follow, loses the one with the number `lost`.
+    fn abort_and_lose(ends: &mut [End; 2], lost: usize, now: Instant, abort: impl Fn(&mut Outbox)) {
+        let [first, second] = ends;
+        first.write(now);
+        let deliver = |second: &mut End, mut bytes: Vec<u8>| {
+            let End { session, node } = second;
+            let (length, from) = (bytes.len(), session.addr);
+            session.receive(&mut bytes, length, from, node, now);
+        };
+        for _ in 0..4 {
+            deliver(second, first.next_batch(false, now).unwrap().0);
+        }
+        second.turn(now, |session, turn| session.proceed(turn));
+
+        abort(&mut first.session.outbox);
+        first.write(now);
+        let mut number = 0;
+        while let Some((bytes, _)) = first.next_batch(false, now) {
+            if number != lost {
+                deliver(second, bytes);
+            }
+            number += 1;
+        }
+        second.turn(now, |session, turn| session.proceed(turn));
+    }
+
+    /// Reads until the stream blocks. Returns how it has ended, if it has.
+    fn read_on(end: &mut End, id: u64) -> Option<std::io::Result<()>> {
+        loop {
+            match end.session.read_raw(id, &mut [0; 1_000]) {
+                RawRead::Done(Ok(0)) => return Some(Ok(())),
+                RawRead::Done(Ok(_)) => {}
+                RawRead::Done(Err(error)) => return Some(Err(error)),
+                RawRead::Wait(_) => return None,
+            }
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn an_aborted_stream_ends_with_an_error_whichever_packet_is_lost() {
+        // A writer of version 2 sends nothing that tells a final 0 from the mark of a finished stream.
+        for (version, byte) in [(3, 0), (3, 1), (2, 7)] {
+            for lost in 0..5 {
+                let now = Instant::now();
+                let mut ends = in_use(version, now);
+                let [_other, id] = [0; 2].map(|_| {
+                    let id = open_stream(&mut ends[0]);
+                    let outbox = &mut ends[0].session.outbox;
+                    outbox
+                        .write_raw(id, Given::Borrowed(&[byte; 6_000]))
+                        .unwrap();
+                    id
+                });
+                abort_and_lose(&mut ends, lost, now, |outbox| outbox.abort(id, 7));
+
+                assert!(ends[1].node.accepted.contains(&id));
+                let early = read_on(&mut ends[1], id);
+                assert!(!matches!(early, Some(Ok(()))), "{version} {lost}");
+                repair(&mut ends);
+                for _ in 0..2 {
+                    let error = read_on(&mut ends[1], id).unwrap().unwrap_err();
+                    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+                    assert!(version < 3 || error.to_string().ends_with("code 7"));
+                }
+            }
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_withdrawn_large_request_ends_no_connection_whichever_packet_is_lost() {
+        for (version, lost) in [2, 3]
+            .into_iter()
+            .flat_map(|it| [(it, 0), (it, 1), (it, 2)])
+        {
+            let now = Instant::now();
+            let mut ends = in_use(version, now);
+            let other = open_stream(&mut ends[0]);
+            let outbox = &mut ends[0].session.outbox;
+            outbox
+                .write_raw(other, Given::Borrowed(&[0; 6_000]))
+                .unwrap();
+            ends[0].write(now);
+
+            let outbox = &mut ends[0].session.outbox;
+            let unit = Unit::new(&[], &[0; 200_000]);
+            assert!(outbox.offer(StreamKind::Requests, &"orders".into(), &unit, 1));
+            let (id, _) = outbox.large[&1];
+            abort_and_lose(&mut ends, lost, now, |outbox| outbox.abort(id, 2));
+            repair(&mut ends);
+
+            let reader = &ends[1];
+            assert!(!reader.session.is_over(), "{version} {lost}");
+            assert!(reader.node.requests.is_empty());
+            assert!(!reader.session.streams.contains_key(&id));
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn changes_of_the_path_mtu_leave_nothing_behind() {
+        let now = Instant::now();
+        let mut ends = in_use(3, now);
+        open_stream(&mut ends[0]);
+        for _ in 0..3 {
+            exchange(&mut ends, now);
+            assert!(ends[0].session.quic.pmtu().is_some());
+            ends[0].session.quic.revalidate_pmtu();
+            ends[0].session.pace.must_send = true;
+        }
+        ends[0].on_time(now);
+        assert_eq!(ends[0].session.quic.path_event_next(), None);
+    }
+
     /// Says when an application ends its sending half of a stream, after it has written everything.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum Finish {

@@ -1,7 +1,7 @@
 //! Withdraws requests whose callers no longer wait for the reply.
 //!
 //! - If no part of the request was sent yet, this node removes the request and never sends it.
-//! - If a large request with its own stream was sent only partly, this node resets the stream.
+//! - If a large request with its own stream was sent only partly, this node aborts the stream.
 //! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not started to
 //!   handle the request, the peer drops the request. Otherwise, the peer drops the reply.
 //!
@@ -19,7 +19,7 @@ use std::{
 use super::outbox::{MAX_COURTESY_BYTES, Outbox};
 use crate::{transport::calls::Awaited, wire::control::Control};
 
-/// The error code with which this node resets the stream of a large request if the caller no longer
+/// The error code with which this node aborts the stream of a large request if the caller no longer
 /// waits.
 const WITHDRAWN: u64 = 2;
 
@@ -49,7 +49,7 @@ impl Outbox {
                     true => Withdrawal::UnderWay,
                     false => Withdrawal::Unsent,
                 };
-                self.reset_raw(id, WITHDRAWN);
+                self.abort(id, WITHDRAWN);
                 return Some((awaited, withdrawal));
             }
         } else if self.streams.iter_mut().any(|s| s.withdraw(request)) {
