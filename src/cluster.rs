@@ -375,7 +375,7 @@ impl Cluster {
                 // The peer has too many connections and will soon close this one. If a sync is planned on
                 // it, start that sync now: for a new node, it may be the only source of the member list.
                 self.start_sync(now, connection);
-                let reason = CloseReason::Peer(CloseCode::Duplicate);
+                let reason = CloseReason::Peer(CloseCode::EVICTED);
                 self.mesh.give_way(now, connection, reason);
             }
             Control::EventClock(clock) => self.swim.handle_event_clock(&peer, &clock),
@@ -600,11 +600,11 @@ impl Cluster {
         denied
     }
 
-    /// Drains one of the connections in [`Mesh::spare`], because this node has too many
+    /// Evicts an idle connection from [`Mesh::spare`], because this node has too many
     /// connections. Tells the peer, so that it also starts no new work on the connection.
     pub fn give_way(&mut self, now: Instant, connection: ConnectionId) {
         self.queue(connection, vec![Control::GivesWay(true)]);
-        let reason = CloseReason::Local(CloseCode::Duplicate);
+        let reason = CloseReason::Local(CloseCode::EVICTED);
         self.mesh.give_way(now, connection, reason);
     }
 

@@ -199,6 +199,24 @@ pub enum SendErrorKind {
         /// The maximum number of open streams.
         max: usize,
     },
+    /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
+    /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
+    /// has sent nothing.
+    #[error(
+        "no connection to {peer}: this node is at its hard limit of {max} busy connections; raise max_connections"
+    )]
+    TooManyConnections {
+        /// The peer.
+        peer: NodeId,
+        /// The hard limit.
+        max: usize,
+    },
+    /// The peer has refused a connection, because it is at its hard limit of busy connections. The node has sent
+    /// nothing.
+    #[error(
+        "no connection to {0}: it is at its hard limit of busy connections; raise its max_connections"
+    )]
+    PeerFull(NodeId),
     /// This thread cannot wait for the peer's acknowledgements, because it may have to read them
     /// itself; see [`RequestError::WouldDeadlock`]. The messages are still on their way to the
     /// peer.
@@ -207,6 +225,16 @@ pub enum SendErrorKind {
     /// The node is shut down.
     #[error("node is shut down")]
     Stopped,
+}
+
+impl SendErrorKind {
+    /// Returns true if nothing was sent, because there is no connection to the peer.
+    pub(crate) fn is_missing_connection(&self) -> bool {
+        matches!(
+            self,
+            Self::NotConnected(_) | Self::TooManyConnections { .. } | Self::PeerFull(_)
+        )
+    }
 }
 
 /// The reason why the node did not send a datagram.
@@ -300,6 +328,24 @@ pub enum RequestError {
     /// request.
     #[error("too many requests to {0} are waiting")]
     Busy(NodeId),
+    /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
+    /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
+    /// has sent nothing.
+    #[error(
+        "no connection to {peer}: this node is at its hard limit of {max} busy connections; raise max_connections"
+    )]
+    TooManyConnections {
+        /// The peer.
+        peer: NodeId,
+        /// The hard limit.
+        max: usize,
+    },
+    /// The peer has refused a connection, because it is at its hard limit of busy connections. The node has sent
+    /// nothing.
+    #[error(
+        "no connection to {0}: it is at its hard limit of busy connections; raise its max_connections"
+    )]
+    PeerFull(NodeId),
     /// [`App::request_any`](crate::App::request_any) got an empty list of candidates.
     #[error("there is nobody to ask")]
     NoCandidate,
@@ -329,6 +375,8 @@ impl RequestError {
             | Self::NoHandler { .. }
             | Self::TooLarge { .. }
             | Self::Busy(_)
+            | Self::TooManyConnections { .. }
+            | Self::PeerFull(_)
             | Self::NoCandidate
             | Self::ToItself(_)
             | Self::Stopped => false,
@@ -374,6 +422,10 @@ impl From<SendErrorKind> for RequestError {
                 peer,
                 timeout: Duration::ZERO,
             },
+            SendErrorKind::TooManyConnections { peer, max } => {
+                Self::TooManyConnections { peer, max }
+            }
+            SendErrorKind::PeerFull(peer) => Self::PeerFull(peer),
             SendErrorKind::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
             SendErrorKind::NoApplication { peer, app } => Self::NoHandler { peer, app },
             SendErrorKind::WouldDeadlock(peer) => Self::WouldDeadlock(peer),

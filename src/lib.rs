@@ -75,8 +75,9 @@ pub mod wire;
 pub mod ca;
 
 pub use apps::{
-    app::{App, Delivery, PendingReply},
+    app::{App, PendingReply},
     events::{Event, EventKind},
+    fanout::Delivery,
     leases::Lease,
     queries::{Answers, MAX_ANSWER_BYTES, Query, QueryReport},
     subscribers::Events,

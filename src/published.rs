@@ -31,7 +31,7 @@ use crate::{
         },
     },
     sys::waker::{Waker, deadline_after, now},
-    transport::{Connection, Counted},
+    transport::{Connection, Counted, Untaken, must_not_wait},
 };
 
 /// A state that a node can reach. [`Node::wait_ready`](crate::Node::wait_ready) waits for it.
@@ -41,7 +41,9 @@ pub enum Ready {
     /// The node has tried to join the cluster: a seed has answered, or all seeds have failed. After an answer, the node
     /// has also waited a short time for the list of members.
     Started,
-    /// The node is connected to at least this number of peers.
+    /// The node is connected to at least this number of peers. In a cluster with more members than
+    /// [`max_connections`](crate::Builder::max_connections), a node keeps only a few connections, so use
+    /// [`Members`](Self::Members) or [`FullMesh`](Self::FullMesh) there.
     Peers(usize),
     /// At least this number of members is alive, including this node.
     Members(usize),
@@ -109,6 +111,14 @@ impl Row {
     fn is_wanted(&self) -> bool {
         self.is_alive() && !self.is_member(|member| member.is_self) && !self.is_on_demand()
     }
+}
+
+/// The limits for the number of connections.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ConnectionLimits {
+    pub(crate) max_connections: usize,
+    pub(crate) hard_limit: usize,
+    pub(crate) is_at_hard_limit: bool,
 }
 
 /// All nodes that this node knows.
@@ -193,6 +203,7 @@ pub(crate) struct Snapshot {
     links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
     /// The connection on which this node sends to each peer.
     peers: RwLock<BTreeMap<NodeId, Arc<Connection>>>,
+    limits: Mutex<ConnectionLimits>,
     totals: Mutex<Totals>,
     closed: Mutex<VecDeque<ClosedConnection>>,
     /// The members that applications have asked to connect to, each with the time until which the
@@ -288,6 +299,10 @@ impl Snapshot {
         self.links.write().remove(&id);
     }
 
+    pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
+        *self.limits.lock() = limits;
+    }
+
     pub(crate) fn publish_seeds(&self, seeds: Vec<SeedInfo>) {
         *self.seeds.lock() = seeds;
         self.wake();
@@ -313,6 +328,32 @@ impl Snapshot {
     }
 
     // ---- methods that any thread may call
+
+    /// Calls `act` with the current connection to the peer `to`. If that connection ends or is replaced before it has
+    /// accepted what `act` sends, calls `act` again with the next connection.
+    ///
+    /// If there is no connection, waits for one until `connect_by`. If `connect_by` is `None`, does not wait for one.
+    pub(crate) fn on_current<T, E: From<SendErrorKind>>(
+        &self,
+        to: &NodeId,
+        connect_by: Option<Instant>,
+        deadline: Instant,
+        mut act: impl FnMut(&Arc<Connection>) -> Result<T, Untaken<E>>,
+    ) -> Result<T, E> {
+        loop {
+            // An inline handler must not wait for the connection: its own thread may be needed to establish it.
+            let connection = match connect_by {
+                Some(connect_by) if !must_not_wait() => self.await_connection(to, connect_by)?,
+                _ => self.connection(to)?,
+            };
+            match act(&connection) {
+                Ok(value) => return Ok(value),
+                Err(Untaken::Failed(error)) => return Err(error),
+                Err(Untaken::Gone) if self.await_other(to, connection.id, deadline) => {}
+                Err(Untaken::Gone) => return Err(SendErrorKind::NotConnected(to.clone()).into()),
+            }
+        }
+    }
 
     /// Waits until this node no longer sends to `node` on the connection `current`. Returns `false` if it still does at
     /// `deadline`.
@@ -388,25 +429,68 @@ impl Snapshot {
         self.rows.read().get(node).cloned()
     }
 
-    /// Returns all peers that applications can reach: the connected ones, and those to which this node connects on
-    /// demand.
-    pub(crate) fn reachable(&self) -> BTreeSet<NodeId> {
-        let rows = self.rows();
-        let on_demand = rows.iter().filter(|(_, row)| row.is_on_demand());
-        let on_demand = on_demand.map(|(node, _)| node.clone());
-        on_demand.chain(self.peers().into_keys()).collect()
+    /// Returns the other members that are alive or suspect, and all connected peers.
+    pub(crate) fn others(&self) -> BTreeSet<NodeId> {
+        let mut others: BTreeSet<NodeId> = self.peers().into_keys().collect();
+        for (node, row) in self.rows().iter() {
+            if row.is_member(|member| !member.is_self && member.status.is_here()) {
+                others.insert(node.clone());
+            }
+        }
+        others
+    }
+
+    /// Returns true if a connection to the peer is likely to come: this node dials the peer on demand, or no connection
+    /// to it has failed.
+    pub(crate) fn expects_connection(&self, node: &NodeId) -> bool {
+        self.row(node).is_some_and(|row| {
+            row.is_on_demand() || row.peer.as_ref().is_some_and(|peer| !peer.is_failing)
+        })
     }
 
     /// Returns the connection on which this node sends to `to`, or the reason why there is none. If
     /// `to` is a far member without a connection, also asks the reactor to dial it.
     pub(crate) fn connection(&self, to: &NodeId) -> Result<Arc<Connection>, SendErrorKind> {
-        self.peer(to).ok_or_else(|| match self.stage() {
-            Stage::Stopped | Stage::Failed(_) => SendErrorKind::Stopped,
-            Stage::Joining | Stage::Started | Stage::Leaving => {
-                self.ask(to, Duration::ZERO);
-                SendErrorKind::NotConnected(to.clone())
-            }
-        })
+        if let Some(connection) = self.peer(to) {
+            return Ok(connection);
+        }
+        if matches!(self.stage(), Stage::Stopped | Stage::Failed(_)) {
+            return Err(SendErrorKind::Stopped);
+        }
+        if let Some(connection) = self.just_established(to) {
+            return Ok(connection);
+        }
+
+        self.ask(to, Duration::ZERO);
+        Err(self.missing_connection(to))
+    }
+
+    /// Returns a connection to `to` that is in use, although the reactor has not published it yet. The peer's first
+    /// request can reach its handler that early, and an inline handler cannot wait for the reactor to send to the peer.
+    fn just_established(&self, to: &NodeId) -> Option<Arc<Connection>> {
+        let links = self.links.read();
+        let established = links.values().find(|link| {
+            link.peer() == Some(to) && link.last_info().state == ConnectionState::Established
+        });
+        established.cloned()
+    }
+
+    /// Returns the error for a call that has found no connection to `to`.
+    fn missing_connection(&self, to: &NodeId) -> SendErrorKind {
+        let peer = to.clone();
+        let Some(row) = self.row(to) else {
+            return SendErrorKind::NotConnected(peer);
+        };
+        let limits = *self.limits.lock();
+
+        if limits.is_at_hard_limit && row.is_on_demand() {
+            let max = limits.hard_limit;
+            SendErrorKind::TooManyConnections { peer, max }
+        } else if row.is_alive() && row.peer.as_ref().is_some_and(|it| it.is_full) {
+            SendErrorKind::PeerFull(peer)
+        } else {
+            SendErrorKind::NotConnected(peer)
+        }
     }
 
     /// Does the same as [`connection`](Self::connection). But if `to` has no connection and its status is alive or
@@ -572,16 +656,52 @@ impl Snapshot {
         self.wait_until(reached, || self.missing(ready), timeout)
     }
 
-    /// Returns true if more than half of all nodes are alive. Always false while this node is joining.
-    /// Nodes that have left do not count at all. Nodes that this node knows only from its state
-    /// directory count towards the total, but not as alive.
+    /// Returns true if more than half of all nodes are alive and in contact with this node. Always false while this node
+    /// is joining. Nodes that have left do not count at all. Nodes that this node knows only from its state directory
+    /// count towards the total, but not as alive.
+    ///
+    /// A node that is cut off needs long to declare the others dead, because it doubts its own probes. Its connections
+    /// show the truth much sooner. Members that have none yet, or only on demand, count in the same proportion as those
+    /// that have one.
     pub(crate) fn has_majority(&self) -> bool {
-        let is_joining = self.stage() == Stage::Joining;
-        let rows = self.rows();
-        let has_left = |row: &Row| row.is_member(|member| member.status == MemberStatus::Left);
-        let all = rows.values().filter(|row| !has_left(row)).count();
-        let alive = rows.values().filter(|row| row.is_alive()).count();
-        !is_joining && 2 * alive > all
+        if self.stage() == Stage::Joining {
+            return false;
+        }
+
+        let peers = self.peers();
+        let mut all = 0;
+        let mut own = 0;
+        let mut others_alive = 0;
+        let mut heard = 0;
+        let mut silent = 0;
+        for (node, row) in self.rows().iter() {
+            if row.is_member(|member| member.status == MemberStatus::Left) {
+                continue;
+            }
+            all += 1;
+            if !row.is_alive() {
+                continue;
+            }
+            if row.is_member(|member| member.is_self) {
+                own = 1;
+                continue;
+            }
+
+            others_alive += 1;
+            let is_failing = row
+                .peer
+                .as_ref()
+                .is_some_and(|it| it.is_kept && it.is_failing);
+            match peers.get(node) {
+                Some(connection) if connection.is_in_contact() => heard += 1,
+                Some(_) => silent += 1,
+                None if is_failing => silent += 1,
+                None => {}
+            }
+        }
+
+        let others_in_contact = others_alive * heard / usize::max(heard + silent, 1);
+        2 * (own + others_in_contact) > all
     }
 
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true, and returns them.
@@ -665,8 +785,29 @@ impl Snapshot {
             let unconnected = self.unconnected(usize::MAX);
             missing.extend(unconnected.iter().map(|node| self.why_unconnected(node)));
         }
+        if matches!(ready, Ready::Peers(_)) {
+            missing.extend(self.why_not_more_peers());
+        }
         missing.extend(self.unreached());
         missing
+    }
+
+    /// Returns a sentence about the members to which this node connects only on demand, if there are any.
+    fn why_not_more_peers(&self) -> Option<String> {
+        let on_demand = self
+            .rows()
+            .values()
+            .filter(|row| row.is_on_demand())
+            .count();
+        if on_demand == 0 {
+            return None;
+        }
+
+        let max = self.limits.lock().max_connections;
+        Some(format!(
+            "{on_demand} members are connected only on demand, because the cluster is larger than \
+             max_connections ({max} on this node); wait for members instead"
+        ))
     }
 
     /// If this node is joining the cluster or has no peer, returns one sentence about each seed, for an error message.

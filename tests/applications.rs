@@ -25,7 +25,7 @@ use nodosum::{
     App, EventKind, MemberInfo, Node, NodeId, NotReady, Ready, RegisterError, Request,
     RequestError, SendErrorKind, crossbeam_channel::bounded,
 };
-use support::{Lab, PATIENCE, eventually, id};
+use support::{Lab, PATIENCE, bystanders, eventually, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -136,8 +136,11 @@ fn everybody_knows_who_runs_an_application() {
     });
     drop(third);
     eventually("n3 has ended it", || first.members() == [id("n1")]);
-    let members = nodes[1].members();
-    assert_eq!(members[0].apps(), Some(&["orders".to_owned()][..]));
+    eventually("n2 knows what n1 runs", || {
+        let members = nodes[1].members();
+        let first = members.iter().find(|member| member.node == id("n1"));
+        first.unwrap().apps() == Some(&["orders".to_owned()][..])
+    });
     shut_down(&nodes);
 }
 
@@ -150,7 +153,8 @@ fn all_nodes_agree_on_the_owners_of_a_key_and_one_side_has_the_majority() {
         assert_eq!(expected.len(), 2);
         assert!(nodes.iter().all(|node| owners(node, key) == expected));
     }
-    assert_eq!(nodes[1].owners("key", 9, |_| true).len(), 3);
+    let all = 3 + bystanders().len();
+    assert_eq!(nodes[1].owners("key", 9, |_| true).len(), all);
     assert_eq!(
         nodes[1].owners("key", 9, |member| member.is_self),
         [id("n2")]
@@ -158,7 +162,8 @@ fn all_nodes_agree_on_the_owners_of_a_key_and_one_side_has_the_majority() {
     assert!(nodes.iter().all(Node::majority));
     nodes[1].abort();
     nodes[2].abort();
-    eventually("one of three is no majority", || !nodes[0].majority());
+    bystanders().iter().for_each(Node::abort);
+    eventually("one node is no majority", || !nodes[0].majority());
     shut_down(&nodes[..1]);
 }
 

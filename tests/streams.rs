@@ -616,6 +616,10 @@ fn what_an_application_still_holds_keeps_no_port() {
 #[test]
 fn datagrams_arrive_or_are_counted_and_too_large_ones_are_refused() {
     let pair = Pair::new("datagrams");
+    // Datagrams do not wait for an on-demand connection.
+    eventually("there is a connection", || {
+        pair.here.max_datagram_bytes(pair.to()).is_ok()
+    });
     let max = pair.here.max_datagram_bytes(pair.to()).unwrap();
     assert!((1_000..1_200).contains(&max), "{max}");
     let whole = vec![3; max];

@@ -13,7 +13,11 @@ use std::{
 use crossbeam_channel::Receiver;
 
 use crate::{
-    apps::{home::Home, loopback},
+    apps::{
+        far::{Caller, FarReply},
+        home::Home,
+        loopback,
+    },
     delivery::{
         inbox::{Datagram, Inbox, Message},
         request::{Answer, PendingRequest, Request, Responder},
@@ -32,25 +36,6 @@ use crate::{
 /// The maximum number of threads that run one handler of an application.
 const MAX_WORKERS: usize = 256;
 
-/// The result of sending a message to several peers.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Delivery {
-    /// The peers for which the node has accepted the message. The message may not have reached them yet.
-    pub ok: Vec<NodeId>,
-    /// The peers to which the node could not send the message, each with the reason.
-    pub failed: Vec<(NodeId, SendErrorKind)>,
-}
-
-impl Delivery {
-    fn add(&mut self, node: &NodeId, outcome: Result<(), SendErrorKind>) {
-        match outcome {
-            Ok(()) => self.ok.push(node.clone()),
-            Err(kind) => self.failed.push((node.clone(), kind)),
-        }
-    }
-}
-
 /// An application on a node. [`Node::register`](crate::Node::register) returns it.
 ///
 /// Applications with the same name on different nodes can send each other messages, requests, datagrams and streams.
@@ -63,9 +48,6 @@ impl Delivery {
 /// that member. If the member is dead, has left or is unknown, the call fails at once. In a large cluster, the node
 /// connects to most members only when you send something to them; see
 /// [`max_connections`](crate::Builder::max_connections).
-///
-/// [`send_many`](Self::send_many) and [`broadcast`](Self::broadcast) wait for a connection only if the node dials the
-/// member on demand. For any other member without a connection, they report a failure at once.
 ///
 /// In an inline handler or a callback of [`request_then`](Self::request_then), a call that would have to wait fails at
 /// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
@@ -163,7 +145,8 @@ impl App {
     ///
     /// While the connection is open, the peer gets the messages of this application in order. No message arrives twice.
     /// If the connection ends, some messages can be lost. The event [`Disconnected`](crate::EventKind::Disconnected)
-    /// contains the number of messages that the peer has not acknowledged.
+    /// contains the number of messages that the peer has not acknowledged, and the peer gets the event
+    /// [`MessagesMissed`](crate::EventKind::MessagesMissed).
     ///
     /// # Errors
     ///
@@ -181,7 +164,7 @@ impl App {
 
     /// Sends a message and increments the application's `sent` counter. If `to` is a peer, calls `send`
     /// with the connection to it. If `to` is this node, puts the message directly into the inbox.
-    fn send_bytes(
+    pub(super) fn send_bytes(
         &self,
         to: &NodeId,
         payload: &[u8],
@@ -193,9 +176,12 @@ impl App {
         if *to == self.0.home.node {
             self.0.home.send_to_self(name, payload, deadline)?;
         } else {
-            self.on_current(to, connect_by, deadline, |connection| {
-                send(connection, name, payload, deadline)
-            })?;
+            self.0
+                .home
+                .snapshot
+                .on_current(to, connect_by, deadline, |connection| {
+                    send(connection, name, payload, deadline)
+                })?;
         }
         self.0.inbox.figures.sent.fetch_add(1, Relaxed);
         Ok(())
@@ -233,81 +219,6 @@ impl App {
             .map_err(|kind| SendError { kind, payload })
     }
 
-    /// Calls `act` with the current connection to the peer `to`. If that connection ends or is replaced before it has
-    /// accepted what `act` sends, calls `act` again with the next connection.
-    ///
-    /// If there is no connection, waits for one until `connect_by`. If `connect_by` is `None`, does not wait for one.
-    fn on_current<T, E: From<SendErrorKind>>(
-        &self,
-        to: &NodeId,
-        connect_by: Option<Instant>,
-        deadline: Instant,
-        mut act: impl FnMut(&Arc<Connection>) -> Result<T, Untaken<E>>,
-    ) -> Result<T, E> {
-        loop {
-            let snapshot = &self.0.home.snapshot;
-            // An inline handler must not wait for the connection: its own thread may be needed to establish it.
-            let connection = match connect_by.filter(|_| !must_not_wait()) {
-                Some(connect_by) => snapshot.await_connection(to, connect_by)?,
-                None => snapshot.connection(to)?,
-            };
-            match act(&connection) {
-                Ok(value) => return Ok(value),
-                Err(Untaken::Failed(error)) => return Err(error),
-                Err(Untaken::Gone) if snapshot.await_other(to, connection.id, deadline) => {}
-                Err(Untaken::Gone) => return Err(SendErrorKind::NotConnected(to.clone()).into()),
-            }
-        }
-    }
-
-    /// Sends a message to several nodes, one after the other, and returns the result for each node. The whole call
-    /// takes at most `timeout`, so one slow node can use up the time of the next ones. To reach all nodes that run this
-    /// application, including this one, pass [`members`](Self::members).
-    ///
-    /// If a member is not connected, sending to it fails at once. The exception is a member that this node dials
-    /// [on demand](MemberInfo::on_demand): the call sends to the other members first, then waits for the connection.
-    pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
-        let deadline = deadline_after(now(), timeout);
-        let mut delivery = Delivery::default();
-        let snapshot = &self.0.home.snapshot;
-        // The closure `send` fails at once if a member has no connection, so that this member does not hold up the
-        // others.
-        let send = |node: &NodeId| self.send_bytes(node, payload, None, deadline, Connection::send);
-        let asked: Vec<bool> = to.iter().map(|node| snapshot.ask(node, timeout)).collect();
-        // `far` collects the on-demand members without a connection. They get the message when their connection is up.
-        let mut far = Vec::new();
-        for (node, is_asked) in to.iter().zip(asked) {
-            match send(node) {
-                Err(SendErrorKind::NotConnected(_)) if is_asked || snapshot.is_on_demand(node) => {
-                    far.push((node, now()));
-                }
-                outcome => delivery.add(node, outcome),
-            }
-        }
-        snapshot.await_change(deadline, || {
-            far.retain_mut(|(node, ask_at)| {
-                let may_come = !must_not_wait() && snapshot.may_come(node, deadline, ask_at);
-                if may_come && snapshot.peer(node).is_none() {
-                    return true;
-                }
-                match send(node) {
-                    Err(SendErrorKind::NotConnected(_)) if may_come => return true,
-                    outcome => delivery.add(node, outcome),
-                }
-                false
-            });
-            far.is_empty().then_some(())
-        });
-        delivery
-    }
-
-    /// Sends a message to all peers that this node can reach, but not to this node itself. Returns the result for each
-    /// peer. The whole call takes at most `timeout`.
-    pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
-        let peers: Vec<NodeId> = self.0.home.snapshot.reachable().into_iter().collect();
-        self.send_many(&peers, payload, timeout)
-    }
-
     /// Waits until the node `to` has received all messages that this application has sent to it before this call. A
     /// message is received when it is in the inbox of the peer's application. If the connection was lost, this call
     /// waits for a new connection; see [`App`].
@@ -331,9 +242,12 @@ impl App {
             return Ok(());
         }
         let deadline = deadline_after(now(), timeout);
-        self.on_current(to, Some(deadline), deadline, |connection| {
-            Ok(connection.flush(&self.0.inbox.name, deadline)?)
-        })
+        self.0
+            .home
+            .snapshot
+            .on_current(to, Some(deadline), deadline, |connection| {
+                Ok(connection.flush(&self.0.inbox.name, deadline)?)
+            })
     }
 
     /// Sends a request to the application with the same name on the node `to`, which can also be this node itself.
@@ -364,9 +278,12 @@ impl App {
         connect_by: Instant,
     ) -> Result<Vec<u8>, RequestError> {
         if *to != self.0.home.node {
-            self.on_current(to, Some(connect_by), terms.deadline, |it| {
-                it.request(payload, terms)
-            })?
+            self.0
+                .home
+                .snapshot
+                .on_current(to, Some(connect_by), terms.deadline, |it| {
+                    it.request(payload, terms)
+                })?
         } else if must_not_wait() {
             Err(RequestError::WouldDeadlock(to.clone()))
         } else {
@@ -469,20 +386,30 @@ impl App {
     ) -> Result<PendingReply, RequestError> {
         let payload = payload.as_ref();
         if self.is_far(to, timeout) {
-            let (sender, reply) = crossbeam_channel::bounded(1);
-            let then = Box::new(move |outcome| drop(sender.try_send(outcome)));
-            self.request_far(to, payload, timeout, then)?;
-            return Ok(PendingReply(Pending::Far(to.clone(), reply)));
+            let (reply, caller) = FarReply::new(to);
+            self.request_far(to, payload, timeout, caller)?;
+            return Ok(PendingReply(Pending::Far(Box::new(reply))));
         }
         let terms = &Terms::new(&self.0.inbox, timeout);
         if *to == self.0.home.node {
             let pending = self.0.home.request_of_self(payload, terms)?;
             return Ok(PendingReply(Pending::OfSelf(pending)));
         }
-        let pending = self.on_current(to, Some(terms.deadline), terms.deadline, |it| {
-            it.request_async(payload, terms)
-        })?;
+        let pending = self.request_async_on(to, payload, terms)?;
         Ok(PendingReply(Pending::OfPeer(pending)))
+    }
+
+    /// Sends a request to a peer from the calling thread.
+    pub(super) fn request_async_on(
+        &self,
+        to: &NodeId,
+        payload: &[u8],
+        terms: &Terms<'_>,
+    ) -> Result<transport::SentRequest, RequestError> {
+        let snapshot = &self.0.home.snapshot;
+        snapshot.on_current(to, Some(terms.deadline), terms.deadline, |connection| {
+            connection.request_async(payload, terms)
+        })
     }
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `then`
@@ -514,9 +441,10 @@ impl App {
             contain(&inbox, || then(outcome));
         });
         if self.is_far(to, timeout) {
-            return self.request_far(to, payload, timeout, then);
+            return self.request_far(to, payload, timeout, Caller::Then(Some(then)));
         }
-        self.request_then_on(to, payload, timeout, &mut Some(then))
+        let terms = Terms::new(&self.0.inbox, timeout);
+        self.request_then_on(to, payload, &terms, &mut Some(then))
     }
 
     /// Sends a request from the calling thread. Unlike `request_far`, this function blocks while the
@@ -528,18 +456,20 @@ impl App {
         &self,
         to: &NodeId,
         payload: &[u8],
-        timeout: Duration,
+        terms: &Terms<'_>,
         then: &mut Option<Then>,
     ) -> Result<(), RequestError> {
-        let terms = &Terms::new(&self.0.inbox, timeout);
         if *to == self.0.home.node {
             let then = then.take().unwrap_or_else(|| Box::new(drop));
             let home = &self.0.home;
             return home.request_of_self_then(payload, terms, then);
         }
-        self.on_current(to, Some(terms.deadline), terms.deadline, |it| {
-            it.request_then(payload, terms, then)
-        })
+        self.0
+            .home
+            .snapshot
+            .on_current(to, Some(terms.deadline), terms.deadline, |it| {
+                it.request_then(payload, terms, then)
+            })
     }
 
     /// Opens a byte stream to the application with the same name on the node `to`.
@@ -560,9 +490,13 @@ impl App {
             return self.0.home.open_stream_to_self(&self.0.inbox.name);
         }
         let deadline = deadline_after(now(), timeout);
-        let pipe = self.on_current(to, Some(deadline), deadline, |connection| {
-            connection.open_stream(&self.0.inbox.name, deadline)
-        })?;
+        let pipe = self
+            .0
+            .home
+            .snapshot
+            .on_current(to, Some(deadline), deadline, |connection| {
+                connection.open_stream(&self.0.inbox.name, deadline)
+            })?;
         Ok(Stream::new(Arc::new(pipe)))
     }
 
@@ -823,9 +757,8 @@ pub struct PendingReply(Pending);
 enum Pending {
     OfPeer(transport::SentRequest),
     OfSelf(loopback::OwnRequest),
-    /// A request that was queued to wait for a connection to a far member. Contains the member, and the channel on
-    /// which the reply or the error arrives.
-    Far(NodeId, Receiver<Result<Vec<u8>, RequestError>>),
+    /// A request that was queued to wait for an on-demand connection.
+    Far(Box<FarReply>),
 }
 
 impl fmt::Debug for PendingReply {
@@ -846,11 +779,7 @@ impl PendingReply {
         match self.0 {
             Pending::OfPeer(pending) => pending.wait(),
             Pending::OfSelf(pending) => pending.wait(),
-            Pending::Far(peer, reply) if must_not_wait() && reply.is_empty() => {
-                Err(RequestError::WouldDeadlock(peer))
-            }
-            // The channel ends without an outcome only if the node has stopped.
-            Pending::Far(_, reply) => reply.recv().unwrap_or(Err(RequestError::Stopped)),
+            Pending::Far(pending) => pending.wait(),
         }
     }
 
@@ -859,7 +788,7 @@ impl PendingReply {
         match &self.0 {
             Pending::OfPeer(pending) => pending.is_ready(),
             Pending::OfSelf(pending) => pending.is_ready(),
-            Pending::Far(_, reply) => !reply.is_empty(),
+            Pending::Far(pending) => pending.is_ready(),
         }
     }
 }

@@ -82,7 +82,7 @@ pub enum EventKind {
         /// The reason why the connection ended.
         reason: String,
         /// The number of messages that were sent on this connection, but that the peer has not acknowledged. The peer
-        /// does not learn this number.
+        /// does not learn this number, but gets [`MessagesMissed`](Self::MessagesMissed).
         unacknowledged: u64,
     },
     /// A connection to a peer has ended with unacknowledged messages, while another connection to that peer remains. If
@@ -92,6 +92,21 @@ pub enum EventKind {
         node: NodeId,
         /// The number of messages that the peer has not acknowledged.
         messages: u64,
+    },
+    /// Messages from a peer to this node may be missing. Either a connection has ended while messages may have been in
+    /// flight, or the peer had considered this node dead and has left it out. If the two nodes keep each other up to
+    /// date by messages, they must resynchronise, in both directions.
+    ///
+    /// The event can come after the first messages of a new connection, and can come more than once for one outage. An
+    /// evicted or replaced connection that has finished its work causes none.
+    ///
+    /// A peer reports that it had considered this node dead when the two are connected again. In a large cluster, only
+    /// a few peers do so at once. So take that reason as a sign that any member may have left this node out.
+    MessagesMissed {
+        /// The peer.
+        node: NodeId,
+        /// For example `it had considered this node dead`, or `a connection ended: …`.
+        reason: String,
     },
     /// This subscriber reads too slowly, so the node has dropped some events. To get the current state, call
     /// [`Node::members`](crate::Node::members) and [`Node::peers`](crate::Node::peers).
@@ -134,6 +149,7 @@ impl EventKind {
             Self::Connected { .. } => "connected",
             Self::Disconnected { .. } => "disconnected",
             Self::Unacknowledged { .. } => "unacknowledged",
+            Self::MessagesMissed { .. } => "messages_missed",
             Self::Lagged { .. } => "lagged",
             Self::TooManySubscribers => "too_many_subscribers",
             Self::UserEvent { .. } => "user_event",
@@ -154,6 +170,7 @@ impl EventKind {
             | Self::Connected { node }
             | Self::Disconnected { node, .. }
             | Self::Unacknowledged { node, .. }
+            | Self::MessagesMissed { node, .. }
             | Self::UserEvent { from: node, .. } => Some(node),
             Self::Ready | Self::Lagged { .. } | Self::TooManySubscribers | Self::Leaving => None,
         }
@@ -165,6 +182,7 @@ impl EventKind {
             Self::MemberSuspect { reason, .. }
             | Self::MemberDead { reason, .. }
             | Self::MemberLeft { reason, .. }
+            | Self::MessagesMissed { reason, .. }
             | Self::Disconnected { reason, .. } => Some(reason),
             Self::Ready
             | Self::MemberUp { .. }

@@ -3,6 +3,8 @@
 //! In a large cluster, a node connects to most members only when an application needs that. `request_async` and
 //! `request_then` do not wait for such a connection, but put the request into a list. One thread sends each request in
 //! the list as soon as its connection is there. So a program can ask thousands of members at the same time.
+//!
+//! The list also takes the answers to queries that cannot be sent at once, so that one asker holds up no other.
 
 use std::{
     collections::BTreeSet,
@@ -10,12 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crossbeam_channel::{Receiver, Sender};
+use parking_lot::Mutex;
+
 use super::{app::App, home::Home};
 use crate::{
     error::{RegisterError, RequestError},
     names::NodeId,
     sys::waker::{deadline_after, now},
-    transport::{Then, must_not_wait, run_inline},
+    transport::{SentRequest, Terms, Then, must_not_wait, run_inline},
 };
 
 /// The maximum memory for all requests that wait for a connection. At this limit, a new request is not queued. Instead,
@@ -42,10 +47,65 @@ struct Waiting {
     app: App,
     to: NodeId,
     payload: Vec<u8>,
+    started_at: Instant,
+    timeout: Duration,
     deadline: Instant,
     ask_at: Instant,
-    /// `None` after the request has been sent or has failed.
-    then: Option<Then>,
+    caller: Caller,
+    /// True after the request has been sent or has failed.
+    is_over: bool,
+}
+
+/// Who gets the outcome of a waiting request.
+pub(super) enum Caller {
+    /// A callback. The connection takes it out when it accepts the request.
+    Then(Option<Then>),
+    /// A [`FarReply`], which gets the sent request and then waits for the reply itself.
+    Pending(Sender<Result<SentRequest, RequestError>>),
+}
+
+/// The reply to a request that may still wait for its connection. Dropping this value withdraws the request.
+pub(super) struct FarReply {
+    peer: NodeId,
+    handover: Receiver<Result<SentRequest, RequestError>>,
+    /// What [`is_ready`](Self::is_ready) has taken out of `handover`.
+    taken: Mutex<Option<Result<SentRequest, RequestError>>>,
+}
+
+impl FarReply {
+    pub(super) fn new(peer: &NodeId) -> (Self, Caller) {
+        let (sender, handover) = crossbeam_channel::bounded(1);
+        let reply = Self {
+            peer: peer.clone(),
+            handover,
+            taken: Mutex::default(),
+        };
+        (reply, Caller::Pending(sender))
+    }
+
+    pub(super) fn wait(self) -> Result<Vec<u8>, RequestError> {
+        let sent = match self.taken.into_inner() {
+            Some(sent) => sent,
+            None if must_not_wait() && self.handover.is_empty() => {
+                Err(RequestError::WouldDeadlock(self.peer))
+            }
+            // The channel ends without an outcome only if the node has stopped.
+            None => self.handover.recv().unwrap_or(Err(RequestError::Stopped)),
+        };
+        sent?.wait()
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        let mut taken = self.taken.lock();
+        if taken.is_none() {
+            *taken = self.handover.try_recv().ok();
+        }
+        match &*taken {
+            Some(Ok(sent)) => sent.is_ready(),
+            Some(Err(_)) => true,
+            None => false,
+        }
+    }
 }
 
 /// The pairs of member and application for which a send has failed in the current pass of `serve`'s
@@ -64,21 +124,51 @@ impl App {
         !must_not_wait() && home.snapshot.ask(to, timeout) && home.far.lock().bytes < MAX_BYTES
     }
 
-    /// Sends a request as soon as there is a connection. Then calls `then` with the reply or an error.
+    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. If it fails, now or
+    /// later, `then` gets the error.
+    pub(super) fn request_detached(
+        &self,
+        to: &NodeId,
+        payload: &[u8],
+        timeout: Duration,
+        then: impl Fn(Result<Vec<u8>, RequestError>) + Clone + Send + 'static,
+    ) {
+        let terms = Terms::new(&self.0.inbox, timeout);
+        let mut callback: Option<Then> = Some(Box::new(then.clone()));
+        let mut outcome = Ok(());
+        run_inline(|| outcome = self.request_then_on(to, payload, &terms, &mut callback));
+
+        let has_room = || self.0.home.far.lock().bytes < MAX_BYTES;
+        if let Err(error) = &outcome
+            && is_worth_a_retry(error, &self.0.home, to)
+            && has_room()
+        {
+            outcome = self.request_far(to, payload, timeout, Caller::Then(callback));
+        }
+        if let Err(error) = outcome {
+            then(Err(error));
+        }
+    }
+
+    /// Sends a request as soon as there is a connection. `caller` gets the outcome.
     pub(super) fn request_far(
         &self,
         to: &NodeId,
         payload: &[u8],
         timeout: Duration,
-        then: Then,
+        caller: Caller,
     ) -> Result<(), RequestError> {
+        let started_at = now();
         let request = Waiting {
             app: self.clone(),
             to: to.clone(),
             payload: payload.to_vec(),
-            deadline: deadline_after(now(), timeout),
-            ask_at: now(),
-            then: Some(then),
+            started_at,
+            timeout,
+            deadline: deadline_after(started_at, timeout),
+            ask_at: started_at,
+            caller,
+            is_over: false,
         };
         let home = self.0.home.clone();
         let mut far = self.0.home.far.lock();
@@ -106,6 +196,9 @@ fn serve(home: &Home) {
         let mut far = home.far.lock();
         far.bytes -= freed;
         if far.bytes == 0 {
+            drop(far);
+            // A shutdown may be waiting for this.
+            home.snapshot.wake();
             return;
         }
         waiting.append(&mut far.new);
@@ -116,7 +209,7 @@ fn serve(home: &Home) {
                 .iter_mut()
                 .for_each(|it: &mut Waiting| it.advance(&mut blocked))
         });
-        let over = waiting.extract_if(.., |request| request.then.is_none());
+        let over = waiting.extract_if(.., |request| request.is_over);
         freed = over.map(|request| request.bytes()).sum();
         let retry = (!blocked.is_empty()).then(|| now() + RETRY_AFTER);
         if let Some(next) = waiting.iter().map(|it| it.deadline).chain(retry).min() {
@@ -137,26 +230,76 @@ impl Waiting {
         if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
             return;
         }
-        let left = self.deadline.saturating_duration_since(now());
+        let has_time = now() < self.deadline;
         let key = (to.clone(), Arc::clone(&self.app.0.inbox.name));
-        if blocked.contains(&key) && !left.is_zero() {
+        if has_time && blocked.contains(&key) {
             return;
         }
-        let (error, may_pass) =
-            match (self.app).request_then_on(to, &self.payload, left, &mut self.then) {
-                Ok(()) => return,
-                Err(error @ RequestError::Busy(_)) => (error, true),
-                // The connection ended before it accepted the request. So a retry cannot deliver the request twice.
-                Err(RequestError::NotConnected(_) | RequestError::Disconnected { .. }) => (
-                    RequestError::NotConnected(to.clone()),
-                    snapshot.may_connect(to),
-                ),
-                Err(error) => (error, false),
-            };
-        if may_pass && !left.is_zero() {
-            blocked.insert(key);
-        } else if let Some(then) = self.then.take() {
-            then(Err(error));
+
+        if let Err(error) = self.send() {
+            if has_time && is_worth_a_retry(&error, &self.app.0.home, &self.to) {
+                blocked.insert(key);
+                return;
+            }
+            self.fail(error);
+        }
+        self.is_over = true;
+    }
+
+    fn send(&mut self) -> Result<(), RequestError> {
+        let terms = Terms {
+            app: &self.app.0.inbox,
+            started_at: self.started_at,
+            timeout: self.timeout,
+            deadline: self.deadline,
+        };
+        match &mut self.caller {
+            Caller::Then(then) => self
+                .app
+                .request_then_on(&self.to, &self.payload, &terms, then),
+            Caller::Pending(handover) => {
+                let sent = self.app.request_async_on(&self.to, &self.payload, &terms)?;
+                // If the caller has dropped its handle, this drops the request and so withdraws it.
+                let _ = handover.try_send(Ok(sent));
+                Ok(())
+            }
+        }
+    }
+
+    fn fail(&mut self, error: RequestError) {
+        match &mut self.caller {
+            Caller::Then(then) => {
+                if let Some(then) = then.take() {
+                    then(Err(error));
+                }
+            }
+            Caller::Pending(handover) => {
+                let _ = handover.try_send(Err(error));
+            }
+        }
+    }
+}
+
+/// Returns true if no connection has accepted the request, but one may do so soon. A retry then cannot deliver the
+/// request twice.
+fn is_worth_a_retry(error: &RequestError, home: &Home, to: &NodeId) -> bool {
+    match error {
+        RequestError::Busy(_) => true,
+        RequestError::NotConnected(_)
+        | RequestError::TooManyConnections { .. }
+        | RequestError::PeerFull(_) => home.snapshot.may_connect(to),
+        _ => false,
+    }
+}
+
+impl Home {
+    /// Waits until every request in the list has been sent or has failed, but not longer than `deadline`. A node that
+    /// leaves the cluster opens no more connections, so it must do this first.
+    pub(crate) fn await_far(&self, deadline: Instant) {
+        // The caller may be the thread that sends the requests.
+        if !must_not_wait() {
+            let is_empty = || (self.far.lock().bytes == 0).then_some(());
+            self.snapshot.await_change(deadline, is_empty);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod app;
 pub(crate) mod events;
+pub(crate) mod fanout;
 mod far;
 pub(crate) mod home;
 pub(crate) mod leases;

@@ -7,7 +7,7 @@
 //!
 //! **Answering.** Each handler has its own thread and its own channel for questions. So a slow
 //! handler does not delay other work. The thread sends the answer as a request to the internal
-//! application [`APP`] on the asking node. A node without a handler for the question sends a
+//! application [`APP`] on the asking node, and does not wait for it. A node without a handler for the question sends a
 //! refusal, so that the asking node does not wait for it.
 //!
 //! **Limits.** The constants below limit the number of queries, the number of waiting questions,
@@ -30,7 +30,7 @@ use prost::Message as _;
 use crate::{
     apps::{app::App, home::Home},
     delivery::request::Request,
-    error::RegisterError,
+    error::{RegisterError, RequestError},
     names::{BootId, NodeId},
     sys::{threads::catch, waker::now},
 };
@@ -63,10 +63,6 @@ const QUESTION_CAPACITY: usize = 64;
 
 /// The maximum number of query handlers. Each handler needs a thread.
 const MAX_HANDLERS: usize = 32;
-
-/// The maximum time for sending one answer, even if the asking node waits longer. Otherwise, a peer
-/// that does not read could delay the answers to other nodes.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum length in characters of the reason for a refusal. The node cuts off the rest.
 const MAX_REASON: usize = 256;
@@ -401,12 +397,26 @@ impl Queries {
             number: question.number,
             outcome: Some(outcome),
         };
-        let left = question.deadline.saturating_duration_since(now());
-        let (to, timeout) = (&question.query.from, left.min(HAND_OVER_TIMEOUT));
-        if let Err(error) = self.app().request(to, answer.encode_to_vec(), timeout) {
-            self.counters.answers_lost.fetch_add(1, Relaxed);
-            log::debug!(target: "node", name = question.query.name.as_str(), to:%, error:%;
-                "answer not taken");
+        let answer = answer.encode_to_vec();
+        let timeout = question.deadline.saturating_duration_since(now());
+        let to = &question.query.from;
+
+        let queries = Arc::downgrade(self);
+        let (name, asker) = (question.query.name.clone(), to.clone());
+        let count_loss = move |outcome: Result<Vec<u8>, RequestError>| {
+            if let Err(error) = outcome
+                && let Some(queries) = queries.upgrade()
+            {
+                queries.counters.answers_lost.fetch_add(1, Relaxed);
+                log::debug!(target: "node", name = name.as_str(), to:% = asker, error:%; "answer not taken");
+            }
+        };
+
+        if *to == self.home.node {
+            count_loss(self.app().request(to, answer, timeout));
+        } else {
+            self.app()
+                .request_detached(to, &answer, timeout, count_loss);
         }
     }
 

@@ -56,9 +56,10 @@ impl Rtts {
         };
         // Skips peers that cannot be reached now. A request to such a peer would wait for a
         // connection, and leave no time to ask the other peers.
-        let reachable = home.snapshot.reachable();
-        let peers = peers.iter().filter(|peer| reachable.contains(*peer));
-        let asked: Vec<_> = peers.filter_map(ask).collect();
+        let snapshot = &home.snapshot;
+        let is_reachable =
+            |peer: &&NodeId| snapshot.peer(peer).is_some() || snapshot.is_on_demand(peer);
+        let asked: Vec<_> = peers.iter().filter(is_reachable).filter_map(ask).collect();
         let rows = asked.into_iter().filter_map(|(peer, reply)| {
             let row = decode(&reply.wait().ok()?)?;
             Some((peer, row))

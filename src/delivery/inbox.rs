@@ -28,6 +28,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     delivery::{
+        order::NewestStreams,
         request::{Answer, PendingRequest, Request},
         stream::Stream,
     },
@@ -282,6 +283,7 @@ pub(crate) struct Inbox {
     is_internal: bool,
     pub(crate) message_budget: Arc<Budget>,
     pub(crate) request_budget: Arc<Budget>,
+    pub(crate) message_streams: NewestStreams,
     pub(crate) messages: Receiver<Message>,
     pub(crate) requests: Receiver<PendingRequest>,
     pub(crate) streams: Receiver<Stream>,
@@ -490,6 +492,7 @@ impl Registry {
             is_internal,
             message_budget: Arc::default(),
             request_budget: Arc::default(),
+            message_streams: NewestStreams::default(),
             messages,
             requests,
             streams,

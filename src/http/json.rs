@@ -173,6 +173,7 @@ pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Json {
             with_payload(object, payload)
         }
         EventKind::Ready
+        | EventKind::MessagesMissed { .. }
         | EventKind::MemberUp { .. }
         | EventKind::MemberSuspect { .. }
         | EventKind::MemberAlive { .. }

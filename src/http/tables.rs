@@ -17,6 +17,7 @@ use crate::{
         counts::{AppFigures, RequestEnd},
         rows::{ConnectionInfo, ConnectionState, MemberInfo, MemberStatus},
     },
+    wire::close::CloseCode,
 };
 
 /// The maximum number of rows in one table. Connections with problems are in the first rows, so that the
@@ -280,11 +281,14 @@ impl Page<'_> {
 
     pub(super) fn events(&self) -> Markup {
         let events = self.events.iter().rev().take(MAX_EVENTS);
+        let evicted = CloseCode::EVICTED.to_string();
         let rows = events.map(|event| {
             let class = match &event.kind {
+                EventKind::Disconnected { reason, .. } if reason.ends_with(&evicted) => "",
                 EventKind::MemberDead { .. } | EventKind::Disconnected { .. } => "bad",
                 EventKind::MemberSuspect { .. }
                 | EventKind::Unacknowledged { .. }
+                | EventKind::MessagesMissed { .. }
                 | EventKind::TooManySubscribers
                 | EventKind::Lagged { .. } => "warn",
                 EventKind::MemberUp { .. } | EventKind::Connected { .. } | EventKind::Ready => {

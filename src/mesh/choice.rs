@@ -127,7 +127,7 @@ impl Mesh {
         // At `max_connections`, this node still accepts the new connection if it can end another peer's connection to
         // make room. A refusal would abort the requests that the new peer may already be sending.
         let can_make_room = || self.linked().iter().any(|other| !self.is_needed(other));
-        let is_full = is_counted && self.has_reached_limit(0) && !can_make_room();
+        let is_full = is_counted && self.has_reached_limit() && !can_make_room();
         Err(if *node == self.me && boot == self.boot {
             (CloseCode::SelfDial, ITSELF)
         } else if *node == self.me {
@@ -146,6 +146,11 @@ impl Mesh {
         } else {
             return Ok(());
         })
+    }
+
+    /// Returns true if this node is connected to `max_connections` peers or more.
+    fn has_reached_limit(&self) -> bool {
+        self.is_too_many(self.up) && self.is_too_many(self.linked().len())
     }
 
     /// Stores a new connection as a link to its peer. If this node's id is lower than the peer's, also
@@ -193,6 +198,7 @@ impl Mesh {
         peer.verify = false;
         peer.asked_until = None;
         peer.has_given_way = false;
+        peer.is_full = false;
         peer.links.push(connection);
         self.schedule(now, &node, Pace::Backoff);
         self.make_room();
@@ -254,7 +260,7 @@ impl Mesh {
     }
 
     /// Drains a connection: it gets no new work, and ends when its current work is done.
-    fn drain(&mut self, node: &NodeId, connection: ConnectionId) {
+    pub(super) fn drain(&mut self, node: &NodeId, connection: ConnectionId) {
         self.peer_mut(node).links.retain(|link| *link != connection);
         self.up -= 1;
         let draining = Phase::Draining(node.clone());
@@ -269,64 +275,6 @@ impl Mesh {
         {
             self.close(oldest, CloseCode::Duplicate);
         }
-    }
-
-    /// Asks the caller to end a connection if this node is connected to more than `max_connections`
-    /// peers.
-    ///
-    /// The caller may only end a connection that is the only one to its peer, so it may find none.
-    /// Therefore, call this function again when a peer goes from two connections to one.
-    pub(super) fn make_room(&mut self) {
-        if self.has_reached_limit(1) && !self.actions.contains(&Action::MakeRoom) {
-            self.actions.push_back(Action::MakeRoom);
-        }
-    }
-
-    /// Returns true if this node would be at or above `max_connections` even after it lost `fewer` of
-    /// its connected peers.
-    fn has_reached_limit(&self, fewer: usize) -> bool {
-        let is_reached = |count: usize| count >= fewer && self.is_too_many(count - fewer);
-        is_reached(self.up) && is_reached(self.linked().len())
-    }
-
-    /// Returns true if this node keeps its connection to the peer even when there are too many
-    /// connections.
-    fn is_needed(&self, node: &NodeId) -> bool {
-        self.is_small() || self.clingy.contains(node) || self.near.contains(node)
-    }
-
-    /// Returns the connections that this node may close to stay within `max_connections`, the oldest
-    /// first. The result is empty if the cluster is small enough for a connection to every member.
-    pub fn spare(&self) -> impl Iterator<Item = ConnectionId> {
-        let links = self.connections.iter();
-        links.filter_map(|(connection, phase)| match phase {
-            Phase::Up(Link { node, .. }) => {
-                let is_spare = !self.is_needed(node) && self.links(node) == [*connection];
-                is_spare.then_some(*connection)
-            }
-            Phase::Dialing(_) | Phase::Draining(_) | Phase::Ending => None,
-        })
-    }
-
-    /// Drains a connection without replacing it, because one of its two nodes has too many
-    /// connections. `reason` tells which one: this node (`Local`) or the peer (`Peer`).
-    pub fn give_way(&mut self, now: Instant, connection: ConnectionId, reason: CloseReason) {
-        let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
-            return;
-        };
-        self.drain(&node, connection);
-        let peer = self.peer_mut(&node);
-        peer.current.take_if(|current| *current == connection);
-        if !peer.links.is_empty() {
-            return;
-        }
-        peer.has_given_way = matches!(reason, CloseReason::Peer(_));
-        if std::mem::take(&mut peer.announced) {
-            let node = node.clone();
-            self.events.push_back(Event::Disconnected { node, reason });
-        }
-        self.schedule(now, &node, Pace::Backoff);
-        self.drop_if_unneeded(&node);
     }
 
     /// Notes whether a peer that has just finished its handshake runs an old version of nodosum.

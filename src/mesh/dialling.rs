@@ -284,17 +284,19 @@ impl Mesh {
             is_free,
             is_half_free,
             is_half_free && gone < max.div_ceil(4),
-            asked < self.strain.fewer(max_asked).max(2) && !is_full,
+            asked < self.strain.fewer(max_asked).max(2)
+                && !is_full
+                && !self.is_at_hard_limit(asked),
         ];
         let open = self.due.iter().zip(free).filter(|(_, is_free)| *is_free);
         open.filter_map(|(index, _)| index.first())
     }
 
-    /// Returns true if this node has reached `max_connections` and has no spare connection that it could end to make
+    /// Returns true if this node has reached `max_connections` and has no on-demand connection that it could evict to make
     /// room. Dials in progress do not count towards the limit. Otherwise, a hopeless dial to a crashed node could block
     /// a connection that an application is waiting for.
     pub(super) fn is_full(&self) -> bool {
-        self.is_too_many(self.up) && self.spare().next().is_none()
+        self.is_too_many(self.up) && self.on_demand_links().next().is_none()
     }
 
     /// Returns true if `count` connections reach the limit `max_connections`. Peers in `clingy` do not
@@ -428,6 +430,7 @@ impl Mesh {
             return;
         };
         peer.taken_by = taken_by;
+        peer.is_full = *reason == CloseReason::Peer(CloseCode::FULL);
         peer.last_error = Some(reason.to_string());
         self.count_failure(now, node, Pace::after(reason));
     }

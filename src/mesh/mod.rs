@@ -7,6 +7,7 @@
 //! - `peers` stores the nodes that this node knows, and why it knows them.
 //! - `dialling` decides when this node dials another node.
 //! - `choice` decides which connection stays if there are several connections to one node.
+//! - `eviction` makes room if there are too many connections.
 //! - `seeds` dials the *seeds*: the configured addresses through which this node joins the cluster.
 //!
 //! Two nodes can dial each other at the same time. They then keep one connection and *drain* the
@@ -16,10 +17,11 @@
 //! If the cluster has at most [`Config::max_connections`] members, this node keeps a connection to
 //! every other member. In a larger cluster, it keeps connections only to a few members, which the
 //! module `near` chooses. It connects to any other member only when an application needs that
-//! member. It drains such a connection when it needs room for a new one.
+//! member. It evicts such a connection when it is idle and this node needs room for a new one.
 
 mod choice;
 mod dialling;
+mod eviction;
 mod near;
 mod peers;
 mod seeds;
@@ -40,6 +42,7 @@ use crate::{
 
 pub use dialling::DEAD_RETRY;
 use dialling::{Dial, DialClass};
+use eviction::Eviction;
 use near::Near;
 use peers::Peer;
 use seeds::Seeds;
@@ -73,8 +76,8 @@ pub struct Config {
     /// The maximum number of connected peers.
     ///
     /// If the cluster has more members than this, this node stays connected only to its near members,
-    /// and dials the others on demand. At the limit, a new connection replaces the least recently used
-    /// on-demand connection. If there is none, this node refuses the new peer with
+    /// and dials the others on demand. At the limit, a new connection evicts the least recently used
+    /// on-demand connection that is idle. If there is no on-demand connection, this node refuses the new peer with
     /// `CloseCode::Overloaded`.
     pub max_connections: usize,
     /// The maximum number of peers that [`Mesh`] stores. At this limit, this node adds no more former
@@ -145,7 +148,7 @@ pub enum Action {
     },
     /// This node has too many connections and must end one. Among the connections in
     /// [`Mesh::spare`], choose the one that has been unused by applications for the longest time.
-    /// Pass it to `Cluster::give_way`, which drains it.
+    /// If it is idle, pass it to `Cluster::give_way`, which drains it. See also [`Mesh::propose_eviction`].
     MakeRoom,
 }
 
@@ -234,6 +237,9 @@ struct Link {
     side: Side,
     addr: SocketAddr,
     since: Instant,
+    eviction: Eviction,
+    /// How long this node waited after it last found the connection too busy to evict.
+    busy_pause: Duration,
 }
 
 /// The state of one peer.
@@ -249,6 +255,10 @@ pub struct PeerView {
     /// When this node will dial the peer. The time can be in the past, because a dial must wait while this node has too
     /// many other dials or connections.
     pub next_dial: Option<Instant>,
+    /// True if there is no connection, because the last one was lost or a dial has failed.
+    pub is_failing: bool,
+    /// True if the peer has refused the last dial, because it is at its hard limit of connections.
+    pub is_full: bool,
 }
 
 /// The state machine that chooses the nodes to connect to. After each call that changes
@@ -278,6 +288,8 @@ pub struct Mesh {
     /// The number of links to all peers together. A link is an open connection that can get new
     /// work.
     up: usize,
+    /// When to try again to evict connections that were busy.
+    evictions_due: Option<Instant>,
     seeds: Seeds,
     /// The planned dials, ordered by time. There is one set for each [`DialClass`] except `Seed`,
     /// because the seeds store their own times.
@@ -317,6 +329,7 @@ impl Mesh {
             peers: BTreeMap::new(),
             connections: BTreeMap::new(),
             up: 0,
+            evictions_due: None,
             seeds: Seeds::new(now),
             due: Default::default(),
             dialing: [0; 5],
@@ -368,6 +381,8 @@ impl Mesh {
             side,
             addr,
             since: now,
+            eviction: Eviction::default(),
+            busy_pause: Duration::ZERO,
         };
         let is_connected = self.life(node) == Some(boot) && !self.links(node).is_empty();
         if let Some(seed) = &seed
@@ -422,6 +437,7 @@ impl Mesh {
     /// [`poll_timeout`](Self::poll_timeout) returned.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.seeds_due(now);
+        self.retry_evictions(now);
         self.start_dials(now);
     }
 
@@ -462,7 +478,10 @@ impl Mesh {
     /// ends, so they need no timer.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let dials = self.next_dials().map(|(at, _)| *at);
-        dials.chain(self.next_seed()).min()
+        dials
+            .chain(self.next_seed())
+            .chain(self.evictions_due)
+            .min()
     }
 
     /// Returns the boot id that `node` had on its newest connection. A node gets a new boot id when
@@ -501,8 +520,28 @@ impl Mesh {
     /// Returns the peers that have a link. Iterates over `self.connections`, because `self.peers` can
     /// have thousands of entries.
     fn linked(&self) -> BTreeSet<&NodeId> {
-        let links = self.connections.keys().filter_map(|id| self.link(*id));
-        links.map(|link| &link.node).collect()
+        self.all_links().map(|(_, link)| &link.node).collect()
+    }
+
+    /// Returns the links to all peers, the oldest first.
+    fn all_links(&self) -> impl Iterator<Item = (ConnectionId, &Link)> {
+        self.connections
+            .iter()
+            .filter_map(|(connection, phase)| match phase {
+                Phase::Up(link) => Some((*connection, link)),
+                Phase::Dialing(_) | Phase::Draining(_) | Phase::Ending => None,
+            })
+    }
+
+    /// Returns [`Config::max_connections`].
+    pub fn max_connections(&self) -> usize {
+        self.config.max_connections
+    }
+
+    /// Returns true if an application waits for a connection to `node`.
+    pub fn is_asked_for(&self, now: Instant, node: &NodeId) -> bool {
+        let asked_until = self.peers.get(node).and_then(|peer| peer.asked_until);
+        asked_until.is_some_and(|until| now < until)
     }
 
     /// Returns the living members to which `node` always keeps a connection in a large cluster: its
@@ -536,6 +575,8 @@ impl Mesh {
             dials: peer.dials,
             last_error: peer.last_error.clone(),
             next_dial: peer.due,
+            is_failing: peer.failures > 0 && peer.links.is_empty(),
+            is_full: peer.is_full,
         })
     }
 

@@ -114,6 +114,8 @@ pub(super) struct Contact {
     /// connection is stable if it lasted at least [`STABLE_AFTER`](super::STABLE_AFTER).
     pub(super) dials: u64,
     pub(super) last_error: Option<String>,
+    /// True if the peer has refused the last dial, because it is at its hard limit of connections.
+    pub(super) is_full: bool,
     /// An application needs a connection to this peer until this time. Becomes `None` when a connection
     /// comes up.
     pub(super) asked_until: Option<Instant>,

@@ -57,6 +57,10 @@ const NOTICE_CAPACITY: usize = 4_096;
 /// datagrams of this size (RFC 9000 §14).
 const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 
+/// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
+/// serves applications.
+const MIN_CONNECTIONS: usize = 3;
+
 /// The shortest lease time. A busy host could not renew a shorter lease before it expires.
 const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 
@@ -226,16 +230,25 @@ impl Builder {
     /// systems allow only 1,024 file descriptors for each process by default.
     ///
     /// If the cluster has more members than `count`, the node keeps permanent connections to at most 8 of them. It
-    /// connects to any other member when an application sends something to that member. To make room, it closes the
-    /// connection that has been unused for the longest time, after the work on that connection is done.
+    /// connects to any other member when an application sends something to that member. To make room, it evicts the
+    /// idle connection that has been unused for the longest time.
+    ///
+    /// A connection with messages, requests or streams in flight is never evicted. So busy connections can exceed
+    /// `count`, up to a *hard limit* of twice `count`, but at least 64. At the hard limit, a call that needs another
+    /// connection waits until one becomes idle. At its timeout, it fails with
+    /// [`TooManyConnections`](crate::SendErrorKind::TooManyConnections).
     ///
     /// Connections to nodes that run the first release of nodosum do not count towards the limit, because those nodes
     /// insist on a connection to every member.
     ///
-    /// The minimum for `count` is 1. If `count` is below 24, the permanent connections leave little room for other
+    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the permanent connections leave little room for other
     /// connections. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
-        self.mesh.max_connections = count.max(1);
+        self.mesh.max_connections = count.max(MIN_CONNECTIONS);
+        if count < MIN_CONNECTIONS {
+            log::warn!(target: "node", configured = count, used = MIN_CONNECTIONS;
+                "max_connections is too low and was raised: a node needs two permanent connections and one on demand");
+        }
         self
     }
 
@@ -449,6 +462,7 @@ impl Builder {
             reactor_turned_ms: AtomicU64::new(0),
             keyring_digest: Mutex::new(trust::Keyring::new().digest().to_vec()),
             denied: Mutex::new(Arc::new(self.denied)),
+            admitted: Mutex::default(),
             ping_interval_ms: AtomicU64::new(millis(self.transport.ping_interval)),
             counters: Arc::default(),
             offload,

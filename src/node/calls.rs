@@ -6,8 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::RecvTimeoutError;
-
 use crate::{
     apps::{
         app::App,
@@ -345,11 +343,11 @@ impl Node {
     }
 
     /// Sends a health ping over the connection to a peer, and waits for the answer. Returns the time between the ping
-    /// and the answer.
+    /// and the answer. Like a request, the call first waits for a connection to a living member; see [`App`].
     ///
     /// # Errors
     ///
-    /// [`RequestError::NotConnected`] if there is no connection, or if the connection ends before the answer.
+    /// [`RequestError::NotConnected`] if there is no connection in time, or if the connection ends before the answer.
     /// [`RequestError::Timeout`], [`RequestError::Stopped`], [`RequestError::ToItself`] or
     /// [`RequestError::WouldDeadlock`].
     pub fn ping(&self, node: &NodeId, timeout: Duration) -> Result<Duration, RequestError> {
@@ -360,11 +358,11 @@ impl Node {
         if must_not_wait() {
             return Err(RequestError::WouldDeadlock(peer));
         }
-        let connection = self.handle.shared.snapshot.connection(node)?;
-        let answer = connection.ping().recv_timeout(timeout);
-        answer.map_err(|error| match error {
-            RecvTimeoutError::Timeout => RequestError::Timeout { peer, timeout },
-            RecvTimeoutError::Disconnected => RequestError::NotConnected(peer),
+
+        let deadline = deadline_after(Instant::now(), timeout);
+        let snapshot = &self.handle.shared.snapshot;
+        snapshot.on_current(node, Some(deadline), deadline, |connection| {
+            connection.ping(timeout, deadline)
         })
     }
 

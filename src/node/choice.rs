@@ -91,16 +91,20 @@ impl Node {
         rank(key.as_ref(), count, members.map(|member| member.node))
     }
 
-    /// Returns true if more than half of all members are alive in the view of this node. A dead member still counts
-    /// towards the total, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). A
+    /// Returns true if more than half of all members are alive, and this node has recently heard from them. A dead member
+    /// still counts towards the total, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). A
     /// member that has left the cluster does not count. So if a dead member will not come back, call
     /// [`force_leave`](Self::force_leave). Do so within a day of its death, because the call fails after that.
     ///
     /// After a network partition, at most one side has a majority, unless new members join meanwhile. So a program can
     /// stop its work on the other sides. But this function is not a consensus protocol:
     ///
-    /// - A node notices a partition only after some seconds. During this time, both sides can have a majority in their
-    ///   own view. It can also happen that no side has a majority.
+    /// - A node notices a partition only when its health pings stay unanswered: after about 3 s in a cluster of up to
+    ///   ten members, and after 8 s with fifty or more. During this time, both sides can have a majority in their own
+    ///   view. It can also happen that no side has a majority.
+    /// - In a cluster that is larger than [`max_connections`](crate::Builder::max_connections), a node judges by the
+    ///   connections that it has. If the cluster splits into two large parts, that sample can mislead it until the
+    ///   members on the other side are declared dead.
     /// - A node that starts during a partition knows the members on the other side only from its
     ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them, and can be a
     ///   majority all by itself once its attempt to join has ended. During that attempt, the result is always false.

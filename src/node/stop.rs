@@ -56,7 +56,8 @@ impl Node {
     /// A second call waits for the first one, up to its own `timeout`, and returns the same report. But a second call
     /// from a handler of this node returns immediately, because the first call is waiting for that handler to end.
     ///
-    /// Messages that are still in flight get about a second to reach the inboxes of the peers. Streams that you have
+    /// Requests that still wait for a connection are sent first, if the connection comes within a quarter of `timeout`
+    /// and within 2.5 s. Messages and requests that are in flight then get about a second to reach the inboxes of the peers. Streams that you have
     /// finished writing get more time: up to nearly the whole `timeout`, if the peer reads slowly.
     ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
@@ -76,9 +77,14 @@ impl Node {
 impl Handle {
     fn say_goodbye(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
+        self.shared
+            .home
+            .await_far(deadline_after(Instant::now(), timeout / 2));
+
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
         // must wait a little longer than `timeout`.
-        let patience = timeout.saturating_add(DROP_TIMEOUT / 2);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let patience = remaining.saturating_add(DROP_TIMEOUT / 2);
         let leave = move |reactor: &mut Reactor, now, reply| reactor.leave(now, deadline, reply);
         let report = self.shared.await_reply(patience, leave)?;
         self.has_left.store(true, Relaxed);

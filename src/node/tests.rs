@@ -281,6 +281,7 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
             EventKind::Disconnected {
                 node: lost, reason, ..
             },
+            EventKind::MessagesMissed { .. },
             EventKind::Connected { node: found, .. },
         ] = &seen[..]
         else {

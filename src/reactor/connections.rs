@@ -3,7 +3,6 @@
 
 use std::{
     net::SocketAddr,
-    sync::atomic::Ordering::Relaxed,
     time::{Instant, SystemTime},
 };
 
@@ -50,6 +49,9 @@ impl Reactor {
                     log::warn!(target: "swim", peer:%, error:%; "certificate not remembered");
                 }
                 let rings_differ = self.keyring.digest().as_slice() != keyring_digest;
+                if self.cluster.mesh.is_asked_for(now, &peer) {
+                    self.endpoint.command(connection, WorkerCommand::Reserve);
+                }
                 let cluster = &mut self.cluster;
                 cluster.mesh.handle_version(&peer, is_old);
                 let is_kept =
@@ -68,6 +70,7 @@ impl Reactor {
             Notice::Answered { at } => self.cluster.handle_answered(now, connection, at),
             Notice::Doubted(doubt) => self.cluster.handle_doubted(now, connection, doubt),
             Notice::Worn => self.cluster.mesh.replace(now, connection),
+            Notice::Eviction { is_agreed } => self.on_eviction(now, connection, is_agreed),
             Notice::Pinged(pong) => self.tell(connection, vec![Control::Pong(pong)]),
             Notice::Control(frame) => self.handle_control(now, connection, frame),
             Notice::Sync { .. } | Notice::SyncEnd { .. }
@@ -82,6 +85,7 @@ impl Reactor {
             Notice::Down {
                 reason,
                 unacknowledged,
+                may_have_missed,
             } => {
                 let peer = self.cluster.peer_of(connection).cloned();
                 self.unacknowledged = unacknowledged;
@@ -91,8 +95,15 @@ impl Reactor {
                 // Reports the messages that the peer has not acknowledged on this connection, unless the event
                 // `Disconnected` has already reported them.
                 let messages = std::mem::take(&mut self.unacknowledged);
-                if let Some(node) = peer.filter(|_| messages > 0) {
+                let Some(peer) = peer else {
+                    return;
+                };
+                if messages > 0 {
+                    let node = peer.clone();
                     self.emit(EventKind::Unacknowledged { node, messages });
+                }
+                if may_have_missed && self.shutdown.is_none() {
+                    self.on_broken(peer, &reason);
                 }
             }
             Notice::Gone => {
@@ -225,6 +236,7 @@ impl Reactor {
                 let ids: Vec<_> = ids.iter().copied().map(KeyId).collect();
                 self.keyring.confirm(&peer, &ids);
             }
+            Control::GaveUp(boot) => self.on_gave_up(peer, &boot),
             Control::UserEvent(signed) => self.handle_event(now, signed),
             frame => self.cluster.handle_frame(now, connection, frame),
         }
@@ -256,7 +268,7 @@ impl Reactor {
                 }
                 return;
             }
-            mesh::Action::MakeRoom => return self.make_room(now),
+            mesh::Action::MakeRoom => return self.make_room(),
             mesh::Action::Use { connection } => (connection, WorkerCommand::Use),
             mesh::Action::Drain { connection } => (connection, WorkerCommand::Drain),
             mesh::Action::Close { connection, code } => (connection, WorkerCommand::Close(code)),
@@ -264,20 +276,9 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
-    /// Drains one connection, because this node has too many. Chooses the least recently used of the
-    /// connections that the mesh does not need (`Mesh::spare`). A new connection counts as just used.
-    fn make_room(&mut self, now: Instant) {
-        let unused_for = |id: &ConnectionId| {
-            let link = self.endpoint.connection(*id);
-            std::cmp::Reverse(link.map_or(u64::MAX, |link| link.unused_for.fetch_add(1, Relaxed)))
-        };
-        if let Some(oldest) = self.cluster.mesh.spare().min_by_key(unused_for) {
-            self.cluster.give_way(now, oldest);
-        }
-    }
-
     pub(super) fn on_peer(&mut self, now: Instant, event: mesh::Event) {
         self.publish_seeds();
+        self.publish_limits();
         match event {
             mesh::Event::Connected { node, connection }
             | mesh::Event::Replaced { node, connection } => {
@@ -300,10 +301,11 @@ impl Reactor {
                 let past = old.or_else(|| self.pasts.remove(&node));
                 link.inherit(past.unwrap_or_default());
                 self.shared.snapshot.set_peer(&node, Some(link));
+                self.confess_giving_up(&node);
             }
             mesh::Event::Disconnected { node, reason } => {
                 let level = match reason.kind() {
-                    "duplicate" => log::Level::Debug,
+                    "duplicate" | "evicted" => log::Level::Debug,
                     _ => self.departure_level(&node),
                 };
                 log::log!(target: "transport", level, peer:% = node, reason:%; "disconnected");

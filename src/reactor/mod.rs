@@ -22,10 +22,12 @@ pub(crate) mod address;
 pub(crate) mod commands;
 mod connections;
 pub(crate) mod explain;
+mod gaps;
 mod gossip;
 mod keys;
 mod members;
 pub(crate) mod publish;
+mod room;
 pub(crate) mod shared;
 mod sync;
 #[cfg(feature = "ca")]
@@ -46,7 +48,7 @@ use crate::{
     cluster::{self, Cluster},
     error::CommandError,
     mesh,
-    names::{ConnectionId, NodeId, canonical},
+    names::{BootId, ConnectionId, NodeId, canonical},
     published::Stage,
     reactor::{
         address::Advertised,
@@ -124,6 +126,9 @@ pub(crate) struct Reactor {
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
+    /// The members that this node has considered dead, and has not told so yet. Each has the boot id of the process
+    /// that seemed dead.
+    given_up: BTreeMap<NodeId, BootId>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
     /// INFO. Further such lines have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
@@ -208,6 +213,7 @@ impl Reactor {
             rekey: None,
             unacknowledged: 0,
             pasts: BTreeMap::new(),
+            given_up: BTreeMap::new(),
             gone: BTreeSet::new(),
             moments: Moments::new(),
             leave_replies: Vec::new(),
@@ -227,6 +233,7 @@ impl Reactor {
         };
         // Publishes this node's own row now, so that applications find it in the list of members from the start.
         reactor.publish_changes();
+        reactor.publish_limits();
         reactor
     }
 
@@ -322,7 +329,10 @@ impl Reactor {
                 self.carry_out(now, action);
             } else if let Some(event) = self.cluster.poll_event() {
                 match event {
-                    cluster::Event::Member(event) => self.on_member(now, event),
+                    cluster::Event::Member(event) => {
+                        self.note_absence(&event);
+                        self.on_member(now, event);
+                    }
                     cluster::Event::Peer(event) => self.on_peer(now, event),
                     cluster::Event::Met { node } => {
                         // The peer may be a seed that this node failed to dial earlier. The published list of seeds

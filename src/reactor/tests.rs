@@ -225,6 +225,7 @@ fn what_a_replaced_connection_lost_is_told_when_it_ends() {
         let down = Notice::Down {
             reason: CloseReason::Idle,
             unacknowledged: 3,
+            may_have_missed: false,
         };
         reactor.handle_notice(later, old.id, down);
     });

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::Receiver;
+use crossbeam_channel::RecvTimeoutError;
 
 use super::{
     connection::{Connection, Guard, State, clock},
@@ -166,6 +166,7 @@ impl Connection {
     ) -> Result<(T, Guard<'_>), Untaken<E>> {
         let taken = self.await_session(deadline, |session| match session.phase {
             Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => None,
+            Phase::InUse if session.is_paused() => None,
             Phase::InUse => take(&mut session.outbox)
                 .map_err(Untaken::Failed)
                 .transpose(),
@@ -239,8 +240,8 @@ impl Connection {
         }
     }
 
-    fn check_size(&self, payload: &[u8]) -> Result<(), SendErrorKind> {
-        let (bytes, max) = (payload.len(), self.context.config.max_message_bytes);
+    fn check_size(&self, bytes: usize) -> Result<(), SendErrorKind> {
+        let max = self.context.config.max_message_bytes;
         if bytes > max {
             return Err(SendErrorKind::TooLarge { bytes, max });
         }
@@ -251,7 +252,21 @@ impl Connection {
 
     /// Puts a message into the outbox. If the outbox has no room, waits for room until `deadline`.
     pub(crate) fn send(&self, app: &Arc<str>, payload: &[u8], deadline: Instant) -> Sent<()> {
-        self.send_queued(self.put(app, payload, deadline, None)?);
+        self.check_size(payload.len())?;
+        self.send_queued(self.put(app, &Unit::new(&[], payload), deadline, None)?);
+        Ok(())
+    }
+
+    /// Does the same as [`send`](Self::send) for a message of `bytes` bytes that is framed already.
+    pub(crate) fn send_unit(
+        &self,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Sent<()> {
+        self.check_size(bytes)?;
+        self.send_queued(self.put(app, unit, deadline, None)?);
         Ok(())
     }
 
@@ -260,15 +275,13 @@ impl Connection {
     fn put(
         &self,
         app: &Arc<str>,
-        payload: &[u8],
+        unit: &Unit<'_>,
         deadline: Instant,
         slot: Option<&Arc<Slot<Confirmation>>>,
     ) -> Sent<Guard<'_>> {
-        self.check_size(payload)?;
         if !self.await_predecessor(StreamKind::Messages, app, deadline) {
             return Err(SendErrorKind::Timeout(self.peer_name()).into());
         }
-        let unit = Unit::new(&[], payload);
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
@@ -277,7 +290,7 @@ impl Connection {
                 (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
-            let is_taken = outbox.offer(StreamKind::Messages, app, &unit, 0);
+            let is_taken = outbox.offer(StreamKind::Messages, app, unit, 0);
             if let Some(slot) = slot.filter(|_| is_taken) {
                 outbox.confirm(app, slot);
             }
@@ -293,9 +306,11 @@ impl Connection {
         payload: &[u8],
         deadline: Instant,
     ) -> Sent<()> {
+        self.check_size(payload.len())?;
+        let unit = Unit::new(&[], payload);
         let attempt = || {
             let slot = Arc::new(Slot::default());
-            let state = self.put(app, payload, deadline, Some(&slot))?;
+            let state = self.put(app, &unit, deadline, Some(&slot))?;
             if must_not_wait() {
                 self.send_queued(state);
             } else {
@@ -380,7 +395,7 @@ impl Connection {
         mut waiter: impl FnMut() -> Waiter,
     ) -> Requested<(u64, Guard<'_>)> {
         let app = &terms.app.name;
-        self.check_size(payload).map_err(RequestError::from)?;
+        self.check_size(payload.len()).map_err(RequestError::from)?;
         let late = |peer| terms.late(peer);
         if !self.await_predecessor(StreamKind::Requests, app, terms.deadline) {
             return Err(late(self.peer_name()).into());
@@ -476,11 +491,23 @@ impl Connection {
         });
     }
 
-    /// Sends a health ping. The returned channel receives the round-trip time.
-    pub(crate) fn ping(&self) -> Receiver<Duration> {
+    /// Sends a health ping, and waits for the answer. Returns the round-trip time.
+    pub(crate) fn ping(&self, timeout: Duration, deadline: Instant) -> Requested<Duration> {
+        let late = |peer| RequestError::Timeout { peer, timeout };
+        let ((), mut state) = self.await_open(deadline, late, |_| Ok(Some(())))?;
         let (answer, answered) = crossbeam_channel::bounded(1);
-        self.with_session(|session, turn| session.ping(turn.now, Some(answer)));
-        answered
+        let now = clock();
+        state.session.ping(now, Some(answer));
+        self.note_use();
+        self.send_now(state, now);
+
+        match answered.recv_deadline(deadline) {
+            Ok(round_trip) => Ok(round_trip),
+            Err(RecvTimeoutError::Timeout) => Err(late(self.peer_name()).into()),
+            Err(RecvTimeoutError::Disconnected) => {
+                Err(RequestError::NotConnected(self.peer_name()).into())
+            }
+        }
     }
 
     // ---- streams and datagrams

@@ -25,9 +25,11 @@ use super::{
 use crate::{
     delivery::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT},
+        order::StreamOrder,
         request::{Answer, PendingRequest, Request},
         stream::Stream,
     },
+    names::NodeId,
     observe::counts::DropReason,
     trust,
     wire::{
@@ -231,6 +233,11 @@ impl Host for Here<'_> {
         trust::is_denied(leaf, &self.connection.context.denied.lock())
     }
 
+    fn admits(&self, peer: &NodeId) -> bool {
+        let admitted = self.connection.context.admitted.lock();
+        admitted.as_ref().is_none_or(|peers| peers.contains(peer))
+    }
+
     fn reactor_age(&self) -> Duration {
         self.connection.context.reactor_age(self.now)
     }
@@ -248,8 +255,9 @@ impl Host for Here<'_> {
         *self.connection.apps.lock() = Some(names.into());
     }
 
-    fn has_app(&mut self, app: &str) -> bool {
-        self.inbox(app).is_some()
+    fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
+        let inbox = self.inbox(app)?;
+        Some(inbox.message_streams.open(self.connection.peer_name()))
     }
 
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken {

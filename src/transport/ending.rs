@@ -36,6 +36,8 @@ impl Connection {
                 return;
             }
             let unacknowledged = self.count_losses(&state);
+            let own = &self.context.node;
+            let may_have_missed = state.session.may_have_missed_messages(own, &reason);
             self.begin_turn(&mut state, &mut [], now, |session, turn| {
                 session.end(turn.host, &reason);
             });
@@ -44,6 +46,7 @@ impl Connection {
             notices.push_back(Notice::Down {
                 reason,
                 unacknowledged,
+                may_have_missed,
             });
             drop(self.run_effects(state, &mut [], now));
             for notice in notices {

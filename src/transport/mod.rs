@@ -54,6 +54,7 @@ mod token;
 mod workers;
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     sync::{
         Arc,
@@ -70,7 +71,10 @@ pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use past::Past;
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
-pub(crate) use session::{MAX_RAW_STREAMS, send_stream::process_queued};
+pub(crate) use session::{
+    MAX_RAW_STREAMS,
+    send_stream::{Unit, process_queued},
+};
 use session::{outbox, withdrawal::Withdrawal};
 pub(crate) use tls::{QUICHE_VERSION, quic_config};
 pub(crate) use workers::IDLE_THREADS;
@@ -118,13 +122,9 @@ pub struct Config {
     /// If the interval is above 1.25 times `ping_interval`, each connection makes it up to 20 % longer or shorter at
     /// random, so that peers do not all ping together.
     pub ping_interval: Duration,
-    /// A new connection to a peer can replace an older one. The older connection then has this much
-    /// time to finish its requests and messages. Default: 10 s. If both nodes have finished earlier,
-    /// the older connection closes earlier. Streams have no time limit: the older connection stays
-    /// open while applications use them.
-    ///
-    /// The older connection needs this time because some requests are slow, and some applications
-    /// read their messages late.
+    /// A new connection to a peer can replace an older one. The older connection finishes its messages, requests and
+    /// streams without a time limit, as long as the peer answers. Once it has no work, it waits this long for the peer
+    /// to confirm that. Default: 10 s.
     ///
     /// The messages and requests of an application stay in order. A new message waits until the
     /// peer has received the earlier messages on the older connection. A new request waits until
@@ -343,6 +343,9 @@ pub(crate) struct Context {
     pub(crate) keyring_digest: Mutex<Vec<u8>>,
     /// The certificates that this node refuses in handshakes. The reactor updates this list.
     pub(crate) denied: Mutex<DenyList>,
+    /// `None` below the hard limit of connections. At the limit, the only peers that may connect. The reactor updates
+    /// this value.
+    pub(crate) admitted: Mutex<Option<BTreeSet<NodeId>>>,
     /// The time between two health pings. The reactor increases this time if the node has many peers.
     pub(crate) ping_interval_ms: AtomicU64,
     pub(crate) counters: Arc<Counters>,
@@ -420,6 +423,8 @@ pub(crate) enum Notice {
     /// The connection's key has encrypted many packets. The reactor must replace the connection before their number
     /// reaches [`Config::max_packets`].
     Worn,
+    /// The outcome of [`Command::Evict`]. If both ends are idle and have agreed, the reactor must drain the connection.
+    Eviction { is_agreed: bool },
     /// The peer has sent a control frame that the reactor must handle.
     Control(Control),
     /// The peer has sent a frame of a sync.
@@ -432,7 +437,10 @@ pub(crate) enum Notice {
     /// The connection has ended. Only the notice `Gone` follows.
     Down {
         reason: CloseReason,
+        /// The number of this node's messages that the peer has not acknowledged.
         unacknowledged: u64,
+        /// True if messages from the peer may have been in flight.
+        may_have_missed: bool,
     },
     /// The reactor can now forget the ended connection. The timer thread (`nd-time`) has finished
     /// retransmitting CONNECTION_CLOSE, and has dropped its reference to the connection.
@@ -450,9 +458,12 @@ pub(crate) enum Command {
     Accept,
     /// Allow applications to send data on this connection, and send the frame USE to the peer.
     Use,
-    /// This connection is replaced or no longer needed. Finish all open requests, messages and streams. Then close the
-    /// connection with [`CloseCode::Duplicate`].
+    /// This connection is replaced or evicted. Finish all open requests, messages and streams. Then close it.
     Drain,
+    /// A call waits for this new connection. Do not agree to an eviction before the call has used it.
+    Reserve,
+    /// Find out whether both ends are idle, and report that with [`Notice::Eviction`].
+    Evict,
     /// Tells the connection whether the cluster considers the peer dead (`true`) or alive again
     /// (`false`). While the peer is considered dead, the connection closes sooner if it is silent.
     Doubt(bool),

@@ -28,12 +28,13 @@ pub enum CloseCode {
     Superseded,
     /// The peer's certificate is on the deny-list of the closing node.
     Denied,
-    /// A code that this version does not know. The peer has a newer version.
+    /// A code without a variant: one of the constants, such as [`EVICTED`](Self::EVICTED), or a code of a newer
+    /// version.
     Unknown(u64),
 }
 
 /// The known codes with their names. The index of a code in this list is its number on the wire.
-const CODES: [(CloseCode, &str); 10] = [
+const CODES: [(CloseCode, &str); 12] = [
     (CloseCode::Shutdown, "shutdown"),
     (CloseCode::Duplicate, "duplicate connection"),
     (CloseCode::Identity, "identity"),
@@ -44,9 +45,16 @@ const CODES: [(CloseCode, &str); 10] = [
     (CloseCode::Internal, "internal error"),
     (CloseCode::Superseded, "superseded"),
     (CloseCode::Denied, "certificate denied"),
+    (CloseCode::EVICTED, "idle, evicted to make room"),
+    (CloseCode::FULL, "hard limit of connections reached"),
 ];
 
 impl CloseCode {
+    /// The connection was idle, and one of the nodes had more than `max_connections`. Nothing was lost.
+    pub const EVICTED: Self = Self::Unknown(10);
+    /// The closing node has reached its hard limit of busy connections, and admits no new peer.
+    pub const FULL: Self = Self::Unknown(11);
+
     /// Returns the number that a node sends for this code.
     pub fn to_wire(self) -> u64 {
         if let Self::Unknown(code) = self {
@@ -71,6 +79,9 @@ impl fmt::Display for CloseCode {
         }
     }
 }
+
+/// The reason phrase with which a node closes a connection while the peer has not acknowledged all its messages.
+pub(crate) const UNACKNOWLEDGED: &[u8] = b"unacknowledged";
 
 /// The QUIC error code which says that a key has been used for too many packets (RFC 9000 §20.1).
 pub(crate) const AEAD_LIMIT_REACHED: u64 = 0x0f;
@@ -121,7 +132,7 @@ impl CloseReason {
     /// alert on an increase would miss the step from 0 to 1.
     #[cfg(feature = "http")]
     pub(crate) const KINDS: (&[&str], &[&str]) = (
-        &["duplicate", "shutdown"],
+        &["duplicate", "evicted", "shutdown"],
         &[
             "local",
             "peer",
@@ -141,6 +152,7 @@ impl CloseReason {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Local(CloseCode::Duplicate) | Self::Peer(CloseCode::Duplicate) => "duplicate",
+            Self::Local(CloseCode::EVICTED) | Self::Peer(CloseCode::EVICTED) => "evicted",
             Self::Local(CloseCode::Shutdown) | Self::Peer(CloseCode::Shutdown) => "shutdown",
             Self::Local(CloseCode::Denied) | Self::Peer(CloseCode::Denied) => "denied",
             Self::Local(_) => "local",
@@ -164,8 +176,8 @@ impl CloseReason {
             return true;
         };
         let is_normal = matches!(
-            code,
-            Shutdown | Duplicate | AddressChanged | SelfDial | Superseded
+            *code,
+            Shutdown | Duplicate | AddressChanged | SelfDial | Superseded | CloseCode::EVICTED
         );
         !is_normal
     }

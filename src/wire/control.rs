@@ -190,6 +190,16 @@ pub enum Control {
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].
     #[prost(message, tag = "30")]
     Aborted(Aborted),
+    /// The sender has too many connections, and no work in flight on this one. It asks whether the peer is idle too.
+    #[prost(bool, tag = "31")]
+    Evict(bool),
+    /// The answer to `Evict`. If it is true, the sender is idle, and starts no new work on this connection.
+    #[prost(bool, tag = "32")]
+    EvictReply(bool),
+    /// The sender had considered the peer dead, so the peer may have missed messages. Contains the boot id of the
+    /// process that seemed dead.
+    #[prost(bytes = "vec", tag = "33")]
+    GaveUp(Vec<u8>),
 }
 
 /// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
@@ -261,7 +271,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33"
     )]
     body: Option<Control>,
 }
@@ -371,6 +381,12 @@ impl Hello {
     /// Returns true if the peer aborts a stream with a last byte and a FIN, and expects the same. Older peers use
     /// QUIC's RESET_STREAM, which the reader can mistake for a clean end if packets are lost.
     pub fn aborts_in_band(&self) -> bool {
+        self.protocol.1 >= 3
+    }
+
+    /// Returns true if the peer answers [`Control::Evict`], and knows the close codes for eviction and for the hard
+    /// limit of connections. Such a peer also says whether it closes a connection with messages in flight.
+    pub fn negotiates_evictions(&self) -> bool {
         self.protocol.1 >= 3
     }
 

@@ -12,6 +12,7 @@
 mod ports;
 
 use std::{
+    cell::RefCell,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -21,14 +22,73 @@ use std::{
 };
 
 use nodosum::{
-    App, Builder, ClusterName, Event, EventKind, Events, Identity, Node, NodeId, Profile, Ready,
+    App, BootId, Builder, ClusterName, Event, EventKind, Events, Identity, Node, NodeId, Profile,
+    Ready,
     ca::Authority,
+    unversioned::mesh::{self, Mesh},
 };
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 pub use ports::free_addr;
 
 /// The limit for every wait. It is long enough for a busy machine with two processors.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The lowest `max_connections`. It allows two permanent connections and one on demand.
+pub const SMALLEST_LIMIT: usize = 3;
+
+thread_local! {
+    static BYSTANDERS: RefCell<Vec<Node>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Returns true if [`Lab::start`] puts its nodes into a cluster that is larger than `max_connections`. `./run test` runs
+/// the tests of applications a second time in this way.
+pub fn is_large_run() -> bool {
+    std::env::var_os("NODOSUM_TEST_LARGE").is_some()
+}
+
+/// Returns the members that [`Lab::start`] has added for this test. There are none unless [`is_large_run`].
+pub fn bystanders() -> Vec<Node> {
+    BYSTANDERS.with_borrow(Vec::clone)
+}
+
+/// Returns the names of members that keep the nodes `names` from being each other's permanent peers.
+pub fn bystanders_between(names: &[String]) -> Vec<String> {
+    let config = mesh::Config {
+        max_connections: SMALLEST_LIMIT,
+        ..mesh::Config::default()
+    };
+    let addr = "127.0.0.1:1".parse().unwrap();
+    let boot = BootId([0; 16]);
+    let now = Instant::now();
+    // Counts the permanent connections from the named nodes to bystanders.
+    let count_shields = |bystanders: &[String]| {
+        let mut mesh = Mesh::new(config.clone(), id("observer"), addr, boot, 0, now);
+        for name in names.iter().chain(bystanders) {
+            mesh.member_up(now, &id(name), addr, boot);
+        }
+        let near = names
+            .iter()
+            .flat_map(|name| mesh.near_members_of(&id(name)));
+        near.filter(|it| it.as_str().starts_with('b')).count()
+    };
+
+    let mut bystanders = Vec::new();
+    let mut shields = 0;
+    for number in 1.. {
+        if shields == 2 * names.len() {
+            break;
+        }
+        bystanders.push(format!("b{number}"));
+        let with_candidate = count_shields(&bystanders);
+        if with_candidate > shields {
+            shields = with_candidate;
+        } else {
+            bystanders.pop();
+        }
+    }
+    bystanders
+}
 
 /// A test's cluster: its authority, its name, and functions that start nodes.
 pub struct Lab {
@@ -61,10 +121,35 @@ impl Lab {
         builder.profile(Profile::Local)
     }
 
-    /// Starts `count` nodes with `n1` as their seed, and waits until all are connected.
+    /// Starts `count` nodes with `n1` as their seed, and waits until all are connected. But see [`is_large_run`].
     pub fn start(&self, count: usize) -> Vec<Node> {
         let names: Vec<String> = (1..=count).map(|i| format!("n{i}")).collect();
+        if is_large_run() {
+            return self.start_among_bystanders(&names);
+        }
         self.start_as(&names)
+    }
+
+    /// Starts nodes in a cluster that is larger than their limit, and in which they connect to each other only on
+    /// demand. The other members run until the test's thread ends.
+    fn start_among_bystanders(&self, names: &[String]) -> Vec<Node> {
+        raise_descriptor_limit();
+        let bystanders = bystanders_between(names);
+        let mut nodes: Vec<Node> = Vec::new();
+        for name in bystanders.iter().chain(names) {
+            let seed = nodes.first().map(|first| first.quic_addr().to_string());
+            let builder = self.builder(name).max_connections(SMALLEST_LIMIT);
+            nodes.push(builder.seeds(seed).start().unwrap());
+        }
+        for node in &nodes {
+            node.wait_ready(Ready::Members(nodes.len()), PATIENCE)
+                .unwrap();
+            node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+        }
+
+        let named = nodes.split_off(bystanders.len());
+        BYSTANDERS.with_borrow_mut(|running| running.extend(nodes));
+        named
     }
 
     /// Starts nodes with these names, the first as the seed of the others, and waits until all are connected.
@@ -78,6 +163,13 @@ impl Lab {
         full_mesh(&nodes, PATIENCE);
         nodes
     }
+}
+
+/// Allows this process as many file descriptors as the system does. Many nodes need more than the usual 1,024.
+pub fn raise_descriptor_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).unwrap();
 }
 
 pub fn id(node: &str) -> NodeId {

@@ -87,6 +87,10 @@ impl Session {
     #[cold]
     pub(super) fn take_hello(&mut self, turn: &Turn<'_>, hello: Hello) -> Result<(), Refusal> {
         self.check_hello(&turn.host.hello(), &hello)?;
+        if self.side == Side::Accepted {
+            check_room(turn.host, &hello)?;
+        }
+        self.eviction.is_negotiated = hello.negotiates_evictions();
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();
         self.phase = Phase::Ready;
@@ -175,4 +179,20 @@ impl Session {
         let wanted = wanted.and_then(|name| name.split('.').next());
         wanted.is_some_and(|node| node != own.as_str())
     }
+}
+
+/// Refuses a new peer at the hard limit of connections. This must happen before the peer gets this node's HELLO, because
+/// the peer may send data right after that.
+fn check_room(host: &dyn Host, hello: &Hello) -> Result<(), Refusal> {
+    // A peer that cannot be evicted counts towards no limit.
+    if !hello.gives_way() || host.admits(&hello.node) {
+        return Ok(());
+    }
+
+    let code = if hello.negotiates_evictions() {
+        CloseCode::FULL
+    } else {
+        CloseCode::Overloaded
+    };
+    Err((code, CloseReason::Local(CloseCode::FULL)))
 }

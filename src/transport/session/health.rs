@@ -110,6 +110,11 @@ impl Health {
         self.asked_at = now;
     }
 
+    /// Returns true if a caller waits for the answer to a ping.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.pings.values().any(|(_, waiter)| waiter.is_some())
+    }
+
     /// Returns true if the cluster considers the peer dead, or if there is a sign that the peer has
     /// lost this connection, such as an ICMP "port unreachable"; see `note_refused`.
     pub(super) fn is_in_doubt(&self) -> bool {
@@ -233,6 +238,10 @@ impl Session {
         // Sends READY, the last frame of the handshake, if it is still due. The peer would close the
         // connection if the ping came first.
         self.accept(now);
+        if waiter.is_some() {
+            // The caller for whom the connection was dialled has used it.
+            self.eviction.reserved_until = None;
+        }
         let id = self.health.next_ping;
         self.health.next_ping += 1;
         self.health.pings.insert(id, (now, waiter));

@@ -15,6 +15,7 @@ use super::{
     raw_read::Reset, refusal,
 };
 use crate::{
+    delivery::order::StreamOrder,
     error::RequestError,
     observe::rows::Side,
     transport::{
@@ -52,6 +53,8 @@ pub(super) struct Incoming {
     /// number that this node has last reported to the peer.
     delivered: u64,
     acknowledged: u64,
+    /// Set for a stream of messages that an application takes.
+    order: Option<StreamOrder>,
     /// True if no application on this node wants the data of this stream. This node then drops everything
     /// that arrives.
     pub(super) refused: bool,
@@ -101,6 +104,26 @@ impl Incoming {
     fn partial_bytes(&self) -> usize {
         let blocked = self.blocked.as_ref().map_or(0, Vec::len);
         self.decoder.buffered() + self.leftover.len() + blocked
+    }
+
+    /// Returns true if this node holds a message, request or reply, or a part of one, that it has not delivered.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.carries_units_of_apps() && !self.refused && self.partial_bytes() > 0
+    }
+
+    /// Returns the number of messages, requests or replies that have arrived on this stream.
+    pub(super) fn units_of_apps(&self) -> usize {
+        if self.carries_units_of_apps() {
+            self.frames
+        } else {
+            0
+        }
+    }
+
+    fn carries_units_of_apps(&self) -> bool {
+        use StreamKind::{Control, Raw, Sync};
+        let preamble = self.preamble.as_ref();
+        preamble.is_some_and(|preamble| !matches!(preamble.kind, Control | Sync | Raw))
     }
 
     /// Tells what the FIN of a stream of units means.
@@ -474,8 +497,11 @@ impl Session {
             return Ok(self.may_open(kind));
         } else if !self.may_open(kind) {
             return Err(protocol(FramingError::Preamble));
-        } else if kind == StreamKind::Messages && !turn.host.has_app(&preamble.app) {
-            incoming.refuse(id, &mut self.outbox);
+        } else if kind == StreamKind::Messages {
+            incoming.order = turn.host.open_messages(&preamble.app);
+            if incoming.order.is_none() {
+                incoming.refuse(id, &mut self.outbox);
+            }
         }
         Ok(true)
     }
@@ -547,6 +573,13 @@ impl Session {
                 frame: SyncFrame::decode(&unit).map_err(malformed)?,
             }),
             StreamKind::Messages => {
+                if incoming
+                    .order
+                    .as_ref()
+                    .is_some_and(StreamOrder::is_overtaken)
+                {
+                    return Ok(Taken::Unwanted);
+                }
                 let taken = turn.host.take_message(&preamble.app, unit);
                 if let Taken::Yes = taken {
                     if incoming.delivered == incoming.acknowledged {
@@ -644,10 +677,13 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
-            // `Drained` says that the peer has finished its work on this connection. This node ignores the
-            // frame until it has queued its own `Drained`, because the peer may not yet have seen this node's
-            // newest streams.
-            (_, Some(Control::Drained(_))) => self.peer_drained = self.drained,
+            (_, Some(Control::Drained(_))) => self.drain.on_peer_drained(),
+            (_, Some(Control::Evict(_))) => self.on_evict(turn.now),
+            (_, Some(Control::EvictReply(agrees))) => self.on_evict_reply(agrees),
+            (_, Some(frame @ Control::GivesWay(_))) => {
+                self.eviction.is_agreed = true;
+                self.notices.push_back(Notice::Control(frame));
+            }
             // The reactor handles all other frames.
             (_, Some(frame)) => self.notices.push_back(Notice::Control(frame)),
             (_, None) => {}

@@ -9,6 +9,8 @@
 
 mod abort;
 mod black_hole;
+mod drain;
+mod eviction;
 mod handshake;
 mod health;
 mod incoming;
@@ -31,6 +33,8 @@ pub(super) use self::pace::{LITTLE_BYTES, MIN_ROOM_BYTES};
 pub(super) use self::raw_read::RawRead;
 use self::{
     black_hole::BlackHole,
+    drain::Drain,
+    eviction::Eviction,
     health::Health,
     incoming::Incoming,
     outbox::{CONTROL, Outbox},
@@ -44,11 +48,12 @@ use super::{
     token::ID_BYTES,
 };
 use crate::{
+    delivery::order::StreamOrder,
     error::RequestError,
     names::{ConnectionId, NodeId},
     observe::rows::{ConnectionInfo, ConnectionState, Side, TransportCounts},
     wire::{
-        close::{AEAD_LIMIT_REACHED, CloseCode, CloseReason},
+        close::{AEAD_LIMIT_REACHED, CloseCode, CloseReason, UNACKNOWLEDGED},
         control::{Apps, Control, Hello, MAX_CONTROL_BYTES},
         framing::{FramingError, StreamKind},
     },
@@ -65,10 +70,6 @@ pub(super) const MAX_KEPT_NOTICES: usize = 64;
 /// At the limit, this node starts no further sync. If the peer exceeds the limit, this node closes
 /// the connection.
 const MAX_SYNCS: usize = 4;
-
-/// The longest wait for the peer's `Drained` frame, if this node knows that no application has used
-/// the connection. Otherwise, `drain_timeout` applies.
-const UNUSED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The maximum number of datagrams that QUIC retransmits after each timeout of an unanswered handshake.
 const HANDSHAKE_PROBES: usize = 2;
@@ -92,8 +93,7 @@ pub(super) enum Phase {
     Up,
     /// Applications use the connection.
     InUse,
-    /// A new connection replaces this one. Both nodes only finish the work that they have already started
-    /// here.
+    /// The connection is replaced or evicted. Both nodes only finish the work that they have already started here.
     Draining,
     /// The connection has ended. Applications can still read what has arrived on their streams.
     Ended,
@@ -103,6 +103,8 @@ pub(super) enum Phase {
 pub(super) trait Host {
     fn hello(&self) -> Hello;
     fn is_denied(&self, leaf: &[u8]) -> bool;
+    /// Returns false if this node has reached its hard limit of connections, and `peer` would add one.
+    fn admits(&self, peer: &NodeId) -> bool;
     /// Returns how long ago the reactor last ran.
     fn reactor_age(&self) -> Duration;
     /// Returns the time between two health pings. This time is longer if the node has many peers.
@@ -112,8 +114,9 @@ pub(super) trait Host {
     fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)>;
     /// Stores the names of the peer's applications.
     fn take_apps(&mut self, names: Vec<String>);
-    /// Returns whether this node has the application. If not, counts the peer's data as dropped.
-    fn has_app(&mut self, app: &str) -> bool;
+    /// Registers a new stream of messages from the peer. If this node has no such application, counts the peer's data
+    /// as dropped and returns `None`.
+    fn open_messages(&mut self, app: &str) -> Option<StreamOrder>;
     fn take_message(&mut self, app: &str, payload: Cow<'_, [u8]>) -> Taken;
     fn take_request(
         &mut self,
@@ -180,8 +183,7 @@ pub(super) struct Session {
     /// this node has dialled.
     greeted: Option<Hello>,
     /// The time by which the handshake must finish or, in the phase `Draining`, the connection must
-    /// close. `None` in the phases `Up` and `InUse`, and while an application's byte stream keeps a
-    /// draining connection open.
+    /// close. `None` in the phases `Up` and `InUse`, and while a draining connection has work.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
     health: Health,
@@ -211,11 +213,10 @@ pub(super) struct Session {
     /// The close code and the reason, set when this node decides to close the connection. The QUIC
     /// library gets only the code, so the reason is kept here.
     closing: Option<Refusal>,
-    /// True if this node has queued the frame `Drained`, which says that its work on this connection is finished.
-    drained: bool,
-    /// True if the peer's `Drained` frame arrived after this node had queued its own. If the frame
-    /// arrives earlier, this node ignores it: the peer may not have seen this node's newest streams.
-    peer_drained: bool,
+    /// True if applications were ever allowed to use the connection.
+    was_in_use: bool,
+    eviction: Eviction,
+    drain: Drain,
     /// When [`wear_of`] reaches this number of packets, this node checks whether it needs a new
     /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
     /// confidentiality limit).
@@ -260,8 +261,9 @@ impl Session {
             read_bytes: 0,
             refusal: None,
             closing: None,
-            drained: false,
-            peer_drained: false,
+            was_in_use: false,
+            eviction: Eviction::default(),
+            drain: Drain::default(),
             worn_at: u64::MAX,
             resets_seen: 0,
             black_hole: BlackHole::default(),
@@ -371,20 +373,11 @@ impl Session {
             // The peer does not use this connection yet, so there is no work to finish.
             Command::Drain if self.phase == Phase::Ready => self.close(CloseCode::Duplicate),
             Command::Drain if matches!(self.phase, Phase::Up | Phase::InUse) => {
-                // An unused connection gets a shorter time-out. Only the node with the lower name can be sure that
-                // the connection is unused, because that node is the one that sends USE.
-                let is_lower = Some(&turn.host.hello().node) < self.peer.as_ref();
-                let patience = match self.phase {
-                    Phase::Up if is_lower => self.config.drain_timeout.min(UNUSED_PATIENCE),
-                    _ => self.config.drain_timeout,
-                };
-                self.deadline = Some(turn.now + patience);
-                self.enter(Phase::Draining);
-                // Restarts the health pings, which are more frequent while draining. New messages to the peer are
-                // held back until this connection is drained or closed, so a dead peer must be detected quickly.
-                self.health.begin_anew(turn.now);
+                self.begin_drain(turn);
             }
             Command::Use | Command::Drain => {}
+            Command::Reserve => self.reserve(turn.now),
+            Command::Evict => self.propose_eviction(turn.now),
             Command::Doubt(is_doubtful) => self.health.is_doubtful = is_doubtful,
             Command::Ping => self.ping_now(turn.now),
             Command::Close(code) => self.close(code),
@@ -428,6 +421,9 @@ impl Session {
     /// Changes the phase, and notes that waiting callers must check the session again.
     fn enter(&mut self, phase: Phase) {
         self.phase = phase;
+        if phase == Phase::InUse {
+            self.was_in_use = true;
+        }
         self.outbox.has_changed = true;
     }
 
@@ -500,7 +496,7 @@ impl Session {
         }
         self.outbox.tell_unanswered();
         if self.phase == Phase::Draining {
-            self.drain(now);
+            self.continue_drain(now);
         }
     }
 
@@ -544,34 +540,6 @@ impl Session {
 
     fn is_late(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|at| now >= at)
-    }
-
-    #[cold]
-    fn drain(&mut self, now: Instant) {
-        let has_raws = self.has_raws();
-        let is_idle = self.outbox.is_written_out() && self.outbox.has_answered(u64::MAX);
-        let is_settled = is_idle && self.syncs() == 0;
-        if is_settled && !has_raws && !self.drained {
-            self.drained = true;
-            self.outbox.push_control(Control::Drained(true));
-            self.outbox.has_changed = true;
-        }
-        // If the connection has ever had a raw stream (plain bytes), this node waits for the peer's frame `Drained`
-        // without a time limit. The peer's application may still be reading that stream.
-        let may_stay = is_settled && self.outbox.had_raws;
-        if has_raws || may_stay {
-            self.deadline = None;
-        } else {
-            let limit = now + self.config.drain_timeout;
-            self.deadline.get_or_insert(limit);
-        }
-        // Closes this draining connection early if the peer is silent. Applications cannot send on the new
-        // connection while their earlier messages are still stuck on this one.
-        let is_silent = self.health.is_silent(now, self.config.ping_interval) && !may_stay;
-        let is_late = self.is_late(now);
-        if is_silent || is_late || (self.peer_drained && is_settled && !has_raws) {
-            self.close(CloseCode::Duplicate);
-        }
     }
 
     /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts
@@ -633,8 +601,13 @@ impl Session {
                 break;
             }
         }
+
+        let mut phrase: &[u8] = &[];
+        if !self.outbox.unacknowledged_by_app().is_empty() {
+            phrase = UNACKNOWLEDGED;
+        }
         // `close` returns an error if the connection has already ended. Then there is nothing to do.
-        let _ = self.quic.close(true, code.to_wire(), b"");
+        let _ = self.quic.close(true, code.to_wire(), phrase);
     }
 
     /// Returns whether this node has closed the connection, or has decided to close it.
@@ -700,7 +673,38 @@ impl Session {
             CloseReason::Tls { by_peer: true, .. } if self.is_mistaken(own) => {
                 CloseReason::Peer(CloseCode::Identity)
             }
+            // Older peers have no code for an eviction.
+            CloseReason::Peer(CloseCode::Duplicate) if self.eviction.is_agreed => {
+                CloseReason::Peer(CloseCode::EVICTED)
+            }
             reason => reason,
+        }
+    }
+
+    /// Returns true if messages from the peer may have been in flight when the connection ended for `reason`. `own` is
+    /// the name of this node.
+    #[cold]
+    pub(super) fn may_have_missed_messages(&self, own: &NodeId, reason: &CloseReason) -> bool {
+        // The node with the lower name allows the use of a connection. So it knows if the peer cannot have used it.
+        let is_lower = Some(own) < self.peer.as_ref();
+        if self.up_at.is_none() || (is_lower && !self.was_in_use) {
+            return false;
+        }
+        if *reason == CloseReason::Local(CloseCode::Shutdown) || self.drain.has_peer_finished() {
+            return false;
+        }
+
+        match reason {
+            CloseReason::Peer(_) if self.eviction.is_negotiated => {
+                let error = self.quic.peer_error();
+                error.is_some_and(|error| error.reason == UNACKNOWLEDGED)
+            }
+            // An older peer does not say what it leaves behind, so this node judges by what it has received.
+            CloseReason::Peer(CloseCode::Shutdown | CloseCode::Duplicate | CloseCode::EVICTED) => {
+                let mut streams = self.incoming();
+                streams.any(|(_, it)| it.is(StreamKind::Messages) && it.is_unfinished())
+            }
+            _ => true,
         }
     }
 

@@ -786,9 +786,10 @@ impl Outbox {
     }
 
     /// Returns true if no data waits to be sent and the peer has acknowledged all messages. Ignores raw
-    /// streams. Also ignores the control stream, because new health pings keep arriving in its queue.
+    /// streams, and the node's own streams: control and syncs.
     pub(crate) fn is_written_out(&self) -> bool {
-        let ours = |it: &&SendStream| !matches!(it.kind, StreamKind::Raw | StreamKind::Control);
+        use StreamKind::{Control, Raw, Sync};
+        let ours = |it: &&SendStream| !matches!(it.kind, Raw | Control | Sync);
         self.streams.iter().filter(ours).all(SendStream::is_settled)
     }
 

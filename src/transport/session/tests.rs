@@ -83,6 +83,9 @@ mod of_two {
         fn is_denied(&self, _: &[u8]) -> bool {
             false
         }
+        fn admits(&self, _: &NodeId) -> bool {
+            true
+        }
         fn reactor_age(&self) -> Duration {
             Duration::ZERO
         }
@@ -95,8 +98,8 @@ mod of_two {
         fn take_apps(&mut self, names: Vec<String>) {
             self.apps_of_peer = names;
         }
-        fn has_app(&mut self, app: &str) -> bool {
-            app == "orders"
+        fn open_messages(&mut self, app: &str) -> Option<StreamOrder> {
+            (app == "orders").then(StreamOrder::default)
         }
         fn take_message(&mut self, _: &str, payload: Cow<'_, [u8]>) -> Taken {
             if !self.has_room {
@@ -121,7 +124,7 @@ mod of_two {
         }
         fn take_datagram(&mut self, _: Vec<u8>) {}
         fn take_stream(&mut self, app: &str, id: u64) -> bool {
-            let is_known = self.has_app(app);
+            let is_known = app == "orders";
             self.accepted.extend(is_known.then_some(id));
             is_known
         }
@@ -879,6 +882,67 @@ mod of_two {
         }
         ends[0].on_time(now);
         assert_eq!(ends[0].session.quic.path_event_next(), None);
+    }
+
+    /// Returns the outcome of the last eviction that this end has proposed.
+    fn eviction_outcome(end: &mut End) -> Option<bool> {
+        let mut notices = end.session.notices.drain(..);
+        notices.find_map(|notice| match notice {
+            Notice::Eviction { is_agreed } => Some(is_agreed),
+            _ => None,
+        })
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_peer_that_has_just_begun_work_declines_an_eviction() {
+        let now = Instant::now();
+        let mut ends = in_use(3, now);
+        let id = open_stream(&mut ends[1]);
+        ends[0].turn(now, |session, turn| session.obey(turn, Command::Evict));
+        assert!(ends[0].session.is_paused(), "it cannot see the stream yet");
+        exchange(&mut ends, now);
+        assert_eq!(eviction_outcome(&mut ends[0]), Some(false));
+        assert!(ends.iter().all(|end| !end.session.is_paused()));
+
+        for end in &mut ends {
+            end.session.outbox.finish_raw(id);
+            end.session.stop_raw(id);
+        }
+        repair(&mut ends);
+        ends[0].turn(now, |session, turn| session.obey(turn, Command::Evict));
+        exchange(&mut ends, now);
+        assert_eq!(eviction_outcome(&mut ends[0]), Some(true));
+        assert!(ends.iter().all(|end| end.session.is_paused()));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_replaced_connection_waits_for_a_slow_reader_without_a_deadline() {
+        let now = Instant::now();
+        let mut ends = in_use(3, now);
+        ends[1].node.has_room = false;
+        let unit = Unit::new(&[], b"patient");
+        let outbox = &mut ends[0].session.outbox;
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, 0));
+        for end in &mut ends {
+            end.turn(now, |session, turn| session.obey(turn, Command::Drain));
+        }
+        exchange(&mut ends, now);
+
+        let mut later = now;
+        for _ in 0..10 {
+            later += Duration::from_secs(3_600);
+            ends.iter_mut().for_each(|end| end.on_time(later));
+            exchange(&mut ends, later);
+            assert!(ends.iter().all(|end| !end.session.is_over()));
+        }
+
+        ends[1].node.has_room = true;
+        ends[1].turn(later, |session, turn| session.proceed(turn));
+        exchange(&mut ends, later);
+        assert_eq!(ends[1].node.messages, [b"patient"]);
+        assert!(ends.iter().all(|end| end.session.is_over()));
     }
 
     /// Says when an application ends its sending half of a stream, after it has written everything.

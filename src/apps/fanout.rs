@@ -1,0 +1,153 @@
+//! Sends one message to many nodes, so that no node holds up another.
+//!
+//! Each pass offers the message to every node that does not have it yet, without waiting. So the nodes that have room
+//! get it at once, and the call waits for all others together.
+
+use std::time::{Duration, Instant};
+
+use super::app::App;
+use crate::{
+    error::SendErrorKind,
+    names::NodeId,
+    sys::waker::{deadline_after, now},
+    transport::{Unit, must_not_wait},
+};
+
+/// A thread can wait for room on only one connection at a time. It looks at the others at this interval, which is
+/// about the time in which a fast network empties a full queue.
+const LOOK_AGAIN: Duration = Duration::from_millis(2);
+
+/// The result of sending a message to several peers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Delivery {
+    /// The peers for which the node has accepted the message. The message may not have reached them yet.
+    pub ok: Vec<NodeId>,
+    /// The peers to which the node could not send the message, each with the reason.
+    pub failed: Vec<(NodeId, SendErrorKind)>,
+}
+
+/// A node that does not have the message yet.
+struct Target<'a> {
+    node: &'a NodeId,
+    /// When to ask the reactor for a connection again.
+    ask_at: Instant,
+    /// True if the node's queue was full in the last pass. Otherwise, the node waits for a connection.
+    is_full: bool,
+}
+
+/// One call of [`App::send_many`].
+struct Fanout<'a> {
+    app: &'a App,
+    payload: &'a [u8],
+    /// The payload in frames, which all connections share.
+    unit: Unit<'a>,
+    deadline: Instant,
+    delivery: Delivery,
+}
+
+impl App {
+    /// Sends a message to several nodes, and returns the result for each node. To reach all nodes that run this
+    /// application, including this one, pass [`members`](Self::members).
+    ///
+    /// The nodes that have room get the message at once. Then the call waits for the others together, for at most
+    /// `timeout`. So a slow node delays the end of this call, but not the delivery to other nodes.
+    ///
+    /// The call also waits for a connection that is still to be made, to a new member or to one that this node dials
+    /// [on demand](crate::MemberInfo::on_demand). Sending to any other member fails at once if its connection was lost,
+    /// because that member has probably crashed.
+    pub fn send_many(&self, to: &[NodeId], payload: &[u8], timeout: Duration) -> Delivery {
+        let start = now();
+        let mut fanout = Fanout {
+            app: self,
+            payload,
+            unit: Unit::new(&[], payload),
+            deadline: deadline_after(start, timeout),
+            delivery: Delivery::default(),
+        };
+        let targets = to.iter().map(|node| Target {
+            node,
+            ask_at: start,
+            is_full: false,
+        });
+        let mut targets: Vec<Target<'_>> = targets.collect();
+
+        let snapshot = &self.0.home.snapshot;
+        loop {
+            let seen = snapshot.changes();
+            fanout.pass(&mut targets);
+            if targets.is_empty() {
+                return fanout.delivery;
+            }
+            if !targets.iter().any(|target| target.is_full) {
+                snapshot.await_news(seen, fanout.deadline);
+            }
+        }
+    }
+
+    /// Sends a message to all other members that are alive or suspect, and to all connected peers. Each of them is in
+    /// one of the two lists of the result. See [`send_many`](Self::send_many) for how long the call waits.
+    pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
+        let others: Vec<NodeId> = self.0.home.snapshot.others().into_iter().collect();
+        self.send_many(&others, payload, timeout)
+    }
+}
+
+impl Fanout<'_> {
+    /// Offers the message to each target, and removes those whose outcome is known. Waits a moment for the first target
+    /// that was full before.
+    fn pass(&mut self, targets: &mut Vec<Target<'_>>) {
+        let start = now();
+        let is_last = start >= self.deadline || must_not_wait();
+        let mut wait_until = self.deadline.min(start + LOOK_AGAIN);
+
+        targets.retain_mut(|target| {
+            let mut until = start;
+            if target.is_full {
+                until = std::mem::replace(&mut wait_until, start);
+            }
+
+            match self.offer(target, until, is_last) {
+                None => return true,
+                Some(Ok(())) => self.delivery.ok.push(target.node.clone()),
+                Some(Err(kind)) => self.delivery.failed.push((target.node.clone(), kind)),
+            }
+            false
+        });
+    }
+
+    /// Returns the outcome for one target, or `None` if it is worth another try.
+    fn offer(
+        &self,
+        target: &mut Target<'_>,
+        until: Instant,
+        is_last: bool,
+    ) -> Option<Result<(), SendErrorKind>> {
+        let snapshot = &self.app.0.home.snapshot;
+        let node = target.node;
+        let mut may_connect = || {
+            !is_last
+                && snapshot.expects_connection(node)
+                && snapshot.may_come(node, self.deadline, &mut target.ask_at)
+        };
+
+        target.is_full = false;
+        if snapshot.peer(node).is_none() && may_connect() {
+            return None;
+        }
+
+        let outcome = self
+            .app
+            .send_bytes(node, self.payload, None, until, |it, app, _, until| {
+                it.send_unit(app, &self.unit, self.payload.len(), until)
+            });
+        match outcome {
+            Err(SendErrorKind::Timeout(_)) if !is_last => {
+                target.is_full = true;
+                None
+            }
+            Err(kind) if kind.is_missing_connection() && may_connect() => None,
+            outcome => Some(outcome),
+        }
+    }
+}
