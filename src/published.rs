@@ -31,7 +31,7 @@ use crate::{
         },
     },
     sys::waker::{Waker, deadline_after, now},
-    transport::{Connection, Counted, Untaken, must_not_wait},
+    transport::{Connection, Counted, Past, Untaken, must_not_wait},
 };
 
 /// A state that a node can reach. [`Node::wait_ready`](crate::Node::wait_ready) waits for it.
@@ -203,6 +203,8 @@ pub(crate) struct Snapshot {
     links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
     /// The connection on which this node sends to each peer.
     peers: RwLock<BTreeMap<NodeId, Arc<Connection>>>,
+    /// The members whose last connection was evicted, each with what `flush` must know about it.
+    evicted: Mutex<BTreeMap<NodeId, Past>>,
     limits: Mutex<ConnectionLimits>,
     totals: Mutex<Totals>,
     closed: Mutex<VecDeque<ClosedConnection>>,
@@ -253,6 +255,7 @@ impl Snapshot {
     /// Removes the traffic counters of a member that this node has forgotten, and adds their values to the shared
     /// counters (`Totals::others`). Does nothing while the member is still connected.
     pub(crate) fn dismiss(&self, peer: &NodeId) {
+        self.evicted.lock().remove(peer);
         if !self.peers.read().contains_key(peer) {
             self.totals.lock().dismiss(peer);
         }
@@ -299,6 +302,16 @@ impl Snapshot {
         self.links.write().remove(&id);
     }
 
+    /// Notes that the last connection to a member was evicted. The note holds until the next connection.
+    pub(crate) fn note_evicted(&self, node: &NodeId, past: Past) {
+        self.evicted.lock().insert(node.clone(), past);
+    }
+
+    /// Returns the history of the member's connections, if the last one was evicted.
+    pub(crate) fn evicted(&self, node: &NodeId) -> Option<Past> {
+        self.evicted.lock().get(node).cloned()
+    }
+
     pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
         *self.limits.lock() = limits;
     }
@@ -309,6 +322,9 @@ impl Snapshot {
     }
 
     pub(crate) fn set_peer(&self, node: &NodeId, connection: Option<Arc<Connection>>) {
+        if connection.is_some() {
+            self.evicted.lock().remove(node);
+        }
         let mut peers = self.peers.write();
         match connection {
             Some(connection) => peers.insert(node.clone(), connection),

@@ -214,6 +214,33 @@ fn beyond_the_hard_limit_the_caller_learns_the_limit() {
 }
 
 #[test]
+fn a_flush_after_an_eviction_needs_no_connection_and_still_reports_a_refusal() {
+    let members = start("flushes", 8, 3);
+    let here = &members[0];
+    let far = on_demand(here, &members);
+    let [willing, unwilling, first, second, ..] = far[..] else {
+        panic!("too few members are on demand");
+    };
+    unwilling.work.close();
+    for to in [willing, unwilling] {
+        here.work.send(to.id(), "x", PATIENCE).unwrap();
+    }
+    eventually("both connections are evicted", || {
+        for other in [first, second] {
+            here.echo.request(other.id(), "", PATIENCE).unwrap();
+        }
+        !is_connected(here, willing) && !is_connected(here, unwilling)
+    });
+
+    assert_eq!(here.work.flush(willing.id(), Duration::ZERO), Ok(()));
+    let error = here.work.flush(unwilling.id(), PATIENCE).unwrap_err();
+    assert!(
+        matches!(error, SendErrorKind::NoApplication { .. }),
+        "{error}"
+    );
+}
+
+#[test]
 fn the_smallest_limits_work() {
     for max_connections in [1, 2] {
         let members = start("smallest", 5, max_connections);

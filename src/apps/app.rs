@@ -241,13 +241,21 @@ impl App {
             // Messages to this node itself are in the inbox at once.
             return Ok(());
         }
+
         let deadline = deadline_after(now(), timeout);
-        self.0
-            .home
-            .snapshot
-            .on_current(to, Some(deadline), deadline, |connection| {
-                Ok(connection.flush(&self.0.inbox.name, deadline)?)
-            })
+        let snapshot = &self.0.home.snapshot;
+        let name = &self.0.inbox.name;
+        // Only idle connections are evicted, so there is rarely a reason to dial again.
+        if snapshot
+            .evicted(to)
+            .is_some_and(|past| past.is_flushed(name, deadline))
+        {
+            return Ok(());
+        }
+
+        snapshot.on_current(to, Some(deadline), deadline, |connection| {
+            Ok(connection.flush(name, deadline)?)
+        })
     }
 
     /// Sends a request to the application with the same name on the node `to`, which can also be this node itself.

@@ -312,6 +312,9 @@ impl Reactor {
                 if let Some(old) = self.shared.snapshot.peer(&node)
                     && self.cluster.swim.member(&node).is_some()
                 {
+                    if reason.kind() == "evicted" {
+                        self.shared.snapshot.note_evicted(&node, old.past());
+                    }
                     self.pasts.insert(node.clone(), old.past());
                 }
                 self.shared.snapshot.set_peer(&node, None);

@@ -17,7 +17,7 @@ use super::{
     role::must_not_wait,
     session::{
         MAX_RAW_STREAMS, MIN_ROOM_BYTES, Phase, Session,
-        outbox::Outbox,
+        outbox::{Outbox, Undelivered},
         send_stream::{Confirmation, Unit},
     },
     slot::Slot,
@@ -287,7 +287,11 @@ impl Connection {
                 (None, _) => {}
                 // The peer has refused earlier messages. A caller with a `slot` learns the fate of its own message, so
                 // it may try again. The earlier messages count as lost, and `flush` reports them.
-                (Some(untold), Some(_)) => self.add_losses(&[(Arc::clone(app), untold)], true),
+                (Some(messages), Some(_)) => self.add_loss(Undelivered {
+                    app: Arc::clone(app),
+                    messages,
+                    was_refused: true,
+                }),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
             let is_taken = outbox.offer(StreamKind::Messages, app, unit, 0);

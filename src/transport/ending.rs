@@ -70,13 +70,14 @@ impl Connection {
     /// Counts all unacknowledged messages as lost, and returns their number.
     fn count_losses(&self, state: &State) -> u64 {
         let outbox = &state.session.outbox;
-        let (all, of_apps) = (outbox.unacknowledged(), outbox.unacknowledged_by_app());
+        let all = outbox.unacknowledged();
         self.context
             .count(|counts| counts.messages_unacknowledged += all);
-        self.add_losses(&of_apps, false);
-        for (app, count) in of_apps {
-            let figures = self.context.registry.figures_of(&app);
-            figures.drop_for(DropReason::Unacknowledged, count);
+
+        for lost in outbox.unacknowledged_by_app() {
+            let figures = self.context.registry.figures_of(&lost.app);
+            figures.drop_for(DropReason::Unacknowledged, lost.messages);
+            self.add_loss(lost);
         }
         all
     }

@@ -4,11 +4,18 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
+    time::Instant,
 };
 
 use parking_lot::Mutex;
 
-use super::{Connection, session::outbox::MAX_REFUSALS};
+use super::{
+    Connection,
+    session::{
+        Phase, Session,
+        outbox::{MAX_REFUSALS, Undelivered},
+    },
+};
 use crate::observe::rows::ConnectionState;
 
 /// Counts the lost messages to one peer, by application name. If the map grows beyond
@@ -45,7 +52,33 @@ pub(crate) struct Past {
 /// overtake that connection's messages, but so old a connection rarely still carries messages.
 const MAX_REPLACED: usize = 16;
 
+impl Past {
+    /// Returns true if all messages of `app` on the earlier connections are acknowledged, or reported as lost. Waits
+    /// until `deadline` for the connections that are still draining.
+    pub(crate) fn is_flushed(&self, app: &Arc<str>, deadline: Instant) -> bool {
+        let mut replaced = self.replaced.iter().filter_map(Weak::upgrade);
+        if !replaced.all(|connection| connection.await_acknowledged(deadline)) {
+            return false;
+        }
+
+        let losses = self.losses.lock();
+        losses
+            .get(app)
+            .is_none_or(|loss| loss.told == loss.messages)
+    }
+}
+
 impl Connection {
+    /// Waits until the peer has acknowledged all messages, or the connection has ended and counted its losses. Returns
+    /// false at `deadline`.
+    fn await_acknowledged(&self, deadline: Instant) -> bool {
+        let is_over = |session: &mut Session| {
+            let is_clean = session.outbox.unacknowledged() == 0;
+            (session.phase == Phase::Ended || is_clean).then_some(())
+        };
+        self.await_session(deadline, is_over).is_some()
+    }
+
     /// Returns the `Past` that the next connection to the same peer inherits. Its list `replaced`
     /// contains the earlier connections and, unless it is down, this one. They may still carry
     /// messages, which must arrive before those on the next connection.
@@ -80,14 +113,17 @@ impl Connection {
     }
 
     #[cold]
-    pub(super) fn add_losses(&self, of_apps: &[(Arc<str>, u64)], was_refused: bool) {
+    pub(super) fn add_loss(&self, lost: Undelivered) {
+        if lost.messages == 0 {
+            return;
+        }
+
         let losses = self.losses();
         let mut losses = losses.lock();
-        for (app, messages) in of_apps.iter().filter(|(_, messages)| *messages > 0) {
-            let loss = losses.entry(Arc::clone(app)).or_default();
-            loss.messages += messages;
-            loss.was_refused = was_refused;
-        }
+        let loss = losses.entry(lost.app).or_default();
+        loss.messages += lost.messages;
+        loss.was_refused = lost.was_refused;
+
         if losses.len() > MAX_REFUSALS {
             // Forgets the lost messages of applications that are not registered, because nobody can ask for
             // them with `flush`. The event about the end of the connection still includes their number.

@@ -603,7 +603,11 @@ impl Session {
         }
 
         let mut phrase: &[u8] = &[];
-        if !self.outbox.unacknowledged_by_app().is_empty() {
+        if self
+            .outbox
+            .unacknowledged_by_app()
+            .any(|it| !it.was_refused)
+        {
             phrase = UNACKNOWLEDGED;
         }
         // `close` returns an error if the connection has already ended. Then there is nothing to do.

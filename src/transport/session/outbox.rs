@@ -815,15 +815,16 @@ impl Outbox {
         self.refused + waiting.sum::<u64>()
     }
 
-    /// Returns the number of unacknowledged messages for each application. Leaves out applications without
-    /// such messages.
+    /// Returns the unacknowledged messages of each application that has some.
     #[cold]
-    pub(crate) fn unacknowledged_by_app(&self) -> Vec<(Arc<str>, u64)> {
+    pub(crate) fn unacknowledged_by_app(&self) -> impl Iterator<Item = Undelivered> + '_ {
         // The filter need not check the kind of stream, because only streams of messages have a count above 0.
         let streams = self.streams.iter().filter(|it| it.unacknowledged() > 0);
-        streams
-            .map(|it| (Arc::clone(&it.app), it.unacknowledged()))
-            .collect()
+        streams.map(|stream| Undelivered {
+            app: Arc::clone(&stream.app),
+            messages: stream.unacknowledged(),
+            was_refused: stream.stopped.is_some(),
+        })
     }
 
     /// Drops all waiting data. Returns the requests that wait for a reply.
@@ -853,6 +854,14 @@ impl Outbox {
         self.next_expiry = expiries.flatten().min();
         expired
     }
+}
+
+/// Messages of one application that have not reached the peer's inbox.
+pub(crate) struct Undelivered {
+    pub(crate) app: Arc<str>,
+    pub(crate) messages: u64,
+    /// True if the peer has no such application.
+    pub(crate) was_refused: bool,
 }
 
 /// Describes the data that [`Outbox::write`] has given to QUIC.
