@@ -7,7 +7,8 @@
 //! - learns which nodes are alive ([`Node::members`]),
 //! - keeps an encrypted, mutually authenticated QUIC connection to every other node ([`Node::peers`]), or in a large
 //!   cluster to some of them ([`Builder::max_connections`]),
-//! - reports changes as [`Event`]s ([`Node::events`]).
+//! - reports changes as [`Event`]s ([`Node::events`]),
+//! - takes cluster-wide locks ([`Node::lease`]) and elects leaders ([`Node::campaign`], [`Node::watch_lease`]).
 //!
 //! An [`App`] sends messages and requests to other nodes, and handles those that arrive.
 //!
@@ -30,7 +31,7 @@
 //! full, the sender waits or gets an error, or the node drops the item and counts the loss.
 //!
 //! The library prints nothing, installs no signal handler and sets no logger. It logs through the crate `log`, with
-//! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node` and `http`.
+//! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease` and `http`.
 //!
 //! # Features
 //!
@@ -77,7 +78,7 @@ pub mod ca;
 pub use apps::{
     app::{App, Delivery, PendingReply},
     events::{Event, EventKind},
-    leases::Lease,
+    leases::{Campaign, CampaignEvent, Lease, LeaseHolder, LeaseList, LeaseState, LeaseWatch},
     queries::{Answers, MAX_ANSWER_BYTES, Query, QueryReport},
     subscribers::Events,
 };
@@ -94,7 +95,7 @@ pub use error::{
     CommandError, DatagramError, EventError, IdentityError, NotReady, RegisterError, RenewError,
     RequestError, SendError, SendErrorKind, StartError,
 };
-pub use lease::error::LeaseError;
+pub use lease::{LeaseLoss, LeaseWarning, VoterState, error::LeaseError};
 pub use membership::{MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, QueryFilter};
 pub use names::{
     BootId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId, NodeId,

@@ -104,6 +104,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "wire",
             "sys",
             "membership",
+            "lease",
             "published",
             "apps",
             "reactor",

@@ -98,7 +98,8 @@ spec:
             - {name: quic, containerPort: 7946, protocol: UDP}
             - {name: gossip, containerPort: 7947, protocol: UDP}
           readinessProbe:
-            exec: {command: [nodosum, wait, --ready, --timeout, 2s]}
+            # A voter is ready only once it votes, so that a rolling update keeps the quorum of leases.
+            exec: {command: [nodosum, wait, --ready, --voting, --timeout, 2s]}
             timeoutSeconds: 5
           livenessProbe:
             exec: {command: [nodosum, status, -o, name]}

@@ -137,6 +137,10 @@ impl Page<'_> {
             let text = "The certificate of this node has ended: no new connection is possible.";
             tell(Bad, text);
         }
+        for warning in self.memory.leases.list("warnings") {
+            let warning = warning.as_str().unwrap_or_default();
+            tell(Doubtful, &format!("Leases: {warning}."));
+        }
         if status.gossip_blocked {
             let text = "Members answer over their connections, but no gossip gets through: open its UDP port \
                         between all nodes, in both directions.";

@@ -12,7 +12,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Instant, SystemTime},
 };
 
 use jiff::Timestamp;
@@ -21,8 +21,9 @@ pub use super::value::Json;
 use crate::{
     apps::{
         events::{Event, EventKind},
-        leases::Leases,
+        leases::LeaseList,
     },
+    lease::VoterState,
     membership::{Case, Ending, Evidence, Verdict},
     names::{ClusterName, NodeId},
     observe::rows::{ClosedConnection, ConnectionInfo, Keys, MemberInfo, Side, Status},
@@ -213,24 +214,24 @@ pub fn owners(node: &NodeId, key: &str, owners: &[NodeId]) -> Json {
     answer_of(node).with("key", key).with_all("owners", owners)
 }
 
-/// Returns the answer to the command `leases`. Asks the voters which leases are held, and waits at most `timeout` for
-/// their answers.
-pub(crate) fn leases(node: &NodeId, leases: &Leases, timeout: Duration) -> Json {
-    let core = leases.look(timeout);
-    let voters = core.voters().map(|(voter, why)| {
-        let problem = (!why.is_empty()).then_some(why);
+/// Returns the answer to the command `leases`.
+pub fn leases(node: &NodeId, list: &LeaseList) -> Json {
+    let voters = list.voters.iter().map(|(voter, state)| {
+        let problem = (*state != VoterState::Voting).then(|| state.to_string());
         Json::object().with("node", voter).with("problem", problem)
     });
-    let held = core.seen.iter().map(|it| {
-        let since = SystemTime::UNIX_EPOCH + Duration::from_micros(it.held_since);
+    let leases = list.leases.iter().map(|(name, holder)| {
         Json::object()
-            .with("lease", &*it.name)
-            .with("node", &*it.node)
-            .with("since", rfc3339(since))
-            .with("fence", it.fence)
+            .with("lease", name.as_str())
+            .with("node", &holder.node)
+            .with("since", rfc3339(holder.since))
+            .with("fence", holder.fencing_token)
     });
-    let answer = answer_of(node).with_all("voters", voters);
-    answer.with_all("leases", held)
+    answer_of(node)
+        .with_all("voters", voters)
+        .with_all("leases", leases)
+        .with("quorum", list.has_quorum)
+        .with_all("warnings", list.warnings.iter().map(ToString::to_string))
 }
 
 /// Returns the answer to the command `keys list`.

@@ -176,9 +176,7 @@ fn node(out: &mut Out, shared: &Shared) {
     connections.remove("down");
     out.values("nodosum_quic_connections", by("state", connections));
     if let Some(leases) = &shared.leases {
-        let core = leases.core.lock();
-        let held = core.claims.values().filter(|it| it.until > 0).count();
-        out.value("nodosum_leases", held);
+        out.value("nodosum_leases", leases.held_count());
     }
     out.values("nodosum_user_events", by("outcome", fields(&status.events)));
 }

@@ -9,6 +9,7 @@ use super::{
     watch::Watch,
 };
 use crate::{
+    lease::VoterState,
     observe::rows::{MemberInfo, MemberStatus},
     published::{Stage, seeds_in_words},
 };
@@ -33,7 +34,7 @@ impl Watch {
             "/debug/events" => object(&json::events(&shared.node, &shared.subscribers.recent())),
             "/metrics" => self.metrics(head),
             "/livez" => health(head, &self.checks()[..1]),
-            "/readyz" => health(head, &self.checks()[..3]),
+            "/readyz" => self.readiness(head),
             "/healthz" => health(head, &self.checks()),
             _ => Response::text(
                 "404 Not Found",
@@ -80,6 +81,20 @@ impl Watch {
             "text/plain; version=0.0.4; charset=utf-8"
         };
         Response::new(OK, kind, metrics::encode(&self.shared, is_open))
+    }
+
+    /// With `?voter`, a voter is ready only once it votes. A rolling restart then stops one voter at a time.
+    fn readiness(&self, head: &Head) -> Response {
+        let mut checks = self.checks()[..3].to_vec();
+        if head.value("voter").is_some() {
+            let leases = self.shared.leases.as_ref();
+            let outcome = match leases.and_then(|leases| leases.own_state()) {
+                None | Some(VoterState::Voting) => Ok(()),
+                Some(state) => Err(state.to_string()),
+            };
+            checks.push(("voter", outcome));
+        }
+        health(head, &checks)
     }
 
     /// Returns the results of the health checks `reactor`, `joined`, `member` and `quic`. `/livez` uses

@@ -215,8 +215,10 @@ impl Watch {
         if self.matrix_at.is_none_or(|at| now >= at + MATRIX_INTERVAL) {
             self.matrix_at = Some(now);
             self.memory.matrix = self.matrix(&members);
-            if let Some(leases) = &self.shared.leases {
-                self.memory.leases = json::leases(&self.shared.node, leases, MATRIX_BUDGET);
+            if let Some(leases) = &self.shared.leases
+                && let Ok(list) = leases.list(MATRIX_BUDGET)
+            {
+                self.memory.leases = json::leases(&self.shared.node, &list);
             }
         }
     }

@@ -1,178 +1,294 @@
 //! Leases: each lease has at most one holder in the cluster, whatever the network and the processes do.
 //!
-//! A few nodes are *voters*. A node holds a lease while a majority of them votes for it. Each vote expires after a
-//! fixed duration, the *lease time*. No node writes to a disk: a voter that restarts waits until its forgotten votes
-//! have expired. The clocks of the hosts need not be synchronised. This is the idea of PaxosLease (Trencseni, Gazso and
+//! A few nodes are *voters*. A node holds a lease while a quorum, more than half of them, votes for it. Each vote
+//! expires after the *lease time*. No node writes to a disk: a voter that restarts waits until its forgotten votes have
+//! expired. The clocks of the hosts need not be synchronised. This is the idea of PaxosLease (Trencseni, Gazso and
 //! Reinhardt, arXiv 1209.4187). PaxosLease needs two round trips, *prepare* and *propose*. Here, one vote serves as the
 //! answer to both, so one round trip is enough.
 //!
-//! **Question.** A node has a *claim* for each lease that it wants or holds. It sends its claims to all voters in a
-//! *question*, five times in each lease time. The node that sends a question is the *asker* (module `asker`). A
-//! question contains the time at which it was sent, and the answer repeats this time.
+//! **Claim.** A node, the *asker*, has a *claim* for each lease that it wants or holds. It sends its claims to all
+//! voters, five times in each lease time. A request contains the time at which it was sent, and the answer repeats it.
 //!
-//! **Vote.** For each lease, a voter votes for one claim. This vote lasts for one lease time after the last question
-//! about the claim. Meanwhile, the other claims wait. Each claim has a number, its *fence*. When the vote ends, the
-//! voter votes for the waiting claim with the lowest fence, and tells the node that made that claim (module `voter`).
+//! **Vote.** For each lease, a voter votes for one claim, until one lease time after the last request for that claim.
+//! The other claims wait in the order of their numbers, the *fences*. When the vote ends, the voter votes for the next
+//! claim and tells its asker.
 //!
-//! **Why two nodes never hold one lease.** Two majorities have a voter in common, and this voter votes
-//! for one claim at a time. So it is enough that the asker stops relying on a vote before the voter ends that vote:
+//! **Why two nodes never hold one lease.** Two quorums have a voter in common, and this voter votes for one claim at a
+//! time (`voter/queue.rs`). So it is enough that the asker stops relying on a vote (`asker/votes.rs`) before the voter
+//! ends it:
 //!
-//! - The asker measures the time of a vote from the moment before it sends the question. The voter measures it from the
-//!   arrival of the question.
+//! - The asker measures the time of a vote from the moment before it sends the request. The voter measures it from the
+//!   arrival of the request.
 //! - The asker relies on a vote for only 4/5 of the lease time. The margin covers clock drift. While NTP slews a clock,
 //!   the clock may run fast or slow by a twelfth (`maxslewrate` of chrony). At worst, the asker's clock thus runs at
 //!   11/13 of the speed of the voter's clock, and 4/5 is less than 11/13.
-//! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time.
-//! - A voter refuses a question with a longer lease time than its own. Otherwise, the voter could restart, wait for
-//!   its own lease time, and vote again while its earlier vote is still valid.
-//! - Each question contains the asker's list of voters. A voter refuses the question if its own list differs by more
-//!   than one added or removed name. Up to that difference, majorities of the two lists always have a voter in common.
+//! - A voter that has just started has forgotten its votes. So it votes for nobody for one lease time, and it refuses
+//!   requests with a longer lease time than its own.
+//! - Each request contains the asker's list of voters. A voter refuses it if its own list differs by more than one
+//!   added or removed name. Up to that difference, quorums of the two lists always have a voter in common.
 //! - Operators must finish one change of the list on all nodes before they begin the next. The voter's check alone is
 //!   not enough: two askers can both pass it with lists that differ from each other by two names.
-//! - An asker that releases its votes early also deletes the claim. So a late or repeated answer cannot make it rely on
-//!   such a vote again.
+//! - An asker that *releases* a claim deletes it first, and never uses its fence again. So a late or repeated answer
+//!   cannot make it rely on such a vote, and a late release cannot end another claim.
+//! - An asker that *yields* a vote keeps its claim, but ignores that voter's answers to all earlier requests. The voter
+//!   ends the vote only if it has answered no later request with it.
 //!
-//! **Why some node gets the lease.** If several nodes ask at once, the votes may be split, so that no claim has a
-//! majority. The lowest fence cannot win this tie, because a voter does not go back to a lower fence once it has voted.
-//! So a node gives up its waiting claim when it learns that a voter has voted for a higher fence. Of the claims that
-//! split the votes, only the one with the highest fence remains, so the freed votes go to that claim. The nodes that
-//! gave up make new claims with still higher fences. These claims wait until the winning claim ends.
+//! The wall clock has no part in this. Nodes of the first version follow the same rules, except that they never yield.
 //!
-//! **Fence.** A fence is a fencing token: each holder of a lease has a higher fence than all holders before. A voter
-//! remembers the fences of claims that have ended, and votes for higher ones only. The fence of a new claim is at least
-//! the Unix time in microseconds. So fences rise even if all voters forget them, unless the clocks were set back.
+//! **Why some node gets the lease.** If several nodes ask at once, the votes may be split. A voter that votes for one
+//! fence refuses all lower ones, and their askers release them and go to the end of the queue (`asker/bid.rs`). So the
+//! freed votes go to the highest of the claims that split them.
+//!
+//! **Why the holder keeps it.** A voter that has not heard from the holder for a lease time votes for a waiting claim.
+//! When the holder is back, the voter *recalls* that vote, the waiting claim yields, and the holder has all votes again.
+//!
+//! **Why fences rise.** A fence is a fencing token: each holder of a lease has a higher one than all holders before. The
+//! quorums of two holders have a voter in common. That voter's *floor* for the lease is the highest fence that it has
+//! voted for, and a waiting claim gets its vote only above the floor. A restarted voter learns the floors from the other
+//! voters, and falls back on the wall clock where they cannot help (`voter/recovery.rs`).
 
 mod asker;
+mod config;
 pub(crate) mod error;
+mod fence;
+mod lists;
+mod message;
+mod observer;
+mod output;
+mod report;
+mod time;
 mod voter;
+mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{collections::BTreeSet, mem, time::Duration};
 
-use prost::Message as _;
-
+use self::{
+    asker::Asker,
+    error::LeaseError,
+    lists::Lists,
+    message::{Answer, AnswerBody, Message},
+    observer::Observer,
+    output::Output,
+    voter::Voter,
+};
 pub use self::{
-    asker::{Claimed, NO_ANSWER},
-    voter::MAX_NAME_BYTES,
+    config::{Config, MAX_NAME_BYTES},
+    fence::Fence,
+    observer::{ListingId, WatchId},
+    report::{ClaimId, Event, Holder, LeaseLoss, LeaseWarning, Listing, Observation, VoterState},
+    time::{Now, Uptime},
 };
 use crate::{names::NodeId, pure};
 
-/// What the clocks of a host show, in microseconds.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Now {
-    /// The monotonic time since the host booted, including the time while the host was suspended.
-    pub uptime: u64,
-    /// The wall-clock time since the Unix epoch.
-    pub wall: u64,
-}
-
-/// A request for votes (a *question*) from a node that claims leases (the *asker*), or the answer of a voter. Only
-/// questions contain the list of voters.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Message {
-    /// When the asking node sent its request for votes, in microseconds by its own clock.
-    #[prost(uint64, tag = "1")]
-    asked_at: u64,
-    #[prost(string, repeated, tag = "2")]
-    voters: Vec<String>,
-    /// How long the asker wants the votes to last, in microseconds. Zero releases the claims.
-    #[prost(uint64, tag = "3")]
-    time: u64,
-    #[prost(message, repeated, tag = "4")]
-    claims: Vec<Claim>,
-    /// The reason why the voter does not vote, as a text for people to read.
-    #[prost(string, tag = "5")]
-    objection: String,
-    /// The random number that identifies the asker's process. The voter copies it into the answer. Without this number,
-    /// a restarted node could accept an answer that was meant for its earlier process.
-    #[prost(uint64, tag = "6")]
-    process: u64,
-}
-
-/// A node's request to get or keep one lease. A voter's reply to that request uses the same type.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub struct Claim {
-    /// The name of the lease. It is empty in the answer to a claim, because `fence` identifies the
-    /// claim.
-    #[prost(string, tag = "1")]
-    pub name: String,
-    /// The claim's fencing token. A process never uses the same fence for two claims, so the fence also
-    /// identifies the claim in a voter's answer.
-    #[prost(uint64, tag = "2")]
-    pub fence: u64,
-    /// The Unix time at which the holder got the lease, in microseconds. Zero while the claim still waits for the
-    /// lease.
-    #[prost(uint64, tag = "3")]
-    pub held_since: u64,
-    /// In an answer, the node that holds the lease.
-    #[prost(string, tag = "4")]
-    pub node: String,
-    /// In an answer, 0 means that the voter votes for the claim. Any other value is a refusal. A new
-    /// claim needs a fence above this value to get the vote.
-    #[prost(uint64, tag = "5")]
-    least: u64,
-}
-
 /// The part of a node that decides about leases. It has no socket, clock, thread or lock.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Core {
-    /// A random number that distinguishes this process from earlier processes of the same node.
-    process: u64,
-    voters: BTreeSet<NodeId>,
-    /// The lease time: how long a vote lasts, in microseconds.
-    time: u64,
-    /// The highest fence that this node has used or heard of.
-    fence: u64,
-    /// This node's claims, keyed by fence. A claim is removed when this node loses the lease, or when
-    /// the claim can no longer win it. To try again, this node must make a new claim.
-    pub claims: BTreeMap<u64, Claimed>,
-    next_question: u64,
-    /// For each voter, the reason why it does not vote: its latest objection, or the error from sending
-    /// to it. The text is empty if the voter does vote.
-    answers: BTreeMap<NodeId, String>,
-    /// The leases that have a holder, as the voters have reported them. [`look`](Self::look) clears
-    /// this set and asks the voters again.
-    pub seen: BTreeSet<Claim>,
-    /// The claims that this node has received as a voter, by lease name.
-    leases: BTreeMap<String, voter::Lease>,
-    /// The highest fence that this voter has voted for in leases that it has since forgotten. It
-    /// forgets a lease when the last claim ends. A claim to an unknown lease needs a higher fence.
-    forgotten_fence: u64,
-    /// This node votes for nobody before this uptime, because votes from before its restart may still be valid.
-    silent_until: u64,
-    out: VecDeque<(NodeId, Message)>,
+    config: Config,
+    asker: Asker,
+    /// Every node has this part. While a voter is added, other nodes may count on its votes before it has the new list.
+    voter: Voter,
+    observer: Observer,
+    lists: Lists,
+    /// The voters that have missed a message. The next tick repeats all requests to them.
+    missed: BTreeSet<NodeId>,
+    out: Output,
 }
 
 impl Core {
-    /// Creates this node's lease state. `time` is how long a vote lasts, in microseconds. `process`
-    /// identifies this process, so it must be a new random number after each restart.
-    pub fn new(now: Now, voters: BTreeSet<NodeId>, time: u64, process: u64) -> Self {
+    /// Creates the state of a process that has just started.
+    pub fn new(now: Now, config: Config) -> Self {
+        assert!(!config.voters.is_empty(), "leases need a voter");
+        let lists = Lists::default();
+        let mut out = Output::default();
+        out.events
+            .extend(lists.warnings(&config).into_iter().map(Event::Warning));
+
         Self {
-            silent_until: now.uptime + time,
-            // A restarted voter has forgotten which fences it voted for. Fences come from the wall clock, so the voter
-            // assumes that every old fence is below `now.wall + time`.
-            forgotten_fence: now.wall + time,
-            process,
-            voters,
-            time,
-            ..Self::default()
+            asker: Asker::new(config.clone()),
+            voter: Voter::new(now, config.clone()),
+            observer: Observer::new(config.clone()),
+            lists,
+            missed: BTreeSet::new(),
+            out,
+            config,
         }
     }
 
-    /// Handles a message from another node, or ignores it if it cannot be decoded. The argument `now` must be a time
-    /// that the caller measured after the message arrived.
+    /// Returns the settings.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    // ---- getting and keeping leases
+
+    /// Begins to wait for the lease `name`. The claim waits until it [gains](Event::Gained) the lease or is released.
+    pub fn claim(&mut self, now: Now, name: &str) -> ClaimId {
+        self.asker.claim(now, name, &mut self.out)
+    }
+
+    /// Ends a claim, so that another node can get the lease. Does nothing if the claim has ended already.
+    pub fn release(&mut self, now: Now, id: ClaimId) {
+        self.asker.release(now, id, &mut self.out);
+    }
+
+    /// Returns until when a claim holds its lease, unless it is renewed. The time may have passed.
+    pub fn held_until(&self, id: ClaimId) -> Option<Uptime> {
+        self.asker.held_until(id)
+    }
+
+    /// Returns why a claim still waits, or `None` if it does not.
+    pub fn obstacle(&self, now: Now, id: ClaimId) -> Option<LeaseError> {
+        self.asker.obstacle(now, id)
+    }
+
+    /// Returns the holder of the lease for which a claim waits, once no further answer can make the claim win.
+    pub fn certain_holder(&self, now: Now, id: ClaimId) -> Option<NodeId> {
+        self.asker.certain_holder(now, id)
+    }
+
+    /// Returns true if a claim is so new that the answers of some voters may still be on their way.
+    pub fn awaits_first_answers(&self, now: Now, id: ClaimId) -> bool {
+        self.asker.awaits_first_answers(now, id)
+    }
+
+    // ---- looking at leases and voters
+
+    /// Asks who holds the lease `name`. [`Event::Observed`] brings the answer, and then each change.
+    pub fn watch(&mut self, now: Now, name: &str) -> WatchId {
+        self.observer.watch(now, name, &mut self.out)
+    }
+
+    /// Ends a watch.
+    pub fn unwatch(&mut self, id: WatchId) {
+        self.observer.unwatch(id);
+    }
+
+    /// Asks the voters for all held leases. The caller must end the listing.
+    pub fn begin_listing(&mut self, now: Now) -> ListingId {
+        self.observer.begin_listing(now, &mut self.out)
+    }
+
+    /// Returns the answers so far.
+    pub fn listing(&self, id: ListingId) -> Option<&Listing> {
+        self.observer.listing(id)
+    }
+
+    /// Returns the answers so far, and ignores further ones.
+    pub fn end_listing(&mut self, id: ListingId) -> Option<Listing> {
+        self.observer.end_listing(id)
+    }
+
+    /// Returns whether this node votes yet, or `None` if it is no voter.
+    pub fn own_state(&self, now: Now) -> Option<VoterState> {
+        self.config.is_voter().then(|| self.voter.state(now))
+    }
+
+    /// Returns the latest news of a voter.
+    pub fn voter_state(&self, now: Now, voter: &NodeId) -> VoterState {
+        self.asker.voter_state(now, voter)
+    }
+
+    /// Compares the list of voters with that of another member. Call this function twice in each lease time.
+    pub fn compare_voters(&mut self, member: &NodeId) {
+        self.send_voters(member, true);
+    }
+
+    /// Returns the present problems with the list of voters.
+    pub fn warnings(&self) -> Vec<LeaseWarning> {
+        self.lists.warnings(&self.config)
+    }
+
+    // ---- input and output
+
+    /// Handles a message, or ignores it if it cannot be decoded. The caller must have read `now` after the message
+    /// arrived.
     pub fn handle_message(&mut self, now: Now, from: &NodeId, bytes: &[u8]) {
-        match Message::decode(bytes) {
-            Ok(question) if !question.voters.is_empty() => {
-                self.handle_question(now, from, &question);
+        let Some(message) = wire::decode(bytes) else {
+            return;
+        };
+        let out = &mut self.out;
+        match message {
+            Message::Request(request) => {
+                self.lists
+                    .compare(now, &self.config, from, &request.voters, out);
+                self.voter.handle_request(now, from, &request, out);
             }
-            Ok(answer) => self.handle_answer(now, from, answer),
-            Err(_) => {}
+            Message::Answer(answer) => self.handle_answer(now, from, answer),
+            Message::FloorRequest(stamp) => self.voter.handle_floor_request(now, from, stamp, out),
+            Message::FloorReport(report) => self.voter.handle_floor_report(now, from, &report),
+            Message::Voters {
+                voters,
+                wants_reply,
+            } => {
+                self.lists.compare(now, &self.config, from, &voters, out);
+                if wants_reply {
+                    self.send_voters(from, false);
+                }
+            }
         }
     }
 
-    /// Returns the next message to send, and the node to which it goes.
+    /// Notes that the caller cannot send to `to` at the moment, for the reason `why`.
+    pub fn handle_unreachable(&mut self, now: Now, to: &NodeId, why: String) {
+        if self.config.voters.contains(to) {
+            self.missed.insert(to.clone());
+            self.observer.note_unreachable(to, &why);
+            self.asker.note_voter(now, to, VoterState::Unreachable(why));
+        }
+    }
+
+    /// Ends what has expired, and repeats requests. Returns the time until the caller must call this function again.
+    pub fn handle_timeout(&mut self, now: Now) -> Duration {
+        let deadline = self.voter.handle_timeout(now, &mut self.out);
+        self.asker.handle_timeout(now, &mut self.out);
+        self.observer.handle_timeout(now, &mut self.out);
+        self.lists.expire(now);
+
+        let missed: Vec<NodeId> = mem::take(&mut self.missed).into_iter().collect();
+        if !missed.is_empty() {
+            self.asker.renew(now, &missed, &mut self.out);
+            self.observer.renew(now, &missed, &mut self.out);
+        }
+
+        match deadline {
+            Some(deadline) => deadline.since(now.uptime).min(self.config.tick()),
+            None => self.config.tick(),
+        }
+    }
+
+    /// Returns the next message to send, and the node to which it goes. That can be this node itself.
     pub fn poll_transmit(&mut self) -> Option<(NodeId, Vec<u8>)> {
-        pure::pop(&mut self.out).map(|(to, message)| (to, message.encode_to_vec()))
+        let (to, message) = pure::pop(&mut self.out.messages)?;
+        Some((to, wire::encode(message)))
+    }
+
+    /// Returns the next event.
+    pub fn poll_event(&mut self) -> Option<Event> {
+        pure::pop(&mut self.out.events)
+    }
+
+    fn handle_answer(&mut self, now: Now, from: &NodeId, answer: Answer) {
+        if !self.config.voters.contains(from) || answer.stamp.process != self.config.process {
+            return;
+        }
+
+        self.observer
+            .handle_answer(now, from, &answer, &mut self.out);
+        self.asker.note_voter(now, from, answer.state);
+        if let AnswerBody::Ballots(ballots) = answer.body {
+            for ballot in ballots {
+                self.asker
+                    .handle_ballot(now, from, answer.stamp.sent_at, ballot, &mut self.out);
+            }
+        }
+    }
+
+    fn send_voters(&mut self, to: &NodeId, wants_reply: bool) {
+        let message = Message::Voters {
+            voters: self.config.voters.clone(),
+            wants_reply,
+        };
+        self.out.send(to, message);
     }
 }
 

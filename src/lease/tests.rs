@@ -1,14 +1,15 @@
+//! Transcripts of small clusters. The simulator in `tests/support/sim/leases` plays random faults.
+
+use std::collections::BTreeMap;
+
 use super::*;
 
-const SECOND: u64 = 1_000_000;
-const LEASE: u64 = 10 * SECOND;
-
-/// Three voters, `n0` to `n2`, and two more nodes. Messages arrive at once, unless a node is cut off.
-struct Cluster {
-    now: Now,
-    cores: Vec<Core>,
-    cut: Vec<usize>,
-}
+const STEP: Duration = Duration::from_millis(100);
+const SECOND: Duration = Duration::from_secs(1);
+const LEASE: Duration = Duration::from_secs(10);
+const HOUR: Duration = Duration::from_secs(3_600);
+const TWO_DAYS: Duration = Duration::from_secs(2 * 86_400);
+const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 fn node(number: usize) -> NodeId {
     NodeId::new(&format!("n{number}")).unwrap()
@@ -18,264 +19,582 @@ fn voters(numbers: impl IntoIterator<Item = usize>) -> BTreeSet<NodeId> {
     numbers.into_iter().map(node).collect()
 }
 
+struct Host {
+    core: Core,
+    /// What the wall clock showed at the beginning of the test.
+    epoch: Duration,
+    events: Vec<Event>,
+}
+
+/// The voters `n0` to `n2`, and three more nodes. Messages arrive at once, unless their link is cut.
+struct Cluster {
+    elapsed: Duration,
+    hosts: Vec<Host>,
+    cuts: BTreeSet<(usize, usize)>,
+    processes: u64,
+}
+
 impl Cluster {
-    /// Starts five nodes, and lets one lease time pass, because a new voter does not vote before then.
+    /// Starts the nodes, and waits until the voters vote.
     fn new() -> Self {
-        let now = Now {
-            uptime: SECOND,
-            wall: 1_000_000 * SECOND,
-        };
-        let core = |number| Core::new(now, voters(0..3), LEASE, number);
+        Self::with_clocks([EPOCH; 6])
+    }
+
+    fn with_clocks(epochs: [Duration; 6]) -> Self {
         let mut cluster = Self {
-            now,
-            cores: (0..5).map(core).collect(),
-            cut: Vec::new(),
+            elapsed: Duration::ZERO,
+            hosts: Vec::new(),
+            cuts: BTreeSet::new(),
+            processes: 0,
         };
-        cluster.pass(LEASE);
+        for (number, epoch) in epochs.into_iter().enumerate() {
+            let now = Now {
+                uptime: Uptime::default(),
+                wall: epoch,
+            };
+            let core = Core::new(now, cluster.config(number));
+            let events = Vec::new();
+            cluster.hosts.push(Host {
+                core,
+                epoch,
+                events,
+            });
+        }
+        cluster.pass(2 * LEASE);
         cluster
     }
 
-    /// Lets time pass, in steps of 100 ms.
-    fn pass(&mut self, time: u64) {
-        for _ in 0..time / (SECOND / 10) {
-            self.now.uptime += SECOND / 10;
-            self.now.wall += SECOND / 10;
-            for core in &mut self.cores {
-                core.handle_timeout(self.now);
+    fn config(&mut self, number: usize) -> Config {
+        self.processes += 1;
+        Config {
+            node: node(number),
+            voters: voters(0..3),
+            lease_time: LEASE,
+            process: self.processes,
+        }
+    }
+
+    fn now(&self, number: usize) -> Now {
+        Now {
+            uptime: Uptime::default() + self.elapsed,
+            wall: self.hosts[number].epoch + self.elapsed,
+        }
+    }
+
+    fn restart(&mut self, number: usize) {
+        self.restart_with(number, |_| {});
+    }
+
+    fn restart_with(&mut self, number: usize, change: impl FnOnce(&mut Config)) {
+        let mut config = self.config(number);
+        change(&mut config);
+        self.hosts[number].core = Core::new(self.now(number), config);
+        self.hosts[number].events.clear();
+    }
+
+    fn restart_voters_one_by_one(&mut self) {
+        for voter in 0..3 {
+            self.restart(voter);
+            self.pass(LEASE + STEP);
+        }
+    }
+
+    fn cut(&mut self, one: usize, other: usize) {
+        self.cuts.extend([(one, other), (other, one)]);
+    }
+
+    fn isolate(&mut self, number: usize) {
+        for other in (0..self.hosts.len()).filter(|other| *other != number) {
+            self.cut(number, other);
+        }
+    }
+
+    fn pass(&mut self, time: Duration) {
+        let end = self.elapsed + time;
+        while self.elapsed < end {
+            self.elapsed += STEP;
+            for number in 0..self.hosts.len() {
+                let now = self.now(number);
+                self.hosts[number].core.handle_timeout(now);
             }
             self.deliver();
         }
     }
 
     fn deliver(&mut self) {
-        for from in (0..self.cores.len()).cycle().take(20 * self.cores.len()) {
-            while let Some((to, bytes)) = self.cores[from].poll_transmit() {
-                let there = (0..self.cores.len()).find(|it| node(*it) == to).unwrap();
-                if from == there || !self.cut.contains(&from) && !self.cut.contains(&there) {
-                    self.cores[there].handle_message(self.now, &node(from), &bytes);
-                }
+        while (0..self.hosts.len())
+            .filter(|from| self.deliver_from(*from))
+            .count()
+            > 0
+        {}
+    }
+
+    /// Returns true if the node had anything to send.
+    fn deliver_from(&mut self, from: usize) -> bool {
+        let mut has_sent = false;
+        while let Some((to, bytes)) = self.hosts[from].core.poll_transmit() {
+            has_sent = true;
+            let to = (0..self.hosts.len()).find(|it| node(*it) == to).unwrap();
+            if !self.cuts.contains(&(from, to)) {
+                let now = self.now(to);
+                self.hosts[to].core.handle_message(now, &node(from), &bytes);
             }
         }
+        let host = &mut self.hosts[from];
+        host.events
+            .extend(std::iter::from_fn(|| host.core.poll_event()));
+        has_sent
     }
 
-    fn claim(&mut self, number: usize, name: &str) -> u64 {
-        let id = self.cores[number].claim(self.now, name);
+    fn claim_unsent(&mut self, number: usize, name: &str) -> Claim {
+        let now = self.now(number);
+        let id = self.hosts[number].core.claim(now, name);
+        Claim { number, id }
+    }
+
+    fn claim(&mut self, number: usize, name: &str) -> Claim {
+        let claim = self.claim_unsent(number, name);
         self.deliver();
-        id
+        claim
     }
 
-    fn release(&mut self, number: usize, id: u64) {
-        self.cores[number].release(self.now, id);
+    fn release(&mut self, claim: Claim) {
+        let now = self.now(claim.number);
+        self.hosts[claim.number].core.release(now, claim.id);
         self.deliver();
     }
 
-    /// Returns the fence of the claim `id` if node `number` now holds the lease with that claim.
-    fn fence(&self, number: usize, id: u64) -> Option<u64> {
-        let claimed = self.cores[number].claims.get(&id)?;
-        (claimed.until > self.now.uptime).then_some(id)
+    /// Returns the fence of a claim that holds its lease now.
+    fn fence(&self, claim: Claim) -> Option<Fence> {
+        let host = &self.hosts[claim.number];
+        if host.core.held_until(claim.id)? <= self.now(claim.number).uptime {
+            return None;
+        }
+        host.events.iter().find_map(|event| match event {
+            Event::Gained(id, fence) if *id == claim.id => Some(*fence),
+            _ => None,
+        })
     }
 
-    /// Returns the node that holds the lease, according to the waiting claim `id` of node `number`.
-    fn holder(&self, number: usize, id: u64) -> Option<NodeId> {
-        self.cores[number].claims.get(&id)?.holder.clone()
+    fn holds(&self, claim: Claim) -> bool {
+        self.fence(claim).is_some()
     }
 
-    fn is_open(&self, number: usize, id: u64) -> bool {
-        self.cores[number].claims.contains_key(&id)
+    /// Takes a lease that must be granted at once, gives it back, and returns its fence.
+    #[track_caller]
+    fn take_turn(&mut self, number: usize) -> Fence {
+        let claim = self.claim(number, "report");
+        let fence = self.fence(claim);
+        assert!(fence.is_some(), "{:?}", self.obstacle(claim));
+        self.release(claim);
+        fence.unwrap()
     }
+
+    fn obstacle(&self, claim: Claim) -> Option<LeaseError> {
+        let core = &self.hosts[claim.number].core;
+        core.obstacle(self.now(claim.number), claim.id)
+    }
+
+    fn observations(&self, number: usize) -> Vec<Observation> {
+        let events = self.hosts[number].events.iter();
+        let observations = events.filter_map(|event| match event {
+            Event::Observed(_, observation) => Some(observation.clone()),
+            _ => None,
+        });
+        observations.collect()
+    }
+
+    fn is_near_true_time(&self, fence: Fence) -> bool {
+        fence < Fence::at(EPOCH + self.elapsed) + LEASE
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Claim {
+    number: usize,
+    id: ClaimId,
 }
 
 #[test]
 fn a_free_lease_takes_one_round_and_the_next_node_gets_it_at_its_end_with_a_higher_fence() {
     let mut cluster = Cluster::new();
-    let first = cluster.claim(3, "report");
-    let fence = cluster.fence(3, first).unwrap();
-    cluster.pass(SECOND);
-    let second = cluster.claim(4, "report");
-    assert_eq!(cluster.fence(4, second), None);
-    assert_eq!(cluster.holder(4, second), Some(node(3)));
-    cluster.pass(3 * LEASE);
-    assert_eq!(cluster.fence(3, first), Some(fence));
-    cluster.release(3, first);
-    assert!(cluster.fence(4, second).unwrap() > fence);
-}
-
-#[test]
-fn a_holder_without_a_majority_loses_the_lease_before_another_node_gets_it() {
-    let mut cluster = Cluster::new();
-    let first = cluster.claim(3, "report");
-    cluster.pass(SECOND);
-    let second = cluster.claim(4, "report");
-    cluster.cut = vec![3];
-    let (mut lost_at, mut taken_at) = (0, 0);
-    for _ in 0..2 * LEASE / (SECOND / 10) {
-        cluster.pass(SECOND / 10);
-        let is_held = cluster.fence(3, first).is_some();
-        let is_taken = cluster.fence(4, second).is_some();
-        assert!(!is_held || !is_taken);
-        if is_held {
-            lost_at = cluster.now.uptime;
-        }
-        if !is_taken {
-            taken_at = cluster.now.uptime;
-        }
+    let first = cluster.claim_unsent(3, "report");
+    for number in [3, 0, 1, 3] {
+        cluster.deliver_from(number);
     }
-    assert!(cluster.fence(4, second).is_some());
-    assert!(taken_at - lost_at >= LEASE / 6, "{lost_at} {taken_at}");
+    let fence = cluster.fence(first).unwrap();
+
+    cluster.pass(SECOND);
+    let second = cluster.claim(4, "report");
+    assert_eq!(cluster.obstacle(second), Some(LeaseError::Taken(node(3))));
+    cluster.pass(3 * LEASE);
+    assert_eq!(cluster.fence(first), Some(fence));
+
+    cluster.release(first);
+    assert!(cluster.fence(second).unwrap() > fence);
 }
 
 #[test]
-fn one_voter_can_fail_but_without_two_of_three_the_lease_is_lost() {
+fn a_holder_without_a_quorum_loses_the_lease_before_another_node_gets_it() {
     let mut cluster = Cluster::new();
-    let id = cluster.claim(3, "report");
-    cluster.cut = vec![0];
+    let first = cluster.claim(3, "report");
+    cluster.pass(SECOND);
+    let second = cluster.claim(4, "report");
+
+    cluster.isolate(3);
+    while cluster.holds(first) {
+        assert!(!cluster.holds(second));
+        cluster.pass(STEP);
+    }
+    cluster.pass(LEASE / 6);
+    assert!(!cluster.holds(second));
+    cluster.pass(LEASE / 6);
+    assert!(cluster.holds(second));
+}
+
+#[test]
+fn one_voter_can_fail_but_without_two_of_three_the_lease_is_lost_with_the_reason() {
+    let mut cluster = Cluster::new();
+    let claim = cluster.claim(3, "report");
+    cluster.isolate(0);
     cluster.pass(3 * LEASE);
-    assert!(cluster.fence(3, id).is_some());
-    cluster.cut = vec![0, 1];
+    assert!(cluster.holds(claim));
+
+    cluster.isolate(1);
     cluster.pass(LEASE);
-    assert!(!cluster.is_open(3, id));
+    let loss = LeaseLoss::Expired("n0: it does not answer; n1: it does not answer".to_owned());
+    assert_eq!(
+        cluster.hosts[3].events.last(),
+        Some(&Event::Lost(claim.id, loss))
+    );
 }
 
 #[test]
 fn of_nodes_that_ask_at_once_one_gets_the_lease_and_the_others_know_it() {
     let mut cluster = Cluster::new();
-    // Three nodes ask at the same moment, so their claims have the same fence.
-    let nodes = [0, 1, 2];
-    let mut ids = nodes.map(|number| cluster.cores[number].claim(cluster.now, "report"));
+    let claims = [0, 1, 2].map(|number| cluster.claim_unsent(number, "report"));
+    // Each voter hears its own node first.
+    cluster.isolate(0);
+    cluster.isolate(1);
     cluster.deliver();
-    for number in nodes {
-        // A node that has given up its claim makes a new one.
-        if !cluster.is_open(number, ids[number]) {
-            ids[number] = cluster.claim(number, "report");
-        }
-    }
-    let holders = nodes.map(|number| cluster.fence(number, ids[number]).map(|_| number));
-    let holders: Vec<usize> = holders.into_iter().flatten().collect();
+    cluster.cuts.clear();
+    cluster.pass(LEASE / 5);
+
+    let (holders, others): (Vec<Claim>, Vec<Claim>) =
+        claims.iter().partition(|it| cluster.holds(**it));
     assert_eq!(holders.len(), 1);
-    for number in nodes.into_iter().filter(|number| *number != holders[0]) {
-        let holder = cluster.holder(number, ids[number]);
-        assert_eq!(holder, Some(node(holders[0])));
+    for claim in others {
+        let taken = LeaseError::Taken(node(holders[0].number));
+        assert_eq!(cluster.obstacle(claim), Some(taken));
     }
 }
 
 #[test]
 fn a_voter_that_has_just_started_waits_for_one_lease_time() {
     let mut cluster = Cluster::new();
-    let first = cluster.claim(3, "report");
-    let fence = cluster.fence(3, first).unwrap();
-    for voter in 0..3 {
-        cluster.cores[voter] = Core::new(cluster.now, voters(0..3), LEASE, 7);
-    }
-    cluster.cores[3] = Core::default();
+    let fence = cluster.take_turn(3);
+    (0..3).for_each(|voter| cluster.restart(voter));
+
     let second = cluster.claim(4, "report");
     cluster.pass(LEASE - SECOND);
-    assert_eq!(cluster.fence(4, second), None);
-    let problems: Vec<_> = cluster.cores[4].voters().map(|(_, why)| why).collect();
-    let is_told = problems.iter().all(|why| why.contains("just started"));
-    assert!(is_told, "{problems:?}");
-    // The restarted voters refuse the fence of `second` as too low, so node 4 needs a new claim.
-    cluster.pass(LEASE / 2);
-    assert!(!cluster.is_open(4, second));
-    let third = cluster.claim(4, "report");
-    assert!(cluster.fence(4, third).unwrap() > fence);
+    let why = cluster.obstacle(second).unwrap().to_string();
+    assert!(
+        why.contains("n2: it has just started, and votes in 1 s"),
+        "{why}"
+    );
+    cluster.pass(SECOND);
+    assert!(cluster.fence(second).unwrap() > fence);
 }
 
 #[test]
 fn askers_with_dangerous_settings_get_no_vote_and_the_reason() {
     let mut cluster = Cluster::new();
-    let mut ask = |voters: BTreeSet<NodeId>, time, wall| {
-        let uptime = cluster.now.uptime;
-        let now = Now { uptime, wall };
-        cluster.cores[3] = Core::new(now, voters, time, 7);
-        let mut id = cluster.cores[3].claim(now, "report");
-        cluster.deliver();
-        if !cluster.is_open(3, id) {
-            // A voter that has just started may refuse the first fence as too low, so the node claims again.
-            id = cluster.cores[3].claim(now, "report");
-            cluster.deliver();
-        }
-        let held = cluster.fence(3, id).is_some();
-        let why = cluster.cores[3].voters().next().unwrap().1.to_owned();
-        cluster.release(3, id);
-        (held, why)
+    let mut obstacle = |voters: BTreeSet<NodeId>, lease_time| {
+        cluster.restart_with(3, |config| {
+            config.voters = voters;
+            config.lease_time = lease_time;
+        });
+        let claim = cluster.claim(3, "report");
+        let obstacle = cluster.obstacle(claim);
+        cluster.release(claim);
+        obstacle.map(|it| it.to_string())
     };
-    let wall = 1_000_100 * SECOND;
-    let (held, why) = ask(voters([0, 1, 4]), LEASE, wall);
-    assert!(!held && why.starts_with("its voters are"), "{why}");
-    let (held, why) = ask(voters(0..3), 2 * LEASE, wall);
-    assert!(!held && why.contains("lease time"), "{why}");
-    let (held, why) = ask(voters(0..3), LEASE, 2 * wall);
-    assert!(!held && why.contains("clock"), "{why}");
-    // The node's list of voters may have one name more or fewer than the voters' own list. This allows
-    // an operator to add or remove a voter while the cluster runs.
-    assert!(ask(voters(0..4), LEASE, wall).0);
-    assert!(ask(voters(0..2), LEASE, wall).0);
+
+    let why = obstacle(voters([0, 1, 4]), LEASE).unwrap();
+    assert!(why.contains("n0: its voters are"), "{why}");
+    let why = obstacle(voters(0..3), 2 * LEASE).unwrap();
+    assert!(why.contains("n0: its lease time"), "{why}");
+    // One name more or fewer lets an operator add or remove a voter while the cluster runs.
+    assert_eq!(obstacle(voters(0..4), LEASE), None);
+    assert_eq!(obstacle(voters(0..2), LEASE), None);
 }
 
 #[test]
 fn a_node_cannot_fill_a_voter_and_a_long_name_is_refused() {
     let mut cluster = Cluster::new();
-    let claim = |number| Claim {
-        name: format!("lease {number}"),
-        fence: cluster.now.wall + 1 + number,
-        ..Claim::default()
-    };
-    // One node sends three messages with claims. The first message almost reaches the voter's limit of
-    // 4,096 claims per node.
-    for numbers in [0..4_000, 3_000..10_000, 10_000..11_000] {
-        let question = Message {
-            voters: vec!["n0".to_owned(), "n1".to_owned(), "n2".to_owned()],
-            time: LEASE,
-            process: 3,
-            claims: numbers.map(claim).collect(),
-            ..Message::default()
-        };
-        let bytes = question.encode_to_vec();
-        cluster.cores[0].handle_message(cluster.now, &node(3), &bytes);
-    }
-    assert_eq!(cluster.cores[0].leases.len(), 4_096);
-    let id = cluster.claim(4, "report");
-    assert!(cluster.fence(4, id).is_some());
-    let id = cluster.claim(4, &"x".repeat(MAX_NAME_BYTES + 1));
-    assert_eq!(cluster.fence(4, id), None);
-    cluster.pass(2 * LEASE);
-    assert_eq!(cluster.cores[0].leases.len(), 1);
+    let names = (0..config::MAX_CLAIMS + 10).map(|number| format!("lease {number}"));
+    let claims: Vec<Claim> = names.map(|name| cluster.claim(3, &name)).collect();
+    assert_eq!(
+        cluster.hosts[0].core.voter.claimed_leases(),
+        config::MAX_CLAIMS
+    );
+    let why = cluster
+        .obstacle(*claims.last().unwrap())
+        .unwrap()
+        .to_string();
+    assert!(why.contains("too many claims"), "{why}");
+
+    let claim = cluster.claim(4, "report");
+    assert!(cluster.holds(claim));
+    let claim = cluster.claim(4, &"x".repeat(MAX_NAME_BYTES + 1));
+    assert!(!cluster.holds(claim));
+
+    cluster.restart(3);
+    cluster.elapsed += LEASE / 2;
+    cluster.pass(STEP);
+    cluster.elapsed += LEASE / 2;
+    cluster.pass(STEP);
+    assert_eq!(cluster.hosts[0].core.voter.claimed_leases(), 1);
 }
 
 #[test]
-fn everybody_can_see_who_holds_what() {
+fn everybody_can_list_who_holds_what() {
     let mut cluster = Cluster::new();
     cluster.claim(3, "report");
-    cluster.pass(SECOND);
-    cluster.cut = vec![2];
-    cluster.cores[4].look(cluster.now);
+    cluster.isolate(2);
+    let now = cluster.now(4);
+    let id = cluster.hosts[4].core.begin_listing(now);
     cluster.deliver();
-    let seen: Vec<_> = cluster.cores[4].seen.iter().collect();
+
+    let listing = cluster.hosts[4].core.end_listing(id).unwrap();
+    assert_eq!(listing.holders.len(), 1);
+    assert_eq!(listing.holders["report"].node, node(3));
+    let states: Vec<VoterState> = listing.voters.into_values().collect();
     assert_eq!(
-        (&*seen[0].name, &*seen[0].node, seen.len()),
-        ("report", "n3", 1)
+        states,
+        [VoterState::Voting, VoterState::Voting, VoterState::NoAnswer]
     );
-    let voters: Vec<_> = cluster.cores[4].voters().map(|(_, why)| why).collect();
-    assert_eq!(voters, ["", "", NO_ANSWER]);
 }
 
 #[test]
-fn a_holder_keeps_its_lease_while_all_voters_restart_one_after_the_other() {
+fn a_watch_sees_each_holder_at_once_and_knows_nothing_without_a_quorum() {
     let mut cluster = Cluster::new();
+    let now = cluster.now(5);
+    cluster.hosts[5].core.watch(now, "report");
+    cluster.deliver();
+
     let first = cluster.claim(3, "report");
-    let mut second = cluster.claim(4, "report");
-    for voter in 0..3 {
-        cluster.pass(LEASE + SECOND);
-        cluster.cores[voter] = Core::new(cluster.now, voters(0..3), LEASE, 7);
-        for _ in 0..20 {
-            cluster.pass(SECOND / 2);
-            if !cluster.is_open(4, second) {
-                second = cluster.claim(4, "report");
+    let second = cluster.claim(4, "report");
+    let first_fence = cluster.fence(first).unwrap();
+    cluster.release(first);
+    let second_fence = cluster.fence(second).unwrap();
+    cluster.release(second);
+    cluster.cut(5, 0);
+    cluster.pass(LEASE);
+    cluster.cut(5, 1);
+    cluster.pass(LEASE);
+
+    let held = |number, fence| {
+        let (node, since) = (node(number), now.wall);
+        Observation::Held(Holder { node, fence, since })
+    };
+    let expected = [
+        Observation::Free,
+        held(3, first_fence),
+        held(4, second_fence),
+        Observation::Free,
+        Observation::Unknown,
+    ];
+    assert_eq!(cluster.observations(5), expected);
+}
+
+#[test]
+fn the_holder_and_the_order_of_waiters_survive_a_rolling_restart() {
+    let mut cluster = Cluster::new();
+    let mut claims = Vec::new();
+    for number in [3, 5, 4, 3, 5, 4] {
+        claims.push(cluster.claim(number, "report"));
+        cluster.pass(7 * STEP);
+    }
+    cluster.claim(4, "a later lease");
+
+    cluster.restart_voters_one_by_one();
+    for claim in claims {
+        assert!(cluster.holds(claim));
+        cluster.release(claim);
+    }
+}
+
+#[test]
+fn a_waiter_gives_back_a_vote_that_the_holder_needs_and_keeps_its_place() {
+    let mut cluster = Cluster::new();
+    let holder = cluster.claim(3, "report");
+    cluster.pass(SECOND);
+    let standby = cluster.claim(4, "report");
+    cluster.pass(SECOND);
+    cluster.claim(5, "report");
+
+    cluster.cut(3, 2);
+    cluster.pass(2 * LEASE);
+    cluster.cuts.clear();
+    cluster.pass(LEASE / 5);
+    cluster.isolate(1);
+    cluster.pass(2 * LEASE);
+    assert!(cluster.holds(holder));
+
+    cluster.release(holder);
+    assert!(cluster.holds(standby));
+}
+
+#[test]
+fn a_vote_that_was_given_back_does_not_count() {
+    let mut cluster = Cluster::new();
+    let holder = cluster.claim(3, "report");
+    cluster.pass(SECOND);
+    let standby = cluster.claim(4, "report");
+    cluster.cut(3, 2);
+    cluster.pass(2 * LEASE);
+
+    // `n2` returns to the holder, and `n1` goes over to the standby less than 4/5 of a lease time later.
+    cluster.cut(3, 1);
+    cluster.pass(LEASE / 2);
+    cluster
+        .cuts
+        .retain(|link| *link == (3, 1) || *link == (1, 3));
+    cluster.pass(LEASE);
+    assert!(cluster.holds(holder) && !cluster.holds(standby));
+}
+
+#[test]
+fn other_leases_do_not_raise_the_floor_of_a_free_one() {
+    let mut cluster = Cluster::new();
+    let distant = cluster.claim_unsent(5, "mine");
+    let requests: Vec<_> = std::iter::from_fn(|| cluster.hosts[5].core.poll_transmit()).collect();
+
+    cluster.elapsed += STEP;
+    cluster.take_turn(3);
+    for (voter, (_, bytes)) in requests.iter().enumerate() {
+        let now = cluster.now(voter);
+        cluster.hosts[voter]
+            .core
+            .handle_message(now, &node(5), bytes);
+        cluster.deliver_from(voter);
+    }
+    assert!(cluster.hosts[5].core.held_until(distant.id).is_some());
+}
+
+#[test]
+fn a_voter_whose_clock_was_ahead_at_its_start_leaves_no_trace() {
+    let mut cluster = Cluster::with_clocks([EPOCH, EPOCH, EPOCH + TWO_DAYS, EPOCH, EPOCH, EPOCH]);
+    for number in [3, 2] {
+        let fence = cluster.take_turn(number);
+        assert!(cluster.is_near_true_time(fence), "{fence:?}");
+    }
+
+    cluster.hosts[2].epoch = EPOCH;
+    cluster.isolate(1);
+    cluster.pass(SECOND);
+    let fence = cluster.take_turn(3);
+    assert!(cluster.is_near_true_time(fence), "{fence:?}");
+}
+
+#[test]
+fn an_asker_with_a_wrong_clock_gets_leases_and_does_not_move_the_fences() {
+    let mut cluster = Cluster::new();
+    let mut last = Fence::default();
+    for epoch in [
+        EPOCH + TWO_DAYS,
+        EPOCH,
+        EPOCH + HOUR,
+        EPOCH - TWO_DAYS,
+        EPOCH,
+    ] {
+        cluster.hosts[3].epoch = epoch;
+        let fence = cluster.take_turn(3);
+        assert!(
+            fence > last && cluster.is_near_true_time(fence),
+            "{fence:?}"
+        );
+        last = fence;
+    }
+}
+
+#[test]
+fn fences_that_are_ahead_of_all_clocks_keep_rising_through_a_rolling_restart() {
+    let mut cluster = Cluster::with_clocks([EPOCH + TWO_DAYS; 6]);
+    let first = cluster.take_turn(3);
+    for host in &mut cluster.hosts {
+        host.epoch = EPOCH;
+    }
+    let second = cluster.take_turn(4);
+
+    cluster.restart_voters_one_by_one();
+    let third = cluster.take_turn(5);
+    assert!(first < second && second < third);
+}
+
+#[test]
+fn a_voter_whose_clock_is_behind_still_makes_a_quorum() {
+    let mut cluster = Cluster::with_clocks([EPOCH, EPOCH, EPOCH - TWO_DAYS, EPOCH, EPOCH, EPOCH]);
+    cluster.isolate(1);
+    let claim = cluster.claim(3, "report");
+    cluster.pass(LEASE / 5);
+    assert!(cluster.holds(claim), "{:?}", cluster.obstacle(claim));
+}
+
+#[test]
+fn both_ends_of_a_comparison_warn_until_the_lists_agree() {
+    let mut cluster = Cluster::new();
+    cluster.restart_with(4, |config| config.voters = voters([4]));
+    for _ in 0..2 {
+        cluster.hosts[3].core.compare_voters(&node(4));
+        cluster.deliver();
+    }
+    let warning = LeaseWarning::DifferentVoters {
+        node: node(4),
+        voters: vec![node(4)],
+    };
+    assert_eq!(cluster.hosts[3].events, [Event::Warning(warning)]);
+    assert_eq!(cluster.hosts[4].core.warnings().len(), 1);
+
+    cluster.restart(4);
+    cluster.hosts[3].core.compare_voters(&node(4));
+    cluster.deliver();
+    assert_eq!(cluster.hosts[3].core.warnings(), []);
+
+    cluster.restart_with(5, |config| config.voters = voters(0..2));
+    assert_eq!(cluster.hosts[5].core.warnings(), [LeaseWarning::TwoVoters]);
+}
+
+#[test]
+fn damaged_messages_cause_no_panic() {
+    let mut cluster = Cluster::new();
+    let mut rng = pure::Rng::new(1);
+    let numbers: BTreeMap<NodeId, usize> = (0..6).map(|number| (node(number), number)).collect();
+    for round in 0..300 {
+        let number = rng.index(6);
+        let now = cluster.now(number);
+        cluster.hosts[number].core.watch(now, "report");
+        cluster.claim_unsent(number, "report");
+        if round % 10 == 0 {
+            cluster.restart(rng.index(6));
+            cluster.elapsed += LEASE;
+        }
+
+        for from in 0..6 {
+            let now = cluster.now(from);
+            cluster.hosts[from].core.handle_timeout(now);
+            let messages: Vec<_> =
+                std::iter::from_fn(|| cluster.hosts[from].core.poll_transmit()).collect();
+            for (to, mut bytes) in messages {
+                let index = rng.index(2 * bytes.len());
+                if let Some(byte) = bytes.get_mut(index) {
+                    *byte ^= 1 << rng.below(8);
+                }
+                cluster.hosts[numbers[&to]]
+                    .core
+                    .handle_message(now, &node(from), &bytes);
             }
-            assert!(cluster.fence(3, first).is_some());
         }
     }
-    cluster.pass(LEASE);
-    cluster.release(3, first);
-    assert!(cluster.fence(4, second).is_some());
 }

@@ -20,15 +20,14 @@ use crate::{
     apps::{
         app::App,
         home::Home,
-        leases::{Leases, clocks},
+        leases::Leases,
         queries::Queries,
         rtts::Rtts,
         subscribers::{Events, Subscribers},
     },
     cluster::Cluster,
     error::{CommandError, IdentityError, RegisterError, StartError},
-    lease::Core,
-    membership, mesh,
+    lease, membership, mesh,
     names::{BootId, Fingerprint, NodeId, canonical},
     node::{Handle, Node},
     reactor::{
@@ -261,12 +260,14 @@ impl Builder {
         self
     }
 
-    /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A majority of them must be
-    /// alive, so name three or five. All nodes of the cluster need the same list. Default: none, and then there are no
-    /// leases.
+    /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A quorum, more than half of
+    /// them, must be alive, so name three or five. Default: none, and then there are no leases.
     ///
-    /// After its start, a voter waits for one [`lease_time`](Self::lease_time) before it votes. To change the list,
-    /// follow the steps in `docs/OPERATING.md`.
+    /// **All nodes of the cluster need the same list.** Nodes that each name only themselves would all hold the same
+    /// lease. Members compare their lists, and log a warning if they differ.
+    ///
+    /// After its start, a voter waits for one [`lease_time`](Self::lease_time) before it votes; see
+    /// [`Node::wait_voting`]. To change the list, follow the steps in `docs/LEASES.md`.
     pub fn voters(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.voters = nodes.into_iter().map(Into::into).collect();
         self
@@ -473,7 +474,7 @@ impl Builder {
         let now = Instant::now();
         let queries = Arc::new(Queries::new(Arc::clone(&home), boot));
         let rtts = Rtts::serve(&home);
-        let leases = leases.map(|core| Leases::start(&home, core));
+        let leases = leases.map(|config| Leases::start(&home, config));
         let leases = leases.transpose().map_err(io::Error::other)?;
         let writer = state.map(Writer::start).transpose()?;
         let shared = Arc::new(Shared {
@@ -574,17 +575,29 @@ impl Builder {
         count_seeds(self.seeds.iter()).map_err(|error| error.to_string())
     }
 
-    /// Creates the state machine for leases, or returns `None` if there are no voters. `process` is a random number
+    /// Returns the settings of leases, or returns `None` if there are no voters. `process` is a random number
     /// that identifies this process.
-    fn leases(&self, process: u64) -> Result<Option<Core>, StartError> {
+    fn leases(&self, process: u64) -> Result<Option<lease::Config>, StartError> {
         let voters = self.voters.iter().map(|voter| NodeId::new(voter));
         let voters = voters.collect::<Result<BTreeSet<_>, _>>();
         let voters = voters.map_err(|error| StartError::Config(format!("voter {error}")))?;
-        let is_local = self.profile == Profile::Local;
-        let usual = Duration::from_secs(if is_local { 2 } else { 10 });
-        let time = self.lease_time.unwrap_or(usual);
-        let time = time.clamp(MIN_LEASE_TIME, MAX_LEASE_TIME).as_micros() as u64;
-        Ok((!voters.is_empty()).then(|| Core::new(clocks(), voters, time, process)))
+        if voters.is_empty() {
+            return Ok(None);
+        }
+
+        let default = match self.profile {
+            Profile::Local => Duration::from_secs(2),
+            Profile::Lan | Profile::Wan => Duration::from_secs(10),
+        };
+        let lease_time = self.lease_time.unwrap_or(default);
+        let lease_time = lease_time.clamp(MIN_LEASE_TIME, MAX_LEASE_TIME);
+        Ok(Some(lease::Config {
+            node: self.identity.node().clone(),
+            voters,
+            // Nodes compare their lease times, and messages carry whole microseconds.
+            lease_time: Duration::new(lease_time.as_secs(), lease_time.subsec_micros() * 1_000),
+            process,
+        }))
     }
 }
 

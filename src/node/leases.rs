@@ -1,32 +1,37 @@
 //! The functions of [`Node`] for leases.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use crate::{apps::leases::Lease, lease::error::LeaseError, node::Node};
+use crate::{
+    apps::leases::{Campaign, Lease, LeaseList, LeaseState, LeaseWatch, Leases},
+    error::NotReady,
+    lease::{VoterState, error::LeaseError},
+    node::Node,
+};
 
 impl Node {
-    /// Waits until this node holds the lease `name`, but not longer than `patience`. With a `patience` of zero, this
-    /// function fails as soon as it learns that another node holds the lease.
+    /// Waits until this node holds the lease `name`, but not longer than `timeout`.
     ///
     /// A lease is a cluster-wide lock that expires unless its holder renews it. At most one node holds it at a time,
     /// even if the network, hosts or processes fail. So use leases for jobs that only one node may do.
     ///
     /// This node renews the lease as long as you keep the returned [`Lease`]. When you drop it, a waiting node gets the
-    /// lease at once. This node loses the lease if it cannot reach a majority of the
+    /// lease at once. This node loses the lease if it cannot reach a quorum of the
     /// [voters](crate::Builder::voters), or if it stops.
     ///
-    /// ```
+    /// A `timeout` of zero means "only if it is free". The call then fails as soon as it learns that another node holds
+    /// the lease, and waits up to a second for the voters to answer.
+    ///
+    /// ```no_run
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, Profile, ca::Authority};
-    /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
-    /// # let identity = authority.identity(&"n1".parse()?, hour)?;
+    /// # use nodosum::{Identity, Node};
+    /// # let identity = Identity::from_dir("/etc/nodosum/tls")?;
     /// # let mut work = vec![1, 2, 3];
-    /// // Name three or five voters, the same on all nodes.
-    /// let node = Node::builder(identity).profile(Profile::Local).voters(["n1"]).start()?;
+    /// // Each node of the cluster names the same three voters.
+    /// let node = Node::builder(identity).seed("n1:7946").voters(["n1", "n2", "n3"]).start()?;
     /// let lease = node.lease("nightly report", Duration::from_secs(30))?;
     /// while lease.is_held() && let Some(item) = work.pop() {
-    ///     println!("write {item} with the fence {}", lease.fence());
+    ///     println!("write {item} with the fencing token {}", lease.fencing_token());
     /// }
     /// drop(lease);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -37,18 +42,106 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`LeaseError`]. After an error, this node no longer waits for the lease.
-    pub fn lease(&self, name: &str, patience: Duration) -> Result<Lease, LeaseError> {
-        let leases = self.handle.shared.leases.as_ref();
-        leases.ok_or(LeaseError::NoVoters)?.lease(name, patience)
+    /// [`LeaseError`]. After an error, this node no longer waits for the lease. A [`campaign`](Self::campaign) keeps its
+    /// place in the queue instead.
+    pub fn lease(&self, name: &str, timeout: Duration) -> Result<Lease, LeaseError> {
+        self.campaign(name)?.wait(timeout)
     }
 
-    /// Returns the answer to the command `nodosum leases`.
+    /// Waits for the lease `name` in the background, without a timeout. Use it to elect a leader: each candidate
+    /// campaigns for the same name, and the others find the winner with [`watch_lease`](Self::watch_lease).
+    ///
+    /// The campaign keeps its place in the queue until it gains the lease. When you drop that [`Lease`], after a loss or
+    /// to resign, the campaign joins the queue again at the end.
+    ///
+    /// ```no_run
+    /// # use nodosum::{CampaignEvent, Identity, Node};
+    /// # let identity = Identity::from_dir("/etc/nodosum/tls")?;
+    /// # let node = Node::builder(identity).voters(["n1", "n2", "n3"]).start()?;
+    /// # fn work_a_little(_: u64) {}
+    /// let campaign = node.campaign("leader")?;
+    /// for event in campaign.events() {
+    ///     match event {
+    ///         CampaignEvent::Gained(lease) => {
+    ///             while lease.is_held() {
+    ///                 work_a_little(lease.fencing_token());
+    ///             }
+    ///         }
+    ///         CampaignEvent::Lost(why) => println!("no longer the leader: {why}"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`] or [`LeaseError::Stopped`].
+    pub fn campaign(&self, name: &str) -> Result<Campaign, LeaseError> {
+        Campaign::begin(self.lease_service()?, name)
+    }
+
+    /// Asks the voters who holds the lease `name`, without competing for it. That takes one round trip. Without a quorum,
+    /// the answer is [`LeaseState::Unknown`], after `timeout` at the latest. Do not call this function in an inline handler.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`] or [`LeaseError::Stopped`].
+    pub fn lease_state(&self, name: &str, timeout: Duration) -> Result<LeaseState, LeaseError> {
+        self.watch_lease(name)?.first_answer(timeout)
+    }
+
+    /// Follows who holds the lease `name`, without competing for it. The voters report each change at once. Voters that
+    /// run the first release are asked five times in each lease time instead.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`] or [`LeaseError::Stopped`].
+    pub fn watch_lease(&self, name: &str) -> Result<LeaseWatch, LeaseError> {
+        LeaseWatch::begin(self.lease_service()?, name)
+    }
+
+    /// Asks the voters for all held leases. Returns when each voter has answered or cannot be reached, or after
+    /// `timeout`. Do not call this function in an inline handler.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoVoters`] or [`LeaseError::Stopped`].
+    pub fn list_leases(&self, timeout: Duration) -> Result<LeaseList, LeaseError> {
+        self.lease_service()?.list(timeout)
+    }
+
+    /// Returns [`VoterState::Starting`] or [`VoterState::Voting`] if this node is a voter, and otherwise `None`.
+    pub fn voter_state(&self) -> Option<VoterState> {
+        self.lease_service().ok()?.own_state()
+    }
+
+    /// Waits until this node votes, which is one [`lease_time`](crate::Builder::lease_time) after its start. Returns at
+    /// once if this node is no voter. In a rolling restart, wait for this before you stop the next voter.
+    ///
+    /// # Errors
+    ///
+    /// [`NotReady::Timeout`] or [`NotReady::Stopped`].
+    pub fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
+        match &self.handle.shared.leases {
+            Some(leases) => leases.wait_voting(timeout),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns [`list_leases`](Self::list_leases) as the answer to the command `nodosum leases`.
     #[cfg(feature = "http")]
     #[doc(hidden)]
     pub fn leases(&self, timeout: Duration) -> Result<crate::http::json::Json, LeaseError> {
-        let leases = self.handle.shared.leases.as_ref();
-        let leases = leases.ok_or(LeaseError::NoVoters)?;
-        Ok(crate::http::json::leases(self.id(), leases, timeout))
+        let list = self.list_leases(timeout)?;
+        Ok(crate::http::json::leases(self.id(), &list))
+    }
+
+    fn lease_service(&self) -> Result<&Arc<Leases>, LeaseError> {
+        self.handle
+            .shared
+            .leases
+            .as_ref()
+            .ok_or(LeaseError::NoVoters)
     }
 }

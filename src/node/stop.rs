@@ -18,6 +18,9 @@ pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum time for the shutdown that begins when the last clone of a [`Node`] is dropped.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The maximum time that a node that leaves waits for connections to the voters, to tell them that it wants no lease.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The result of [`Node::shutdown`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -34,7 +37,8 @@ impl Node {
     /// Leaves the cluster. The node tells all peers that it leaves, and waits for their confirmations. Then it waits
     /// until open requests are finished, and closes all connections.
     ///
-    /// The node cannot join the cluster again. It keeps running without connections until you shut it down.
+    /// The node cannot join the cluster again. It keeps running without connections until you shut it down. It stops
+    /// waiting for leases, as in [`shutdown`](Self::shutdown).
     ///
     /// # Errors
     ///
@@ -59,6 +63,10 @@ impl Node {
     /// Messages that are still in flight get about a second to reach the inboxes of the peers. Streams that you have
     /// finished writing get more time: up to nearly the whole `timeout`, if the peer reads slowly.
     ///
+    /// The node leaves the queues of all leases for which it waits. Drop each [`Lease`](crate::Lease) before this call,
+    /// so that the next node gets it at once. A lease that you still have is lost, but other nodes must wait until it
+    /// expires, because your work may still be running.
+    ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
     /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that
     /// sends a request later gets [`RequestError::NotConnected`](crate::RequestError::NotConnected).
@@ -76,9 +84,15 @@ impl Node {
 impl Handle {
     fn say_goodbye(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
+        // This comes first, because a node that is leaving dials no voter.
+        if let Some(leases) = &self.shared.leases {
+            leases.withdraw(WITHDRAW_TIMEOUT.min(timeout / 2));
+        }
+
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
-        // must wait a little longer than `timeout`.
-        let patience = timeout.saturating_add(DROP_TIMEOUT / 2);
+        // must wait a little longer than that.
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let patience = remaining.saturating_add(DROP_TIMEOUT / 2);
         let leave = move |reactor: &mut Reactor, now, reply| reactor.leave(now, deadline, reply);
         let report = self.shared.await_reply(patience, leave)?;
         self.has_left.store(true, Relaxed);
@@ -154,6 +168,9 @@ impl Handle {
         stuck.extend(reactor.and_then(|reactor| threads::join_by(reactor, deadline)));
         // The reactor also ends the subscriptions when it stops. This call is for the case that the reactor hangs.
         self.shared.subscribers.close();
+        if let Some(leases) = &self.shared.leases {
+            leases.stop();
+        }
         stuck.extend(self.shared.home.workers.await_end(deadline));
         // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the
         // directory.

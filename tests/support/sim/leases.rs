@@ -1,12 +1,19 @@
 //! Plays leases on simulated hosts, with the code of production that votes and asks for votes.
 //!
-//! Messages get lost, come twice, late or in another order. Processes crash, stand still and restart, clocks run apart
-//! by the limit, whole virtual machines stop, and one host can have wrong settings. Some seeds replace a voter as
-//! docs/OPERATING.md tells. These rules must hold:
+//! Three seeds of four play a storm. Messages get lost, come twice, late or in another order. Processes crash, stand
+//! still and restart, clocks run apart by the limit, whole virtual machines stop, and one host can have wrong settings.
+//! Some seeds replace a voter as docs/LEASES.md tells, some have wrong wall clocks, and some mix in processes of the
+//! first release. These rules must hold:
 //!
 //! - No two claims hold a lease at the same time. The claims of a virtual machine that was stopped are an exception.
-//! - Each holder has a higher fence than all holders before.
+//! - Each holder has a higher fence than all holders before, unless a clock was wrong and a voter has restarted too.
 //! - After the faults, somebody gets each lease within two lease times, and everybody gets a turn.
+//!
+//! The fourth seed plays the mild faults of the module `steady`, under which stricter rules hold.
+
+mod first_version;
+mod process;
+mod steady;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,19 +24,30 @@ use std::{
     thread,
 };
 
-use nodosum::{
-    NodeId,
-    unversioned::{
-        Rng,
-        lease::{Core, Now},
-    },
-};
+use nodosum::{NodeId, unversioned::Rng};
+
+use self::process::{Clocks, Process, Settings, Standing};
 
 /// A host that corrects its clock runs fast or slow by at most a twelfth. This is the limit of chrony.
 const MAX_SLEW_PPM: i64 = 83_333;
 
 /// All times are in microseconds.
 const MILLISECOND: u64 = 1_000;
+
+/// What a correct wall clock shows at the beginning of a run.
+const EPOCH: u64 = 1_800_000_000_000 * MILLISECOND;
+
+/// Returns what a wall clock that is wrong shows at the beginning of a run.
+fn wrong_epoch(rng: &mut Rng, lease_time: u64) -> u64 {
+    const HOUR: u64 = 3_600_000 * MILLISECOND;
+    let errors = [3 * lease_time, HOUR, 48 * HOUR, 10 * 365 * 24 * HOUR];
+    let error = errors[rng.index(errors.len())];
+    if rng.below(2) == 0 {
+        EPOCH + error
+    } else {
+        EPOCH - error
+    }
+}
 
 /// The leases for which the hosts compete.
 const LEASES: [&str; 2] = ["report", "cleanup"];
@@ -42,6 +60,16 @@ const ACTS: u64 = 60;
 pub(crate) struct Outcome {
     pub(crate) violation: Option<String>,
     pub(crate) tally: BTreeMap<&'static str, u64>,
+}
+
+impl Outcome {
+    fn violated(&mut self, why: String) {
+        self.violation.get_or_insert(why);
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.tally.entry(what).or_default() += 1;
+    }
 }
 
 enum Event {
@@ -64,7 +92,7 @@ enum Event {
 
 /// A claim, as the user of the lease sees it.
 struct Claim {
-    id: u64,
+    id: usize,
     lease: &'static str,
     /// Set while the claim holds the lease.
     fence: Option<u64>,
@@ -79,7 +107,7 @@ struct Host {
     voters: BTreeSet<NodeId>,
     lease_time: u64,
     /// `None` after a crash.
-    core: Option<Core>,
+    core: Option<Process>,
     process: u32,
     claims: Vec<Claim>,
     /// The leases of crashed processes with their ends. Commands of `nodosum lock` may still run until then.
@@ -90,6 +118,8 @@ struct Host {
     ppm: i64,
     /// The difference between the time of day and the time of the simulation.
     wall: u64,
+    /// Messages from and to the host take up to this much longer.
+    distance: u64,
     /// The process does nothing before this time.
     still_until: u64,
     /// True while the whole virtual machine stands still with its clocks.
@@ -97,11 +127,11 @@ struct Host {
 }
 
 impl Host {
-    fn now(&self, time: u64) -> Now {
+    fn now(&self, time: u64) -> Clocks {
         let passed = if self.is_frozen { 0 } else { time - self.since };
         let slew = i128::from(passed) * i128::from(self.ppm) / 1_000_000;
         let uptime = i128::from(self.shown + passed) + slew;
-        Now {
+        Clocks {
             uptime: u64::try_from(uptime).expect("time runs forward"),
             wall: time + self.wall,
         }
@@ -139,7 +169,7 @@ impl Host {
     /// Returns how many users on this host believe to hold the lease.
     fn holders(&self, lease: &str, time: u64) -> usize {
         let now = self.now(time).uptime;
-        let until = |claim: &Claim| Some(self.core.as_ref()?.claims.get(&claim.id)?.until);
+        let until = |claim: &Claim| self.core.as_ref()?.held_until(claim.id);
         let claims = self.claims.iter().filter(|claim| !claim.is_excused);
         let held = claims.filter_map(|claim| Some((claim.lease, until(claim)?)));
         let all = held.chain(self.orphans.iter().copied());
@@ -161,6 +191,10 @@ struct World {
     cuts: BTreeMap<(usize, usize), u64>,
     loss_percent: u64,
     longest_delay: u64,
+    /// True if processes can be of the first release.
+    is_mixed: bool,
+    has_wrong_clocks: bool,
+    has_voter_restarted: bool,
     /// The highest fence of each lease.
     fences: BTreeMap<&'static str, u64>,
     calm_since: Option<u64>,
@@ -185,11 +219,13 @@ impl Report {
     }
 }
 
-const KINDS: [&str; 14] = [
+const KINDS: [&str; 22] = [
     "booted",
+    "clock_steps",
     "configured",
     "crashes",
     "cut",
+    "first_version",
     "frozen",
     "held",
     "lost",
@@ -198,6 +234,12 @@ const KINDS: [&str; 14] = [
     "released",
     "sent",
     "slewed",
+    "steady_busy_leases",
+    "steady_clock_steps",
+    "steady_cuts",
+    "steady_free_leases",
+    "steady_hot_leases",
+    "steady_restarts",
     "stopped",
     "wrong_settings",
 ];
@@ -234,6 +276,13 @@ pub(crate) fn campaign(from: u64, seeds: u64, threads: usize, stop_at_first: boo
 
 /// Plays the run of a seed.
 pub(crate) fn play(seed: u64) -> Outcome {
+    if seed.is_multiple_of(4) {
+        return steady::play(seed);
+    }
+    play_storm(seed)
+}
+
+fn play_storm(seed: u64) -> Outcome {
     let mut world = World::new(seed);
     let length = 16 * world.lease_time;
     for _ in 0..ACTS {
@@ -292,7 +341,8 @@ impl World {
             since: 0,
             ppm: 0,
             // Two nodes can choose the same fence.
-            wall: 1_800_000_000_000 * MILLISECOND + rng.below(2) * 200 * MILLISECOND,
+            wall: EPOCH + rng.below(2) * 200 * MILLISECOND,
+            distance: [0, 0, 0, lease_time / 100, lease_time / 10][rng.index(5)],
             still_until: 0,
             is_frozen: false,
         });
@@ -315,13 +365,21 @@ impl World {
             cuts: BTreeMap::new(),
             loss_percent: [0, 0, 1, 10, 30][rng.index(5)],
             longest_delay: lease_time / [1_000, 1_000, 100, 10, 1][rng.index(5)],
+            is_mixed: rng.below(3) == 0,
+            has_wrong_clocks: rng.below(4) == 0,
+            has_voter_restarted: false,
             fences: BTreeMap::new(),
             calm_since: None,
             got: BTreeSet::new(),
             outcome: Outcome::default(),
             rng,
         };
-        (0..count).for_each(|host| world.start(host));
+        for host in 0..count {
+            if world.has_wrong_clocks && world.rng.below(3) == 0 {
+                world.hosts[host].wall = wrong_epoch(&mut world.rng, lease_time);
+            }
+            world.start(host);
+        }
         if wrong < 2 {
             world.tally("wrong_settings");
         }
@@ -329,11 +387,11 @@ impl World {
     }
 
     fn violated(&mut self, why: String) {
-        self.outcome.violation.get_or_insert(why);
+        self.outcome.violated(why);
     }
 
     fn tally(&mut self, what: &'static str) {
-        *self.outcome.tally.entry(what).or_default() += 1;
+        self.outcome.count(what);
     }
 
     fn plan(&mut self, at: u64, event: Event) {
@@ -342,20 +400,35 @@ impl World {
     }
 
     fn start(&mut self, host: usize) {
-        let (time, seed) = (self.time, self.rng.u64());
         let it = &mut self.hosts[host];
         it.process += 1;
-        let (now, voters) = (it.now(time), it.voters.clone());
-        it.core = Some(Core::new(now, voters, it.lease_time, seed));
-        let process = it.process;
-        self.plan(time, Event::Turn(host, process));
+        if it.process > 1 && it.voters.contains(&it.node) {
+            self.has_voter_restarted = true;
+        }
+
+        let settings = Settings {
+            node: it.node.clone(),
+            voters: it.voters.clone(),
+            lease_time: it.lease_time,
+            process: self.rng.u64(),
+        };
+        let now = it.now(self.time);
+        it.core = Some(if self.is_mixed && self.rng.below(2) == 0 {
+            self.outcome.count("first_version");
+            Process::first_version(now, settings)
+        } else {
+            Process::new(now, settings)
+        });
+
+        let turn = Event::Turn(host, it.process);
+        self.plan(self.time, turn);
     }
 
     fn crash(&mut self, host: usize) {
         let it = &mut self.hosts[host];
         if let Some(core) = it.core.take() {
             let held = it.claims.drain(..).filter(|claim| !claim.is_excused);
-            let until = |claim: Claim| Some((claim.lease, core.claims.get(&claim.id)?.until));
+            let until = |claim: Claim| Some((claim.lease, core.held_until(claim.id)?));
             let held = held.filter_map(until);
             it.orphans.extend(held);
             self.tally("crashes");
@@ -400,7 +473,7 @@ impl World {
         loop {
             let it = &mut self.hosts[host];
             let (now, from) = (it.now(self.time), it.node.clone());
-            let message = it.core.as_mut().and_then(Core::poll_transmit);
+            let message = it.core.as_mut().and_then(|core| core.poll_transmit(now));
             match message {
                 Some((to, bytes)) => self.send(host, now, &from, &to, &bytes),
                 None if self.look(host) => {}
@@ -423,7 +496,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, host: usize, now: Now, from: &NodeId, to: &NodeId, bytes: &[u8]) {
+    fn send(&mut self, host: usize, now: Clocks, from: &NodeId, to: &NodeId, bytes: &[u8]) {
         let there = self.hosts.iter().position(|other| other.node == *to);
         let there = there.expect("a host");
         let arrival = || Event::Arrival(there, from.clone(), bytes.to_vec());
@@ -435,14 +508,15 @@ impl World {
         if is_cut && self.rng.below(2) == 0 {
             // Sometimes, the host notices that it has no connection.
             let core = self.hosts[host].core.as_mut().expect("it sends");
-            core.handle_unsent(now, to, "cut off".to_owned());
+            core.handle_unreachable(now, to);
         }
         if is_cut || self.rng.below(100) < self.loss_percent {
             return self.tally("lost");
         }
         let copies = if self.rng.below(20) == 0 { 2 } else { 1 };
         for _ in 0..copies {
-            let delay = 50 + self.rng.below(self.longest_delay);
+            let distance = self.hosts[host].distance + self.hosts[there].distance;
+            let delay = 50 + self.rng.below(self.longest_delay + distance);
             self.plan(self.time + delay, arrival());
         }
         self.tally("sent");
@@ -458,23 +532,18 @@ impl World {
             let Some(core) = &mut it.core else {
                 return false;
             };
-            let standing = core.claims.get(&claim.id);
-            let standing = standing.map(|it| (claim.id, it.until));
-            match (standing, claim.fence) {
-                (None, Some(_)) => {
+            match (core.standing(claim.id), claim.fence) {
+                (Standing::Lost, _) => {
                     it.claims.remove(index);
                     self.tally("lost_leases");
                     return true;
                 }
-                (None, None) => {
-                    claim.id = core.claim(now, lease);
-                    return true;
-                }
-                (Some((fence, until)), None) if until > now.uptime => {
+                (Standing::Held { fence, until }, None) if until > now.uptime => {
                     let highest = self.fences.entry(lease).or_default();
                     let is_higher = fence > *highest;
                     *highest = fence.max(*highest);
-                    if !is_higher && !is_excused {
+                    let may_fall = self.has_wrong_clocks && self.has_voter_restarted;
+                    if !is_higher && !is_excused && !may_fall {
                         let why = format!("the fence {fence} of {lease} is not higher at {time}");
                         self.violated(why);
                     }
@@ -486,7 +555,7 @@ impl World {
                     }
                     return true;
                 }
-                (Some((_, until)), Some(_)) => {
+                (Standing::Held { until, .. }, Some(_)) => {
                     let is_over = until <= now.uptime;
                     if claim.is_over && !is_over {
                         self.violated(format!("{lease} was lost and comes back at {time}"));
@@ -494,7 +563,7 @@ impl World {
                         claim.is_over = is_over;
                     }
                 }
-                (Some(_), None) => {}
+                (Standing::Held { .. }, None) | (Standing::Waiting, _) => {}
             }
         }
         false
@@ -513,7 +582,7 @@ impl World {
         let host = self.rng.index(self.hosts.len());
         let until = time + self.rng.below(2 * self.lease_time);
         let can_act = self.hosts[host].still_until <= time;
-        match self.rng.below(20) {
+        match self.rng.below(22) {
             0..=6 => {
                 let lease = LEASES[self.rng.index(LEASES.len())];
                 // Sometimes, all hosts want a lease at the same moment, as for a job of cron.
@@ -569,6 +638,14 @@ impl World {
                 }
                 self.tally("slewed");
             }
+            20 | 21 if self.has_wrong_clocks => {
+                let it = &mut self.hosts[host];
+                it.wall = match it.wall {
+                    EPOCH => wrong_epoch(&mut self.rng, self.lease_time),
+                    _ => EPOCH,
+                };
+                self.tally("clock_steps");
+            }
             _ => {}
         }
     }
@@ -619,8 +696,11 @@ impl World {
 
     /// Lets a user of the host ask for a lease.
     fn want(&mut self, host: usize, lease: &'static str) {
-        self.hosts[host].claims.push(Claim {
-            id: 0,
+        let it = &mut self.hosts[host];
+        let now = it.now(self.time);
+        let id = it.core.as_mut().expect("it runs").claim(now, lease);
+        it.claims.push(Claim {
+            id,
             lease,
             fence: None,
             is_over: false,
@@ -640,12 +720,22 @@ impl World {
         self.longest_delay = 1;
         self.agenda
             .retain(|_, event| !matches!(event, Event::Arrival(..)));
+        // The first release does not recover from a wrong clock, so it is replaced.
+        if self.has_wrong_clocks {
+            self.is_mixed = false;
+        }
         let voters = self.hosts[0].voters.clone();
         for host in 0..self.hosts.len() {
             let it = &mut self.hosts[host];
             it.still_until = time;
             it.thaw(time);
-            if it.voters != voters || it.lease_time != self.lease_time || it.core.is_none() {
+            it.distance = 0;
+            if self.has_wrong_clocks {
+                it.wall = EPOCH;
+            }
+            let may_stay = |core: &Process| self.is_mixed || !core.is_first_version();
+            let is_fit = it.core.as_ref().is_some_and(may_stay);
+            if it.voters != voters || it.lease_time != self.lease_time || !is_fit {
                 (it.voters, it.lease_time) = (voters.clone(), self.lease_time);
                 self.crash(host);
                 self.start(host);

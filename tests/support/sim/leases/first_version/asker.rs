@@ -3,7 +3,7 @@
 use std::{any::Any, collections::BTreeMap};
 
 use super::{Claim, Core, Message, Now, voter::MAX_AHEAD};
-use crate::names::NodeId;
+use nodosum::NodeId;
 
 /// This node asks the voters to renew their votes this many times in each lease time. It relies on
 /// a vote for 4/5 of the lease time, so it keeps its lease even if two renewals in a row get lost.
@@ -15,20 +15,20 @@ const QUESTIONS: u64 = 5;
 const TURNS: u64 = 40;
 
 /// The text that explains why a voter does not vote, if no answer has come from that voter.
-pub const NO_ANSWER: &str = "it does not answer";
+pub(crate) const NO_ANSWER: &str = "it does not answer";
 
 /// This node's attempt to get or keep one lease, and what the voters have answered.
 #[derive(Debug, Default)]
-pub struct Claimed {
+pub(crate) struct Claimed {
     claim: Claim,
     /// While this node waits for the lease, this is the current holder, if a voter has named one.
-    pub holder: Option<NodeId>,
+    pub(crate) holder: Option<NodeId>,
     /// The uptime (`Now::uptime`) until which this node holds the lease. 0 while the claim still waits
     /// for a majority.
-    pub until: u64,
+    pub(crate) until: u64,
     /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here. Dropping the
     /// sender disconnects the channel, which tells the receiver that the lease has ended.
-    pub token: Option<Box<dyn Any + Send>>,
+    pub(crate) token: Option<Box<dyn Any + Send>>,
     /// For each voter that has voted for this claim, the time until which this node relies on the vote.
     votes: BTreeMap<NodeId, u64>,
 }
@@ -36,7 +36,7 @@ pub struct Claimed {
 impl Core {
     /// Creates a claim to the lease `name`, and asks the voters to vote for it. Returns the claim's fence, which also
     /// identifies the claim.
-    pub fn claim(&mut self, now: Now, name: &str) -> u64 {
+    pub(crate) fn claim(&mut self, now: Now, name: &str) -> u64 {
         // If two nodes choose the same fence and split the votes, both give up their claims and make new ones. Adding
         // the last digit of the uptime makes it unlikely that the new fences are equal again.
         self.fence = self.fence.max(now.wall) + 1 + now.uptime % 10;
@@ -49,28 +49,28 @@ impl Core {
     }
 
     /// Ends a claim, so that another node can get the lease.
-    pub fn release(&mut self, now: Now, fence: u64) {
+    pub(crate) fn release(&mut self, now: Now, fence: u64) {
         if let Some(claimed) = self.claims.remove(&fence) {
             self.ask(now, 0, vec![claimed.claim]);
         }
     }
 
     /// Asks the voters which leases are held. Their answers fill `seen`.
-    pub fn look(&mut self, now: Now) {
+    pub(crate) fn look(&mut self, now: Now) {
         self.answers.clear();
         self.seen.clear();
         self.ask(now, self.time, Vec::new());
     }
 
     /// Returns each voter, with the reason why it does not vote. The text is empty if the voter does vote.
-    pub fn voters(&self) -> impl Iterator<Item = (&NodeId, &str)> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = (&NodeId, &str)> {
         let answer = |voter| self.answers.get(voter).map_or(NO_ANSWER, String::as_str);
         self.voters.iter().map(move |voter| (voter, answer(voter)))
     }
 
     /// Notes that the caller could not send a message to `to`. If `to` is a voter, this node soon asks for the votes
     /// again, and reports `why` as the reason why `to` does not vote.
-    pub fn handle_unsent(&mut self, now: Now, to: &NodeId, why: String) {
+    pub(crate) fn handle_unsent(&mut self, now: Now, to: &NodeId, why: String) {
         if self.voters.contains(to) {
             self.next_question = self.next_question.min(now.uptime + self.time / TURNS);
             self.answers.insert(to.clone(), why);
@@ -124,7 +124,7 @@ impl Core {
 
     /// Ends expired votes and leases, and asks the voters again if that is due. Returns the time until the caller must
     /// call this function again, in microseconds.
-    pub fn handle_timeout(&mut self, now: Now) -> u64 {
+    pub(crate) fn handle_timeout(&mut self, now: Now) -> u64 {
         self.settle(now);
         let is_lost = |(_, it): &(&u64, &Claimed)| it.until > 0 && it.until <= now.uptime;
         let lost = self.claims.iter().filter(is_lost).map(|(fence, _)| *fence);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Claim, Core, Message, Now};
-use crate::names::NodeId;
+use nodosum::NodeId;
 
 /// The maximum number of claims per node. A voter that already stores this many claims of a node accepts no new ones
 /// from that node. This limits the memory for one node's claims to about 1 MiB. The voter also reads at most this many
@@ -12,7 +12,7 @@ use crate::names::NodeId;
 const MAX_CLAIMS: usize = 4_096;
 
 /// The maximum length of the name of a lease in bytes.
-pub const MAX_NAME_BYTES: usize = 128;
+pub(crate) const MAX_NAME_BYTES: usize = 128;
 
 /// Fences are derived from the wall clock, in microseconds. A voter refuses a fence that is more than this (a day)
 /// ahead of its own clock. Fences only rise, so one wrong clock could otherwise use up their whole range.

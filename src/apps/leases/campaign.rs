@@ -1,0 +1,142 @@
+//! Waiting for a lease in the background.
+
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+
+use super::{Lease, Leases, Phase, check_name, claims::CampaignId, clocks, deadline_for_lease};
+use crate::{
+    lease::{LeaseLoss, error::LeaseError},
+    sys::waker::now,
+};
+
+/// News of a [`Campaign`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum CampaignEvent {
+    /// This node holds the lease. Keep the value as long as you lead, and drop it to resign.
+    Gained(Lease),
+    /// This node no longer holds the lease. Stop your work, and then drop the [`Lease`]. No such event follows if you
+    /// resign.
+    Lost(LeaseLoss),
+}
+
+/// This node's candidacy for a lease; see [`Node::campaign`](crate::Node::campaign). Drop it to stop waiting. A
+/// [`Lease`] that you have taken from it stays yours.
+#[must_use = "dropping it ends the campaign"]
+pub struct Campaign {
+    leases: Arc<Leases>,
+    id: CampaignId,
+    events: Receiver<CampaignEvent>,
+}
+
+impl Campaign {
+    pub(crate) fn begin(leases: &Arc<Leases>, name: &str) -> Result<Self, LeaseError> {
+        check_name(name)?;
+        let (id, events) = leases.update(|state, now| {
+            if state.phase != Phase::Running {
+                return Err(LeaseError::Stopped);
+            }
+            Ok(state.claims.begin_campaign(&mut state.core, now, name))
+        })?;
+
+        let leases = Arc::clone(leases);
+        Ok(Self { leases, id, events })
+    }
+
+    /// Returns the channel of gains and losses, for a loop or for `crossbeam_channel::select!`. It loses no event, and
+    /// disconnects when the node stops.
+    pub fn events(&self) -> &Receiver<CampaignEvent> {
+        &self.events
+    }
+
+    /// Takes the next lease out of [`events`](Self::events), and skips the losses before it. `timeout` has the same
+    /// meaning as in [`Node::lease`](crate::Node::lease).
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::Taken`] or [`LeaseError::NoMajority`] at the timeout. The campaign goes on, and keeps its place in
+    /// the queue. [`LeaseError::Stopped`] if the node has stopped.
+    pub fn wait(&self, timeout: Duration) -> Result<Lease, LeaseError> {
+        let deadline = deadline_for_lease(timeout);
+        loop {
+            let received = if timeout.is_zero() {
+                self.await_decision(deadline)?;
+                self.events.recv_timeout(Duration::ZERO)
+            } else {
+                self.events.recv_deadline(deadline)
+            };
+
+            match received {
+                Ok(CampaignEvent::Gained(lease)) if lease.is_held() => return Ok(lease),
+                Ok(_) => {}
+                Err(RecvTimeoutError::Disconnected) => return Err(LeaseError::Stopped),
+                Err(RecvTimeoutError::Timeout) => {
+                    if let Some(error) = self.explain_timeout() {
+                        return Err(error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns what the campaign waits for: [`LeaseError::Taken`] names the holder, and [`LeaseError::NoMajority`] the
+    /// voters whose votes are missing. Returns `None` if the campaign does not wait, or if the first answers are still on
+    /// their way. This call does not use the network.
+    pub fn waiting_for(&self) -> Option<LeaseError> {
+        let state = self.leases.state.lock();
+        let claim = state.claims.claim_of(self.id)?;
+        let now = clocks();
+        match state.core.obstacle(now, claim)? {
+            LeaseError::NoMajority(_) if state.core.awaits_first_answers(now, claim) => None,
+            obstacle => Some(obstacle),
+        }
+    }
+
+    /// Waits until there is an event, or until `deadline`. Fails as soon as another node certainly holds the lease.
+    fn await_decision(&self, deadline: Instant) -> Result<(), LeaseError> {
+        let mut state = self.leases.state.lock();
+        while self.events.is_empty() && now() < deadline {
+            let claim = state.claims.claim_of(self.id).ok_or(LeaseError::Stopped)?;
+            if let Some(holder) = state.core.certain_holder(clocks(), claim) {
+                return Err(LeaseError::Taken(holder));
+            }
+            self.leases.changed.wait_until(&mut state, deadline);
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if an event has arrived at the last moment.
+    fn explain_timeout(&self) -> Option<LeaseError> {
+        let state = self.leases.state.lock();
+        if !self.events.is_empty() {
+            return None;
+        }
+        let Some(claim) = state.claims.claim_of(self.id) else {
+            return Some(LeaseError::Stopped);
+        };
+
+        // If the claim does not wait, the program still has the lease of this campaign.
+        let own = || LeaseError::Taken(self.leases.home().node.clone());
+        Some(state.core.obstacle(clocks(), claim).unwrap_or_else(own))
+    }
+}
+
+impl fmt::Debug for Campaign {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Campaign").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Campaign {
+    fn drop(&mut self) {
+        self.leases
+            .update(|state, now| state.claims.end_campaign(&mut state.core, now, self.id));
+        // A clone of the receiver would keep an unread lease alive.
+        self.events.try_iter().for_each(drop);
+    }
+}

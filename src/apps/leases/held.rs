@@ -1,0 +1,117 @@
+//! A lease in the hands of the program.
+
+use std::{
+    convert::Infallible,
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use crossbeam_channel::Receiver;
+
+use super::{Leases, Phase, claims::CampaignId, clocks};
+use crate::lease::{ClaimId, Fence, LeaseLoss};
+
+/// A lease that this node holds; see [`Node::lease`](crate::Node::lease). When you drop this value, the
+/// next node gets the lease at once.
+#[must_use = "dropping it gives the lease back"]
+pub struct Lease {
+    pub(super) leases: Arc<Leases>,
+    pub(super) name: Arc<str>,
+    pub(super) claim: ClaimId,
+    pub(super) campaign: CampaignId,
+    pub(super) fence: Fence,
+    pub(super) loss: Arc<OnceLock<LeaseLoss>>,
+    pub(super) lost: Receiver<Infallible>,
+}
+
+impl Lease {
+    /// Returns the name of the lease.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns true if this node still holds the lease. Call this function before each step of your work: it is cheap,
+    /// and does not use the network. After the first `false`, the lease is lost for good.
+    ///
+    /// While this function returns true, no other node holds the lease. There is one exception: if somebody pauses a
+    /// virtual machine together with its clocks, the node does not notice that its lease has expired. The
+    /// [`fencing_token`](Self::fencing_token) protects your data in this case.
+    pub fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// Returns how long the lease stays valid if it is not renewed. The node renews it regularly, so
+    /// the result is normally between half and four fifths of the lease's full duration.
+    pub fn remaining(&self) -> Duration {
+        let state = self.leases.state.lock();
+        if state.phase == Phase::Stopped {
+            return Duration::ZERO;
+        }
+        match state.core.held_until(self.claim) {
+            Some(until) => until.since(clocks().uptime),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Returns a channel that disconnects when the lease is lost. It never contains a value. Use it in
+    /// `crossbeam_channel::select!`.
+    pub fn lost(&self) -> &Receiver<Infallible> {
+        &self.lost
+    }
+
+    /// Returns why the lease was lost, or `None` while it is held.
+    pub fn loss(&self) -> Option<LeaseLoss> {
+        self.notice_expiry();
+        self.loss.get().cloned()
+    }
+
+    /// Returns the fencing token: a number that is higher for each later holder of the lease. Send it with each write,
+    /// and let your data store refuse a token that is lower than the highest one it has seen. Then a holder that was
+    /// paused in the middle of a write cannot damage the work of the next holder.
+    pub fn fencing_token(&self) -> u64 {
+        self.fence.0
+    }
+
+    /// Returns the [`fencing_token`](Self::fencing_token).
+    pub fn fence(&self) -> u64 {
+        self.fencing_token()
+    }
+
+    /// Reports the loss of a lease that has expired since the last tick.
+    fn notice_expiry(&self) {
+        if self.loss.get().is_none() && !self.is_held() {
+            self.leases
+                .update(|state, now| state.core.handle_timeout(now));
+        }
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease")
+            .field("name", &self.name)
+            .field("fencing_token", &self.fence.0)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.notice_expiry();
+        self.leases.update(|state, now| {
+            state
+                .claims
+                .release(&mut state.core, now, self.claim, &mut state.journal);
+            if state.phase == Phase::Running {
+                state
+                    .claims
+                    .queue_again(&mut state.core, now, self.campaign);
+            } else {
+                state
+                    .claims
+                    .end_campaign(&mut state.core, now, self.campaign);
+            }
+        });
+    }
+}

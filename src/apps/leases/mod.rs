@@ -1,0 +1,403 @@
+//! Leases, which let only one node at a time do a job. The module [`lease`](crate::lease) decides who holds a lease.
+//! This module feeds it with the time and with the messages of other nodes, and passes its decisions on to the program.
+//!
+//! An inline handler answers the messages. One more thread handles the timeouts, and sends what had to wait for a
+//! connection. A node without a list of voters has neither the handler nor the thread.
+
+mod campaign;
+mod claims;
+mod held;
+mod journal;
+mod neighbour;
+mod outbox;
+mod views;
+mod watch;
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, Sender, select};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use rustix::time::{ClockId, clock_gettime};
+
+pub use self::{
+    campaign::{Campaign, CampaignEvent},
+    held::Lease,
+    views::{LeaseHolder, LeaseList, LeaseState},
+    watch::LeaseWatch,
+};
+use self::{
+    claims::Claims,
+    journal::Entry,
+    neighbour::Neighbour,
+    outbox::{Letter, Outbox},
+    watch::Subscriber,
+};
+use crate::{
+    apps::{app::App, home::Home},
+    error::{NotReady, RegisterError, SendErrorKind},
+    lease::{
+        Config, Core, Event, MAX_NAME_BYTES, Now, Uptime, VoterState, WatchId, error::LeaseError,
+    },
+    names::NodeId,
+    sys::waker::{deadline_after, now},
+};
+
+/// The name of the internal application that carries the messages about leases.
+pub(crate) const APP: &str = "nodosum.lease";
+
+/// Reads the clocks of this host.
+fn clocks() -> Now {
+    // Unlike `Monotonic`, this clock does not stop while the host sleeps.
+    let uptime = read_clock(ClockId::Boottime);
+    Now {
+        uptime: Uptime::default() + uptime,
+        wall: read_clock(ClockId::Realtime),
+    }
+}
+
+fn read_clock(clock: ClockId) -> Duration {
+    // Only a wall clock before 1970 is negative.
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
+}
+
+/// The leases of a node.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    app: App,
+    state: Mutex<State>,
+    /// Wakes the threads that wait for answers.
+    changed: Condvar,
+    /// Tells the timer thread that messages wait for a connection.
+    wake_timer: Sender<()>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// The node waits for no lease any more. It still votes, and renews what it holds.
+    Leaving,
+    Stopped,
+}
+
+#[derive(Debug)]
+struct State {
+    phase: Phase,
+    core: Core,
+    claims: Claims,
+    watches: BTreeMap<WatchId, Subscriber>,
+    outbox: Outbox,
+    /// True while some thread sends the outbox. Only one may do that, so that a release never overtakes its claim.
+    is_sending: bool,
+    neighbour: Neighbour,
+    /// What must be logged once the lock is released.
+    journal: Vec<Entry>,
+}
+
+impl Leases {
+    /// Starts the message handler and the timer thread, which run until the node stops.
+    pub(crate) fn start(home: &Arc<Home>, config: Config) -> Result<Arc<Self>, RegisterError> {
+        let now = clocks();
+        let core = Core::new(now, config);
+        let mut journal = Vec::new();
+        if let Some(VoterState::Starting { votes_in }) = core.own_state(now) {
+            journal.push(Entry::Starting { votes_in });
+        }
+
+        let (wake_timer, woken) = crossbeam_channel::bounded(1);
+        let leases = Arc::new(Self {
+            app: home.register_internal(APP),
+            state: Mutex::new(State {
+                phase: Phase::Running,
+                core,
+                claims: Claims::default(),
+                watches: BTreeMap::new(),
+                outbox: Outbox::default(),
+                is_sending: false,
+                neighbour: Neighbour::default(),
+                journal,
+            }),
+            changed: Condvar::new(),
+            wake_timer,
+        });
+
+        // The handler holds `leases`, and the application in `leases` holds the handler. This cycle does not leak,
+        // because the node drops the handler when it stops.
+        let reader = Arc::clone(&leases);
+        leases.app.on_message_inline(move |message| {
+            reader.update(|state, now| {
+                state
+                    .core
+                    .handle_message(now, &message.from, &message.payload)
+            });
+        });
+        let timer = Arc::clone(&leases);
+        home.workers.start(move || timer.run_timer(&woken))?;
+        Ok(leases)
+    }
+
+    /// Returns the number of leases that this node holds.
+    #[cfg(feature = "http")]
+    pub(crate) fn held_count(&self) -> usize {
+        self.state.lock().claims.held_count()
+    }
+
+    /// Returns whether this node votes yet, or `None` if it is no voter.
+    pub(crate) fn own_state(&self) -> Option<VoterState> {
+        self.state.lock().core.own_state(clocks())
+    }
+
+    /// See [`Node::wait_voting`](crate::Node::wait_voting).
+    pub(crate) fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
+        let deadline = deadline_after(now(), timeout);
+        let mut state = self.state.lock();
+        loop {
+            if state.phase == Phase::Stopped {
+                return Err(NotReady::Stopped);
+            }
+            let Some(own @ VoterState::Starting { .. }) = state.core.own_state(clocks()) else {
+                return Ok(());
+            };
+            if now() >= deadline {
+                let missing = vec![format!("voter {}: {own}", self.home().node)];
+                return Err(NotReady::Timeout {
+                    waited: timeout,
+                    missing,
+                });
+            }
+            self.changed.wait_until(&mut state, deadline);
+        }
+    }
+
+    /// See [`Node::list_leases`](crate::Node::list_leases).
+    pub(crate) fn list(self: &Arc<Self>, timeout: Duration) -> Result<LeaseList, LeaseError> {
+        let deadline = deadline_after(now(), timeout);
+        let id = self.update(|state, now| state.core.begin_listing(now));
+
+        let mut state = self.state.lock();
+        while state.phase != Phase::Stopped && now() < deadline {
+            let listing = state.core.listing(id).expect("only this call ends it");
+            if !listing
+                .voters
+                .values()
+                .any(|it| *it == VoterState::NoAnswer)
+            {
+                break;
+            }
+            self.changed.wait_until(&mut state, deadline);
+        }
+
+        let listing = state.core.end_listing(id).expect("only this call ends it");
+        if state.phase == Phase::Stopped {
+            return Err(LeaseError::Stopped);
+        }
+        Ok(LeaseList::new(listing, state.core.warnings()))
+    }
+
+    /// Leaves all queues, because the node leaves the cluster. Waits at most `timeout` for connections to the voters.
+    ///
+    /// Held leases stay, because the program may rely on them until they expire.
+    pub(crate) fn withdraw(self: &Arc<Self>, timeout: Duration) {
+        let deadline = deadline_after(now(), timeout);
+        self.update(|state, now| {
+            if state.phase == Phase::Running {
+                state.phase = Phase::Leaving;
+                state.claims.withdraw_waiting(&mut state.core, now);
+            }
+        });
+
+        let snapshot = &self.home().snapshot;
+        let mut state = self.state.lock();
+        while state.phase == Phase::Leaving && now() < deadline {
+            // Any other voter without a connection is probably down, and must not delay the stop.
+            let voters = &state.core.config().voters;
+            let is_dialling = voters
+                .iter()
+                .any(|it| state.outbox.has_letters_for(it) && snapshot.is_on_demand(it));
+            if !is_dialling && !state.is_sending {
+                return;
+            }
+            self.changed.wait_until(&mut state, deadline);
+        }
+    }
+
+    /// Ends all leases, campaigns and watches, because the node has stopped. The votes for held leases expire later.
+    pub(crate) fn stop(self: &Arc<Self>) {
+        self.update(|state, _| {
+            state.phase = Phase::Stopped;
+            state.claims.stop(&mut state.journal);
+            for (_, subscriber) in mem::take(&mut state.watches) {
+                subscriber.close();
+            }
+            state.outbox = Outbox::default();
+        });
+    }
+
+    fn home(&self) -> &Home {
+        &self.app.0.home
+    }
+
+    fn run_timer(self: &Arc<Self>, woken: &Receiver<()>) {
+        // The inline handler takes all messages. So this channel stays empty, and disconnects when the node stops.
+        let stopped = self.app.messages();
+        let snapshot = &self.home().snapshot;
+        let mut next_tick = now();
+        loop {
+            let seen = snapshot.changes();
+            let has_backlog = self.update(|state, clocks| {
+                if now() >= next_tick {
+                    next_tick = now() + state.tick(clocks, self.home());
+                }
+                state.outbox.unblock()
+            });
+
+            let mut pause = next_tick.saturating_duration_since(now());
+            if has_backlog {
+                // A new connection changes the snapshot.
+                snapshot.await_news(seen, next_tick);
+                pause = Duration::ZERO;
+            }
+            select! {
+                recv(stopped) -> _ => break,
+                recv(woken) -> _ => {}
+                default(pause) => {}
+            }
+        }
+        self.stop();
+    }
+
+    /// Calls `change` under the lock, and then carries out what the core has decided.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State, Now) -> T) -> T {
+        let mut state = self.state.lock();
+        let outcome = change(&mut state, clocks());
+        state.drain_core(self);
+        if !state.is_sending {
+            self.send_outbox(&mut state);
+        }
+
+        let journal = mem::take(&mut state.journal);
+        drop(state);
+        self.changed.notify_all();
+        for entry in journal {
+            entry.log();
+        }
+        outcome
+    }
+
+    /// Sends what can be sent now. Releases the lock for each message, so other threads may add more.
+    fn send_outbox(&self, state: &mut MutexGuard<'_, State>) {
+        state.is_sending = true;
+        while let Some((to, letter)) = state.outbox.pop() {
+            let sent =
+                MutexGuard::unlocked(state, || self.app.send(&to, letter.bytes, Duration::ZERO));
+            if let Err(error) = sent {
+                let letter = Letter {
+                    bytes: error.payload,
+                    queued_at: letter.queued_at,
+                };
+                self.handle_unsent(state, &to, letter, &error.kind);
+            }
+        }
+        state.is_sending = false;
+    }
+
+    fn handle_unsent(&self, state: &mut State, to: &NodeId, letter: Letter, error: &SendErrorKind) {
+        let snapshot = &self.home().snapshot;
+        let may_pass = matches!(
+            error,
+            SendErrorKind::NotConnected(_)
+                | SendErrorKind::Disconnected { .. }
+                | SendErrorKind::Timeout(_)
+        );
+        if may_pass && snapshot.may_connect(to) {
+            if state.outbox.put_back(to, letter) {
+                // A full channel wakes the thread too.
+                let _ = self.wake_timer.try_send(());
+            }
+            // The failed send has made the node dial this member, which is no fault.
+            if snapshot.is_on_demand(to) {
+                return;
+            }
+        }
+
+        let why = if let SendErrorKind::NoApplication { .. } = error {
+            state.neighbour.skip(to);
+            "it has no voters, or is old".to_owned()
+        } else {
+            error.to_string()
+        };
+        state.core.handle_unreachable(clocks(), to, why);
+    }
+}
+
+impl State {
+    /// Returns the time until the next tick.
+    fn tick(&mut self, now: Now, home: &Home) -> Duration {
+        // After a lease time, even a release is of no use, because the vote has expired.
+        let lease_time = self.core.config().lease_time;
+        for to in self.outbox.expire(now.uptime, lease_time) {
+            let why = SendErrorKind::NotConnected(to.clone()).to_string();
+            self.core.handle_unreachable(now, &to, why);
+        }
+
+        if self.phase == Phase::Running
+            && let Some(member) = self.neighbour.due(now.uptime, lease_time / 2, home)
+        {
+            self.core.compare_voters(&member);
+        }
+        self.core.handle_timeout(now)
+    }
+
+    /// Takes the messages and events out of the core.
+    fn drain_core(&mut self, leases: &Arc<Leases>) {
+        while let Some((to, bytes)) = self.core.poll_transmit() {
+            let now = clocks();
+            if self.phase == Phase::Stopped {
+                continue;
+            }
+            if to == leases.home().node {
+                self.core.handle_message(now, &to, &bytes);
+            } else {
+                let queued_at = now.uptime;
+                self.outbox.push(to, Letter { bytes, queued_at });
+            }
+        }
+
+        while let Some(event) = self.core.poll_event() {
+            match event {
+                Event::Gained(id, fence) => self.claims.gain(leases, id, fence, &mut self.journal),
+                Event::Lost(id, loss) => self.claims.lose(id, loss, &mut self.journal),
+                Event::Observed(id, observation) => {
+                    if let Some(subscriber) = self.watches.get(&id) {
+                        subscriber.publish(observation.into());
+                    }
+                }
+                Event::Voting => self.journal.push(Entry::Voting),
+                Event::Warning(warning) => self.journal.push(Entry::Warning(warning)),
+            }
+        }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), LeaseError> {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES {
+        return Err(LeaseError::InvalidName);
+    }
+    Ok(())
+}
+
+/// Returns the deadline of a call that waits for a lease. A `timeout` of zero still allows for one round of answers,
+/// because such a call could otherwise never succeed.
+fn deadline_for_lease(timeout: Duration) -> Instant {
+    const ONE_ROUND: Duration = Duration::from_secs(1);
+    let timeout = if timeout.is_zero() {
+        ONE_ROUND
+    } else {
+        timeout
+    };
+    deadline_after(now(), timeout)
+}

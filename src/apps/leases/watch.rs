@@ -1,0 +1,125 @@
+//! Following the holder of a lease.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use parking_lot::Mutex;
+
+use super::{LeaseState, Leases, Phase, check_name, clocks};
+use crate::{
+    lease::{VoterState, WatchId, error::LeaseError},
+    sys::waker::{deadline_after, now},
+};
+
+/// The maximum number of unread changes. At this limit the oldest is dropped, because the latest matters most.
+const MAX_CHANGES: usize = 64;
+
+/// The node's end of a [`LeaseWatch`].
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    sender: Sender<LeaseState>,
+    receiver: Receiver<LeaseState>,
+    latest: Arc<Mutex<LeaseState>>,
+}
+
+impl Subscriber {
+    pub(super) fn publish(&self, state: LeaseState) {
+        *self.latest.lock() = state.clone();
+        if self.sender.is_full() {
+            let _ = self.receiver.try_recv();
+        }
+        self.sender
+            .try_send(state)
+            .expect("there is room, and no other sender");
+    }
+
+    pub(super) fn close(self) {
+        *self.latest.lock() = LeaseState::Unknown;
+    }
+}
+
+/// Follows who holds a lease; see [`Node::watch_lease`](crate::Node::watch_lease).
+#[must_use = "dropping it ends the watch"]
+pub struct LeaseWatch {
+    leases: Arc<Leases>,
+    id: WatchId,
+    changes: Receiver<LeaseState>,
+    latest: Arc<Mutex<LeaseState>>,
+}
+
+impl LeaseWatch {
+    pub(crate) fn begin(leases: &Arc<Leases>, name: &str) -> Result<Self, LeaseError> {
+        check_name(name)?;
+        let (sender, changes) = crossbeam_channel::bounded(MAX_CHANGES);
+        let latest = Arc::new(Mutex::new(LeaseState::Unknown));
+        let subscriber = Subscriber {
+            sender,
+            receiver: changes.clone(),
+            latest: Arc::clone(&latest),
+        };
+
+        let id = leases.update(|state, now| {
+            if state.phase == Phase::Stopped {
+                return Err(LeaseError::Stopped);
+            }
+            let id = state.core.watch(now, name);
+            state.watches.insert(id, subscriber);
+            Ok(id)
+        })?;
+
+        Ok(Self {
+            leases: Arc::clone(leases),
+            id,
+            changes,
+            latest,
+        })
+    }
+
+    /// Returns a channel with the first answer, and then each change. The first answer is
+    /// [`Unknown`](LeaseState::Unknown) if no quorum answers within a second.
+    ///
+    /// The channel holds the latest 64 changes, and disconnects when the node stops. A holder that keeps the lease for
+    /// less than a round trip may not appear.
+    pub fn changes(&self) -> &Receiver<LeaseState> {
+        &self.changes
+    }
+
+    /// Returns the latest state, which is [`Unknown`](LeaseState::Unknown) before the first answer. This call does not
+    /// use the network.
+    pub fn state(&self) -> LeaseState {
+        self.latest.lock().clone()
+    }
+
+    /// See [`Node::lease_state`](crate::Node::lease_state).
+    pub(crate) fn first_answer(&self, timeout: Duration) -> Result<LeaseState, LeaseError> {
+        let deadline = deadline_after(now(), timeout);
+        loop {
+            match self.changes.recv_deadline(deadline) {
+                Ok(LeaseState::Unknown) if self.may_get_more_answers() => {}
+                Ok(state) => return Ok(state),
+                Err(RecvTimeoutError::Timeout) => return Ok(LeaseState::Unknown),
+                Err(RecvTimeoutError::Disconnected) => return Err(LeaseError::Stopped),
+            }
+        }
+    }
+
+    fn may_get_more_answers(&self) -> bool {
+        let core = &self.leases.state.lock().core;
+        let mut voters = core.config().voters.iter();
+        voters.any(|voter| core.voter_state(clocks(), voter) == VoterState::NoAnswer)
+    }
+}
+
+impl fmt::Debug for LeaseWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("LeaseWatch").field(&self.state()).finish()
+    }
+}
+
+impl Drop for LeaseWatch {
+    fn drop(&mut self) {
+        let mut state = self.leases.state.lock();
+        state.core.unwatch(self.id);
+        state.watches.remove(&self.id);
+    }
+}

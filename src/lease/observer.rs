@@ -1,0 +1,248 @@
+//! Finds out who holds leases, without competing for them.
+//!
+//! A *watch* asks all voters about one lease at each renewal, and they report changes in between. If a quorum agrees,
+//! that is the observation. The voters disagree for a moment in each handover, so the watch waits briefly before it
+//! settles for less.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    Config, Event, Holder, Listing, Now, Observation, Uptime, VoterState,
+    message::{Answer, AnswerBody, Occupancy, RequestBody, Version},
+    output::Output,
+};
+use crate::names::NodeId;
+
+/// How long a new watch waits for a quorum before it reports that it has none. Connections to the voters may have to be
+/// opened first.
+const FIRST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Identifies a request for all held leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListingId(Uptime);
+
+/// Identifies a watch by the time of its first request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WatchId(Uptime);
+
+#[derive(Debug)]
+struct Watch {
+    id: WatchId,
+    /// What each voter that votes has reported, and when the request for that was sent.
+    reports: BTreeMap<NodeId, (Uptime, Occupancy)>,
+    observation: Option<Observation>,
+    /// While no quorum agrees, the time at which the watch stops waiting for that.
+    undecided_until: Option<Uptime>,
+}
+
+#[derive(Debug)]
+pub(super) struct Observer {
+    config: Config,
+    watches: BTreeMap<String, Vec<Watch>>,
+    listings: BTreeMap<ListingId, Listing>,
+    next_renewal_at: Uptime,
+}
+
+impl Observer {
+    pub(super) fn new(config: Config) -> Self {
+        Self {
+            config,
+            watches: BTreeMap::new(),
+            listings: BTreeMap::new(),
+            next_renewal_at: Uptime::default(),
+        }
+    }
+
+    pub(super) fn watch(&mut self, now: Now, name: &str, out: &mut Output) -> WatchId {
+        let body = RequestBody::Watch(vec![name.to_owned()]);
+        let id = WatchId(out.request(now, &self.config, &self.config.voters, body));
+        let watch = Watch {
+            id,
+            reports: BTreeMap::new(),
+            observation: None,
+            undecided_until: Some(now.uptime + FIRST_ANSWERS_TIMEOUT),
+        };
+        self.watches.entry(name.to_owned()).or_default().push(watch);
+        id
+    }
+
+    pub(super) fn unwatch(&mut self, id: WatchId) {
+        self.watches.retain(|_, watches| {
+            watches.retain(|watch| watch.id != id);
+            !watches.is_empty()
+        });
+    }
+
+    pub(super) fn begin_listing(&mut self, now: Now, out: &mut Output) -> ListingId {
+        let voters = &self.config.voters;
+        let id = ListingId(out.request(now, &self.config, voters, RequestBody::List));
+        let listing = Listing {
+            holders: BTreeMap::new(),
+            voters: voters
+                .iter()
+                .map(|it| (it.clone(), VoterState::NoAnswer))
+                .collect(),
+        };
+        self.listings.insert(id, listing);
+        id
+    }
+
+    pub(super) fn listing(&self, id: ListingId) -> Option<&Listing> {
+        self.listings.get(&id)
+    }
+
+    pub(super) fn end_listing(&mut self, id: ListingId) -> Option<Listing> {
+        self.listings.remove(&id)
+    }
+
+    pub(super) fn note_unreachable(&mut self, voter: &NodeId, why: &str) {
+        for listing in self.listings.values_mut() {
+            if let Some(state @ VoterState::NoAnswer) = listing.voters.get_mut(voter) {
+                *state = VoterState::Unreachable(why.to_owned());
+            }
+        }
+    }
+
+    pub(super) fn handle_answer(
+        &mut self,
+        now: Now,
+        voter: &NodeId,
+        answer: &Answer,
+        out: &mut Output,
+    ) {
+        match &answer.body {
+            AnswerBody::Ballots(_) => {}
+            AnswerBody::Watched(leases) => {
+                for (name, occupancy) in leases {
+                    for watch in self.watches.get_mut(name).into_iter().flatten() {
+                        watch.note_report(voter, answer, occupancy.clone());
+                        watch.update(now, &self.config, out);
+                    }
+                }
+            }
+            AnswerBody::List(holders) => {
+                if let Some(listing) = self.listings.get_mut(&ListingId(answer.stamp.sent_at)) {
+                    listing.voters.insert(voter.clone(), answer.state.clone());
+                    add_holders(listing, holders);
+                }
+                if answer.version == Version::First {
+                    for (name, watches) in &mut self.watches {
+                        let holder = holders.get(name).cloned();
+                        let occupancy = holder.map_or(Occupancy::Vacant, Occupancy::Held);
+                        for watch in watches {
+                            watch.note_report(voter, answer, occupancy.clone());
+                            watch.update(now, &self.config, out);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Now, out: &mut Output) {
+        for watch in self.watches.values_mut().flatten() {
+            watch.update(now, &self.config, out);
+        }
+
+        if now.uptime >= self.next_renewal_at {
+            self.next_renewal_at = now.uptime + self.config.renewal_interval();
+            let voters: Vec<NodeId> = self.config.voters.iter().cloned().collect();
+            self.renew(now, &voters, out);
+        }
+    }
+
+    /// Repeats all watches to these voters.
+    pub(super) fn renew(&self, now: Now, voters: &[NodeId], out: &mut Output) {
+        if !self.watches.is_empty() {
+            let names = self.watches.keys().cloned().collect();
+            out.request(now, &self.config, voters, RequestBody::Watch(names));
+        }
+    }
+}
+
+fn add_holders(listing: &mut Listing, holders: &BTreeMap<String, Holder>) {
+    for (name, holder) in holders {
+        let known = listing.holders.get(name);
+        if known.is_none_or(|known| known.fence < holder.fence) {
+            listing.holders.insert(name.clone(), holder.clone());
+        }
+    }
+}
+
+impl Watch {
+    fn note_report(&mut self, voter: &NodeId, answer: &Answer, occupancy: Occupancy) {
+        // An answer to a request from before this watch began may describe an earlier holder.
+        let latest = self
+            .reports
+            .get(voter)
+            .map_or(self.id.0, |(sent_at, _)| *sent_at);
+        let sent_at = answer.stamp.sent_at;
+        if sent_at < latest {
+            return;
+        }
+
+        if answer.state == VoterState::Voting {
+            self.reports.insert(voter.clone(), (sent_at, occupancy));
+        } else {
+            self.reports.remove(voter);
+        }
+    }
+
+    fn update(&mut self, now: Now, config: &Config, out: &mut Output) {
+        self.reports
+            .retain(|_, (sent_at, _)| now.uptime.since(*sent_at) < config.answer_lifetime());
+
+        let observation = if let Some(agreed) = self.agreement(config) {
+            self.undecided_until = None;
+            agreed
+        } else {
+            let deadline = now.uptime + config.straggler_timeout();
+            if now.uptime < *self.undecided_until.get_or_insert(deadline) {
+                return;
+            }
+            self.best_guess(config)
+        };
+
+        if self.observation.as_ref() != Some(&observation) {
+            self.observation = Some(observation.clone());
+            out.events.push_back(Event::Observed(self.id, observation));
+        }
+    }
+
+    /// Returns what a quorum reports alike.
+    fn agreement(&self, config: &Config) -> Option<Observation> {
+        for (_, occupancy) in self.reports.values() {
+            let alike = self
+                .reports
+                .values()
+                .filter(|(_, other)| other == occupancy);
+            if alike.count() < config.quorum() {
+                continue;
+            }
+            match occupancy {
+                Occupancy::Held(holder) => return Some(Observation::Held(holder.clone())),
+                Occupancy::Vacant => return Some(Observation::Free),
+                Occupancy::Promised => {}
+            }
+        }
+        None
+    }
+
+    /// Any quorum contains a voter that votes for the holder. So the latest holder that is named is the only possible one.
+    fn best_guess(&self, config: &Config) -> Observation {
+        if self.reports.len() < config.quorum() {
+            return Observation::Unknown;
+        }
+        let holders = self
+            .reports
+            .values()
+            .filter_map(|(_, occupancy)| match occupancy {
+                Occupancy::Held(holder) => Some(holder),
+                Occupancy::Vacant | Occupancy::Promised => None,
+            });
+        match holders.max_by_key(|holder| holder.fence) {
+            Some(holder) => Observation::Held(holder.clone()),
+            None => Observation::Free,
+        }
+    }
+}

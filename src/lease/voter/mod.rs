@@ -1,0 +1,441 @@
+//! The voter's side of leases: it checks requests, keeps a [`Queue`] for each claimed lease, and answers.
+
+mod floors;
+mod queue;
+mod quota;
+mod recovery;
+mod watchers;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use self::{
+    floors::Floors,
+    queue::{Entry, Queue, Summary},
+    quota::Quota,
+    recovery::Recovery,
+    watchers::Watchers,
+};
+use super::{
+    Config, Event, Fence, Now, Uptime, VoterState,
+    config::MAX_CLAIMS,
+    message::{
+        AnswerBody, Ballot, ClaimRequest, FloorReport, Message, Occupancy, Request, RequestBody,
+        Stamp, Standing, Verdict, Version,
+    },
+    output::Output,
+};
+use crate::names::NodeId;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// No fence is accepted that is further ahead of the clock than this. So nobody can use up the range of fences, and they
+/// stay below 2^53, which JSON can carry.
+pub(super) const MAX_AHEAD: Duration = DAY.saturating_mul(100 * 365);
+
+#[derive(Debug)]
+pub(super) struct Voter {
+    config: Config,
+    /// The voter votes for nobody before this time, because votes of its previous process may still be valid. `None`
+    /// once it votes.
+    silent_until: Option<Uptime>,
+    queues: BTreeMap<String, Queue>,
+    /// Counts the entries of all queues.
+    quota: Quota,
+    floors: Floors,
+    recovery: Recovery,
+    watchers: Watchers,
+}
+
+impl Voter {
+    pub(super) fn new(now: Now, config: Config) -> Self {
+        Self {
+            silent_until: Some(now.uptime + config.lease_time),
+            queues: BTreeMap::new(),
+            quota: Quota::default(),
+            floors: Floors::default(),
+            recovery: Recovery::new(now, &config),
+            watchers: Watchers::default(),
+            config,
+        }
+    }
+
+    pub(super) fn state(&self, now: Now) -> VoterState {
+        match self.silent_until {
+            Some(end) => VoterState::Starting {
+                votes_in: end.since(now.uptime).max(Duration::from_micros(1)),
+            },
+            None => VoterState::Voting,
+        }
+    }
+
+    pub(super) fn handle_request(
+        &mut self,
+        now: Now,
+        from: &NodeId,
+        request: &Request,
+        out: &mut Output,
+    ) {
+        self.end_silence(now, out);
+        if let Some(why) = self.refusal(request) {
+            let body = match request.body {
+                RequestBody::List => self.list(),
+                _ => AnswerBody::List(BTreeMap::new()),
+            };
+            out.answer(from, request.stamp, VoterState::Refusing(why), body);
+            return;
+        }
+
+        match &request.body {
+            RequestBody::Claim(claims) => self.handle_claims(now, from, request, claims, out),
+            RequestBody::Release(claims) => {
+                for claim in claims {
+                    self.handle_release(now, request.stamp, claim, out);
+                }
+            }
+            RequestBody::List => out.answer(from, request.stamp, self.state(now), self.list()),
+            RequestBody::Watch(names) => self.handle_watch(now, from, request, names, out),
+        }
+    }
+
+    /// Ends what has expired. Returns when this function must be called again at the latest, apart from the ticks.
+    pub(super) fn handle_timeout(&mut self, now: Now, out: &mut Output) -> Option<Uptime> {
+        self.end_silence(now, out);
+        self.settle_all(now, out);
+        self.floors.expire(now.uptime, self.config.lease_time);
+        self.watchers.expire(now.uptime);
+
+        let next_request_at = self.recovery.handle_timeout(now, &self.config, out);
+        next_request_at.into_iter().chain(self.silent_until).min()
+    }
+
+    pub(super) fn handle_floor_request(
+        &self,
+        now: Now,
+        from: &NodeId,
+        stamp: Stamp,
+        out: &mut Output,
+    ) {
+        let mut report = FloorReport {
+            stamp,
+            named: BTreeMap::new(),
+            shared: self.floors.highest(),
+            reach: self.recovery.reach(now, &self.config),
+        };
+        for (name, queue) in &self.queues {
+            // Waiting claims keep their places only if the other voter learns the exact floor of their lease.
+            if queue.has_waiters() && report.named.len() < MAX_CLAIMS {
+                report.named.insert(name.clone(), queue.floor());
+            } else {
+                report.shared = report.shared.max(queue.floor());
+            }
+        }
+        out.send(from, Message::FloorReport(report));
+    }
+
+    pub(super) fn handle_floor_report(&mut self, now: Now, from: &NodeId, report: &FloorReport) {
+        let highest = report
+            .named
+            .values()
+            .copied()
+            .fold(report.shared, Fence::max);
+        if !self.recovery.wants(&self.config, from, report)
+            || highest > Fence::at(now.wall) + MAX_AHEAD
+        {
+            return;
+        }
+
+        // The named leases must leave the shared floor before it rises. The next tick removes the queues that stay empty.
+        for name in report.named.keys() {
+            if !self.queues.contains_key(name) {
+                let queue = Queue::new(self.floors.take(name));
+                self.queues.insert(name.clone(), queue);
+            }
+        }
+        for (name, queue) in &mut self.queues {
+            queue.raise_floor(report.floor(name));
+        }
+        self.floors.learn(report);
+        self.recovery.note_report(now, from, report);
+    }
+
+    /// Returns why the settings of the asker make a vote unsafe.
+    fn refusal(&self, request: &Request) -> Option<String> {
+        let voters = &self.config.voters;
+        let differences = voters.symmetric_difference(&request.voters).count();
+        // Quorums of lists that differ by one name still overlap. A list request shows people any difference.
+        let tolerated = match request.body {
+            RequestBody::List => 0,
+            _ => 1,
+        };
+        if differences > tolerated {
+            return Some(format!("its voters are {voters:?}"));
+        }
+
+        // After a restart, this voter would wait too briefly for a longer vote to expire.
+        if request.lease_time > self.config.lease_time {
+            let millis = self.config.lease_time.as_millis();
+            return Some(format!("its lease time is only {millis} ms"));
+        }
+        None
+    }
+
+    fn handle_claims(
+        &mut self,
+        now: Now,
+        from: &NodeId,
+        request: &Request,
+        claims: &[ClaimRequest],
+        out: &mut Output,
+    ) {
+        let mut state = self.state(now);
+        let mut ballots = Vec::new();
+        for claim in claims {
+            let ballot = self.handle_claim(now, from, request, claim, out);
+            if request.version == Version::First
+                && matches!(ballot.verdict, Verdict::TooHigh { .. })
+            {
+                state = VoterState::Refusing("its clock is more than a day behind".to_owned());
+            }
+            ballots.push(ballot);
+        }
+
+        if !ballots.is_empty() {
+            out.answer(from, request.stamp, state, AnswerBody::Ballots(ballots));
+        }
+    }
+
+    fn handle_claim(
+        &mut self,
+        now: Now,
+        from: &NodeId,
+        request: &Request,
+        claim: &ClaimRequest,
+        out: &mut Output,
+    ) -> Ballot {
+        let (mut queue, before) = self.open(now, &claim.name);
+        if claim.standing == Standing::Yielding {
+            queue.take_back(claim.fence, request.stamp);
+        }
+
+        let admission = self.admit(now, from, request, claim, &queue);
+        if admission.is_ok() {
+            let entry = Entry {
+                node: from.clone(),
+                stamp: request.stamp,
+                expires_at: now.uptime + request.lease_time,
+                held_since: match claim.standing {
+                    Standing::Holding { since } => Some(since),
+                    Standing::Waiting | Standing::Yielding => None,
+                },
+            };
+            queue.store(claim.fence, entry);
+        }
+        let answered = Some((claim.fence, request.stamp));
+        self.settle(now, &claim.name, &mut queue, &before, answered, out);
+
+        let verdict = match admission {
+            Ok(()) => queue.verdict(claim.fence, request.stamp.process),
+            Err(refusal) => refusal,
+        };
+        let ballot = queue.ballot(claim.fence, verdict);
+        self.close(claim.name.clone(), queue);
+        ballot
+    }
+
+    /// Decides whether a claim may be in the queue, and counts it if it is new there.
+    fn admit(
+        &mut self,
+        now: Now,
+        from: &NodeId,
+        request: &Request,
+        claim: &ClaimRequest,
+        queue: &Queue,
+    ) -> Result<(), Verdict> {
+        let assumed_floor = self.recovery.assumed_floor(now, &self.config);
+        let tail = queue.tail().max(assumed_floor);
+        if let Some(known) = queue.entries().get(&claim.fence) {
+            if known.stamp.process == request.stamp.process && known.node == *from {
+                return Ok(());
+            }
+            return Err(Verdict::TooLow { floor: tail });
+        }
+
+        // A holder got its fence from a quorum, so the floor does not apply to it. A silent voter is still learning its
+        // floors, and applies them when it begins to vote.
+        let is_holder = matches!(claim.standing, Standing::Holding { .. });
+        let has_floor = !is_holder && self.silent_until.is_none();
+        if has_floor && claim.fence <= queue.floor().max(assumed_floor) {
+            return Err(Verdict::TooLow { floor: tail });
+        }
+
+        // A fence from a wrong clock would raise all later ones. The first version cannot choose a lower fence when it
+        // is told to, so it gets more room.
+        let allowed_ahead = match request.version {
+            _ if is_holder || claim.follows_voters => MAX_AHEAD,
+            Version::First => DAY,
+            Version::Current => self.config.clock_tolerance(),
+        };
+        let clock = Fence::at(now.wall);
+        if claim.fence > clock + allowed_ahead {
+            let floor = tail.max(clock);
+            return Err(Verdict::TooHigh { floor });
+        }
+
+        if !self.quota.try_take(from) {
+            return Err(Verdict::Full);
+        }
+        Ok(())
+    }
+
+    fn handle_release(&mut self, now: Now, stamp: Stamp, claim: &ClaimRequest, out: &mut Output) {
+        let (mut queue, before) = self.open(now, &claim.name);
+        if claim.standing == Standing::Yielding {
+            queue.take_back(claim.fence, stamp);
+        }
+        if let Some(entry) = queue.release(claim.fence, stamp.process) {
+            self.quota.give_back(&entry.node);
+        }
+        self.settle(now, &claim.name, &mut queue, &before, None, out);
+        self.close(claim.name.clone(), queue);
+    }
+
+    fn handle_watch(
+        &mut self,
+        now: Now,
+        from: &NodeId,
+        request: &Request,
+        names: &[String],
+        out: &mut Output,
+    ) {
+        let mut leases = BTreeMap::new();
+        for name in names {
+            let expires_at = now.uptime + request.lease_time;
+            self.watchers.add(name, from, request.stamp, expires_at);
+            leases.insert(name.clone(), self.occupancy(name));
+        }
+
+        if !leases.is_empty() {
+            out.answer(
+                from,
+                request.stamp,
+                self.state(now),
+                AnswerBody::Watched(leases),
+            );
+        }
+    }
+
+    fn occupancy(&self, name: &str) -> Occupancy {
+        let queue = self.queues.get(name);
+        queue
+            .map(|queue| queue.summary().occupancy)
+            .unwrap_or_default()
+    }
+
+    fn list(&self) -> AnswerBody {
+        let queues = self.queues.iter();
+        let held = queues.filter_map(|(name, queue)| Some((name.clone(), queue.holder()?)));
+        AnswerBody::List(held.collect())
+    }
+
+    fn end_silence(&mut self, now: Now, out: &mut Output) {
+        if self.silent_until.is_none_or(|end| now.uptime < end) {
+            return;
+        }
+        self.silent_until = None;
+        if self.config.is_voter() {
+            out.events.push_back(Event::Voting);
+        }
+
+        self.settle_all(now, out);
+        for name in self.watchers.names() {
+            self.tell_watchers(name, &self.occupancy(name), out);
+        }
+    }
+
+    fn settle_all(&mut self, now: Now, out: &mut Output) {
+        let names: Vec<String> = self.queues.keys().cloned().collect();
+        for name in names {
+            let (mut queue, before) = self.open(now, &name);
+            self.settle(now, &name, &mut queue, &before, None, out);
+            self.close(name, queue);
+        }
+    }
+
+    /// Takes the queue of a lease out of the table, without what has expired. Also returns what others last heard of it.
+    fn open(&mut self, now: Now, name: &str) -> (Queue, Summary) {
+        let mut queue = match self.queues.remove(name) {
+            Some(queue) => queue,
+            None => Queue::new(self.floors.take(name)),
+        };
+        let before = queue.summary();
+        for entry in queue.expire(now.uptime) {
+            self.quota.give_back(&entry.node);
+        }
+        (queue, before)
+    }
+
+    fn close(&mut self, name: String, queue: Queue) {
+        if queue.is_idle() {
+            self.floors.put(name, queue.floor());
+        } else {
+            self.queues.insert(name, queue);
+        }
+    }
+
+    /// Casts the vote after a change of the queue, and tells everybody whom that concerns. The caller itself tells the
+    /// claim `answered`.
+    fn settle(
+        &mut self,
+        now: Now,
+        name: &str,
+        queue: &mut Queue,
+        before: &Summary,
+        answered: Option<(Fence, Stamp)>,
+        out: &mut Output,
+    ) {
+        // A silent voter only collects claims. So it knows the holder by the time it votes.
+        if self.silent_until.is_some() {
+            return;
+        }
+
+        let assumed_floor = self.recovery.assumed_floor(now, &self.config);
+        for (fence, entry) in queue.remove_too_low(assumed_floor) {
+            self.quota.give_back(&entry.node);
+            let floor = queue.tail().max(assumed_floor);
+            tell_asker(&entry, queue.ballot(fence, Verdict::TooLow { floor }), out);
+        }
+        queue.cast_vote();
+
+        let after = queue.summary();
+        if after == *before {
+            return;
+        }
+        for (fence, entry) in queue.entries() {
+            if answered != Some((*fence, entry.stamp)) {
+                let verdict = queue.verdict(*fence, entry.stamp.process);
+                tell_asker(entry, queue.ballot(*fence, verdict), out);
+            }
+        }
+        if after.occupancy != before.occupancy {
+            self.tell_watchers(name, &after.occupancy, out);
+        }
+    }
+
+    fn tell_watchers(&self, name: &str, occupancy: &Occupancy, out: &mut Output) {
+        for (node, stamp) in self.watchers.of(name) {
+            let leases = BTreeMap::from([(name.to_owned(), occupancy.clone())]);
+            out.answer(node, stamp, VoterState::Voting, AnswerBody::Watched(leases));
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn claimed_leases(&self) -> usize {
+        self.queues.len()
+    }
+}
+
+/// Answers the latest request of a claim once more.
+fn tell_asker(entry: &Entry, ballot: Ballot, out: &mut Output) {
+    let body = AnswerBody::Ballots(vec![ballot]);
+    out.answer(&entry.node, entry.stamp, VoterState::Voting, body);
+}
