@@ -141,13 +141,13 @@ pub(crate) enum Command {
     Events(Events),
     /// Wait until the node sees enough of the cluster
     Wait(Wait),
-    /// Measure the round trip to a member over its connection
+    /// Measure the round trip to a member
     Ping(Ping),
     /// Send a message to an application on other nodes
     Send(Send),
     /// Send a request to an application on another node and print the reply
     Request(Request),
-    /// Send a message to an application on every connected node
+    /// Send a message to an application on every other node
     Broadcast {
         #[command(flatten)]
         message: Message,
@@ -165,7 +165,7 @@ pub(crate) enum Command {
     /// Run a command while holding a cluster-wide lease
     Lock(Lock),
     /// Show who holds which lease, and which voters answer
-    Leases(Read),
+    Leases(Leases),
     /// Make the node join through these seeds
     Join(Join),
     /// Make the node leave its cluster gracefully
@@ -433,8 +433,8 @@ pub(crate) struct Members {
     /// Only members with this tag; may be repeated
     #[arg(long = "tag", value_name = "K=V", value_parser = tag)]
     pub(crate) tags: Vec<(String, String)>,
-    /// Only members that run this application. Members that run the first release of nodosum are shown too, because
-    /// they do not report their applications
+    /// Only members that run this application. Reachable members that have not reported their
+    /// applications are shown too
     #[arg(long, value_name = "NAME")]
     pub(crate) app: Option<String>,
     /// Sort by node, status, rtt or incarnation
@@ -485,7 +485,7 @@ pub(crate) struct Wait {
 }
 
 /// The conditions of `nodosum wait`. All given conditions must be true at the same time.
-#[derive(Debug, Clone, PartialEq, Args, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Args, Serialize, Deserialize)]
 pub(crate) struct Conditions {
     /// At least this many members are alive, the node itself included
     #[arg(long, value_name = "N")]
@@ -496,6 +496,10 @@ pub(crate) struct Conditions {
     /// The node has finished its first attempt to join; this is the default condition
     #[arg(long)]
     pub(crate) ready: bool,
+    /// The node votes on leases, if it is a voter; that begins one lease time after its start
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) voting: bool,
 }
 
 #[derive(Debug, Args)]
@@ -612,17 +616,28 @@ pub(crate) struct Lock {
     /// What to run, with its arguments
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
-    /// Give up if another node has the lease
+    /// Give up if another node holds the lease
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// Max. wait for the lease
-    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = timeout)]
-    pub(crate) timeout: Duration,
-    /// Kill the command if this parent PID dies or pauses
-    #[arg(long, hide = true)]
-    pub(crate) guard: Option<i32>,
+    /// If another node holds the lease, exit quietly with 0; waits only if --timeout is given
+    #[arg(long)]
+    pub(crate) skip_if_held: bool,
+    /// How long to wait for the lease [default: 1d]
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    pub(crate) timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) admin: Admin,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Leases {
+    /// Print only the holder of this lease
+    pub(crate) name: Option<String>,
+    /// Print a line whenever the holder of NAME changes
+    #[arg(short, long, requires = "name")]
+    pub(crate) follow: bool,
+    #[command(flatten)]
+    pub(crate) read: Read,
 }
 
 #[derive(Debug, Args)]

@@ -6,8 +6,8 @@
 //! nodes.
 //!
 //! The commands do not end the process themselves. They return an [`Exit`], and `main` converts it to the exit code.
-//! There is one exception: if a second TERM or INT signal arrives, [`signals`](serve::signals) ends the process
-//! immediately.
+//! There are two exceptions. If a second TERM or INT signal arrives, [`signals`](serve::signals) ends the process
+//! immediately. And [`lock`] dies of the Ctrl-C that has killed its command.
 
 mod admin;
 mod args;
@@ -24,7 +24,8 @@ use clap::{FromArgMatches as _, error::ErrorKind};
 use crate::{
     args::{Cli, Command},
     ask::{
-        cluster, conns, debug, doctor, events, lock, members, messages, node, query, status, top,
+        cluster, conns, debug, doctor, events, leases, lock, members, messages, node, query,
+        status, top, wait,
     },
     local::{bench, config, demo, manual, tls},
     print::{Exit, Failure, Paint},
@@ -40,6 +41,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
     let colour = args::early("--color").unwrap_or_default();
+    if let Some(role) = lock::Role::of_this_process() {
+        print::set_colour(colour);
+        return finish(lock::run_helper(role));
+    }
+
     let matches = args::command().color(colour).try_get_matches();
     let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     print::set_colour(cli.as_ref().map_or(colour, |cli| cli.color));
@@ -47,7 +53,11 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    let outcome = carry_out(cli);
+    finish(carry_out(cli))
+}
+
+/// Prints the failure of a command, if it has failed, and returns its exit code.
+fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     // Flushes the buffered log lines before the error message is printed, because they often explain the error.
     log::logger().flush();
     let exit = outcome.unwrap_or_else(|failure| {
@@ -107,7 +117,7 @@ fn carry_out(cli: Cli) -> Result<Exit, Failure> {
         Command::Conns(args) => conns::run(&args),
         Command::Status(args) => status::run(&args),
         Command::Events(args) => events::run(&args),
-        Command::Wait(args) => cluster::wait(&args),
+        Command::Wait(args) => wait::run(&args),
         Command::Ping(args) => messages::ping(&args),
         Command::Send(args) => messages::send(&args),
         Command::Request(args) => messages::request(&args),
@@ -117,7 +127,7 @@ fn carry_out(cli: Cli) -> Result<Exit, Failure> {
         Command::Tags(args) => node::tags(&args),
         Command::Owners(args) => cluster::owners(&args),
         Command::Lock(args) => lock::run(&args),
-        Command::Leases(args) => ask::leases::leases(&args),
+        Command::Leases(args) => leases::run(&args),
         Command::Join(args) => cluster::join(&args),
         Command::Leave { timeout, admin } => cluster::leave(&admin, timeout),
         Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),

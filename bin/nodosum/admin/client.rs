@@ -9,8 +9,9 @@ use std::{
 use nodosum::unversioned::json::Json;
 use rustix::{
     event::{PollFd, PollFlags, poll},
-    io::{FdFlags, fcntl_setfd, retry_on_intr},
+    io::retry_on_intr,
 };
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     protocol::{Command, Envelope, MAX_REPLY_LINE, Reply, VERSION, read_json, read_payload},
@@ -35,7 +36,7 @@ impl Client {
     /// Connects to the node and sends `command` with `payload`.
     ///
     /// The node waits at most `timeout` for other nodes. The client waits at most `timeout` plus `PATIENCE` for each
-    /// reply. For `nodosum events --follow`, the client has no time limit, because the next event can take days.
+    /// reply. With `--follow`, the client has no time limit, because the next reply can take days.
     pub(crate) fn ask(
         admin: &Admin,
         command: Command,
@@ -46,9 +47,10 @@ impl Client {
             Some(path) if !path.as_os_str().is_empty() => socket::connect(path)?,
             _ => socket::connect_only()?,
         };
-        let patience = match command {
-            Command::Events { follow: true } => None,
-            _ => Some(timeout.unwrap_or(CALL_TIMEOUT) + PATIENCE),
+        let patience = if command.is_following() {
+            None
+        } else {
+            Some(timeout.unwrap_or(CALL_TIMEOUT) + PATIENCE)
         };
         let request = Json::of(&Envelope {
             version: VERSION,
@@ -105,18 +107,23 @@ impl Client {
         Ok(reply.object)
     }
 
-    /// Returns the JSON object of the next reply. Returns `None` if no reply arrives within a millisecond, or after an
-    /// error.
-    pub(crate) fn newer(&mut self) -> Option<Json> {
-        let briefly = Some(Duration::from_millis(1));
-        self.reader.get_ref().set_read_timeout(briefly).ok()?;
-        self.object().ok()
+    /// Returns the next reply as a `T`, which sees the kind of the reply under the key `reply`.
+    pub(crate) fn typed_reply<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
+        Json::of(&self.reply()?).to().map_err(|_| unexpected())
     }
 
-    /// Clears the close-on-exec flag of the socket, so that child processes inherit the connection. The connection then
-    /// stays open until these processes have ended too.
-    pub(crate) fn bequeath(&self) -> io::Result<()> {
-        Ok(fcntl_setfd(self.reader.get_ref(), FdFlags::empty())?)
+    /// Sends a further line after the request.
+    pub(crate) fn send(&self, message: &impl Serialize) -> Result<(), Failure> {
+        let line = format!("{}\n", Json::of(message));
+        self.reader
+            .get_ref()
+            .write_all(line.as_bytes())
+            .map_err(lost)
+    }
+
+    /// Returns the connection. Replies that have arrived but were not read may be lost.
+    pub(crate) fn into_stream(self) -> UnixStream {
+        self.reader.into_inner()
     }
 
     /// Reads replies as long as their kind is `kind`. Returns their JSON objects, and the first reply of another kind.

@@ -1,8 +1,7 @@
 //! Carries out the commands that clients send to the admin socket, and creates the replies.
 
 use std::{
-    collections::BTreeMap, io, os::unix::net::UnixStream, str::FromStr as _, sync::Arc, thread,
-    time::Duration,
+    collections::BTreeMap, io, os::unix::net::UnixStream, str::FromStr as _, time::Duration,
 };
 
 use nodosum::{
@@ -12,30 +11,22 @@ use nodosum::{
 };
 
 use super::{
+    holder::{self, VOTERS_TIMEOUT},
+    lock,
     protocol::{Command, Envelope, LogChange, Owners},
-    server::{write_answers, write_events, write_lease, write_payload, write_reply},
-    socket::is_gone,
+    server::{write_answers, write_events, write_payload, write_reply},
+    wait::wait,
 };
 use crate::{
-    args::Conditions,
     print::{Deadline, Exit, Failure, clock::dates},
-    serve::{logging, run::has_ended, settings},
+    serve::{logging, settings},
     values::MAX_TIMEOUT,
 };
-
-/// While `nodosum wait` waits for its conditions, the node checks them at this interval.
-const RETRY: Duration = Duration::from_millis(50);
-
-/// While `nodosum lock` waits for a lease, the node checks at this interval whether the client has disconnected.
-const LEASE_PATIENCE: Duration = Duration::from_secs(10);
-
-/// The maximum time that the node waits for the voters when a client asks who holds which lease.
-const LEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Carries out the command of `request`, and writes the answer to `client`. The outer error means that the command has
 /// failed. The inner error means that a write has failed, because the client has disconnected or reads too slowly.
 pub(crate) fn carry_out(
-    node: &Arc<Node>,
+    node: &Node,
     client: &UnixStream,
     request: Envelope,
     payload: Vec<u8>,
@@ -50,7 +41,11 @@ pub(crate) fn carry_out(
         Command::Conns => ("conns", json::connections(id, &node.connections())),
         Command::Status => ("status", json::status(&node.status())),
         Command::Events { follow } => return Ok(write_events(node, client, follow)),
-        Command::Wait(conditions) => done(wait(node, client, &conditions, timeout()?))?,
+        Command::Wait(conditions) => {
+            wait(node, client, &conditions, timeout()?)?;
+            // This key tells the client that the node knows the condition.
+            ("done", Json::object().with("voting", conditions.voting))
+        }
         Command::Ping { node: peer } => {
             let rtt = ping(node, &peer, timeout()?)?;
             ("pong", Json::object().with("rtt_seconds", rtt))
@@ -106,18 +101,17 @@ pub(crate) fn carry_out(
             let owners = node.owners(&key, count as usize, has);
             ("owners", json::owners(id, &key, &owners))
         }
-        Command::Lock { name } => {
-            let deadline = Deadline::after(timeout()?);
-            let lease = loop {
-                match node.lease(&name, deadline.remaining().min(LEASE_PATIENCE)) {
-                    Err(LeaseError::Taken(_) | LeaseError::NoMajority(_))
-                        if !deadline.is_over() && !is_gone(client) => {}
-                    lease => break lease?,
-                }
-            };
-            return Ok(write_lease(client, &lease));
+        Command::Lock { name, dialogue } => {
+            return lock::serve(node, client, &name, dialogue, timeout()?);
         }
-        Command::Leases => ("leases", node.leases(LEASES_TIMEOUT)?),
+        Command::Leases => ("leases", node.leases(VOTERS_TIMEOUT)?),
+        Command::Holder { name, follow } => {
+            if follow {
+                return Ok(holder::follow(client, &name, &node.watch_lease(&name)?));
+            }
+            let state = node.lease_state(&name, VOTERS_TIMEOUT)?;
+            return Ok(holder::write_holder(client, &name, &state));
+        }
         Command::Tags(change) => {
             let tags = node.edit_tags(change.set, change.delete.into_iter().collect())?;
             ("tags", json::tags(id, &tags))
@@ -130,40 +124,6 @@ pub(crate) fn carry_out(
         Command::Settings => ("settings", settings::in_use()),
     };
     Ok(write_reply(client, kind, object))
-}
-
-/// Waits until all conditions are true at the same time.
-fn wait(
-    node: &Node,
-    client: &UnixStream,
-    wanted: &Conditions,
-    timeout: Duration,
-) -> Result<(), Failure> {
-    let deadline = Deadline::after(timeout);
-    loop {
-        let status = node.status();
-        let missing = [
-            lacking(wanted.members, status.members.alive, "members alive"),
-            lacking(wanted.connected, node.peers().len(), "peers connected"),
-            (wanted.ready && !status.ready).then(|| "not ready".to_owned()),
-        ];
-        let mut missing: Vec<String> = missing.into_iter().flatten().collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        if deadline.is_over() {
-            let waited = crate::print::duration(timeout);
-            let seeds = status.seeds.iter().filter(|_| status.is_alone());
-            missing.extend(seeds.map(ToString::to_string));
-            let why = format!("not after {waited}: {}", missing.join(", "));
-            return Err(Failure::new(Exit::Unmet, why));
-        }
-        thread::sleep(RETRY.min(deadline.remaining()));
-        // Also stop waiting if the client has disconnected. Nobody reads the error text in that case.
-        if has_ended(node) || is_gone(client) {
-            return Err(Failure::unreachable("the node has ended"));
-        }
-    }
 }
 
 fn ping(node: &Node, peer: &NodeId, timeout: Duration) -> Result<Duration, Failure> {
@@ -205,7 +165,7 @@ fn register(node: &Node, name: &str) -> Result<App, Failure> {
     })
 }
 
-/// Sends `payload` to the nodes in `to`. If `to` is `None`, this function sends `payload` to all connected nodes.
+/// Sends `payload` to the nodes in `to`. If `to` is `None`, this function sends `payload` to all other members.
 /// In the returned JSON object, `ok` lists the nodes that have acknowledged the message, and `failed` lists the others.
 fn send(
     node: &Node,
@@ -282,13 +242,6 @@ pub(crate) fn failure((node, error): (NodeId, String)) -> Json {
     Json::object().with("node", &node).with("error", error)
 }
 
-/// Returns a text such as `2 of 3 members alive` if `found` is less than `asked`. Otherwise, this function returns
-/// `None`.
-fn lacking(asked: Option<u32>, found: usize, what: &str) -> Option<String> {
-    let asked = asked.filter(|asked| found < *asked as usize)?;
-    Some(format!("{found} of {asked} {what}"))
-}
-
 fn duration(seconds: f64) -> Result<Duration, Failure> {
     Duration::try_from_secs_f64(seconds)
         .ok()
@@ -314,8 +267,8 @@ impl From<CommandError> for Failure {
 impl From<LeaseError> for Failure {
     fn from(error: LeaseError) -> Self {
         let exit = match error {
-            LeaseError::Taken(_) => Exit::Command(75),
-            LeaseError::NoMajority(_) => Exit::Command(69),
+            LeaseError::Taken(_) => Exit::LEASE_HELD,
+            LeaseError::NoMajority(_) => Exit::LEASE_UNAVAILABLE,
             LeaseError::NoVoters => Exit::Configuration,
             _ => Exit::Failed,
         };
@@ -350,14 +303,6 @@ fn set_log(change: LogChange) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn wait_says_how_much_is_missing() {
-        let lacking = |asked, found| lacking(asked, found, "members alive");
-        assert_eq!(lacking(Some(3), 2).unwrap(), "2 of 3 members alive");
-        assert_eq!(lacking(Some(3), 4), None);
-        assert_eq!(lacking(None, 0), None);
-    }
 
     #[test]
     fn only_finite_time_outs_of_at_most_a_day_are_taken() {

@@ -6,14 +6,21 @@
 //! - [`protocol`] defines the requests and the replies.
 //! - [`client`] sends requests to a node.
 //! - [`server`] runs in the node and accepts clients.
-//! - [`commands`] carries out the requests.
+//! - [`seats`] limits the number of clients.
+//! - [`commands`] carries out the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
+//! - [`lines`] carries the messages about a lease that a client holds.
 //! - [`socket`] chooses the path of the socket, and replaces the socket file of a crashed node.
 
 pub(crate) mod client;
 pub(crate) mod commands;
+mod holder;
+pub(crate) mod lines;
+mod lock;
 pub(crate) mod protocol;
+mod seats;
 pub(crate) mod server;
 pub(crate) mod socket;
+mod wait;
 
 pub(crate) use self::{
     client::{Client, call, unexpected},

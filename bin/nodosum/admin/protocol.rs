@@ -9,6 +9,8 @@
 //! Lines and payloads have a maximum length. The receiver allocates memory only for bytes that have arrived. So a
 //! request that announces a false payload length cannot exhaust the memory.
 //!
+//! `nodosum lock` goes on talking after its request; see [`LockReply`].
+//!
 //! The node first checks the protocol version in the request. If the client uses a different version, the node sends an
 //! error that names both versions.
 //!
@@ -17,12 +19,13 @@
 use std::{
     collections::BTreeMap,
     io::{self, BufRead, ErrorKind, Read},
+    time::Duration,
 };
 
 use nodosum::{NodeId, unversioned::json::Json};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::args::Conditions;
+use crate::{args::Conditions, print::clock::Uptime};
 
 pub(crate) const VERSION: u32 = 1;
 
@@ -57,28 +60,136 @@ pub(crate) enum Command {
     Members,
     Conns,
     Status,
-    Events { follow: bool },
+    Events {
+        follow: bool,
+    },
     Wait(Conditions),
-    Ping { node: NodeId },
-    Send { to: Vec<NodeId>, app: String },
-    Broadcast { app: String },
-    Request { to: NodeId, app: String },
-    Join { seeds: Vec<String> },
+    Ping {
+        node: NodeId,
+    },
+    Send {
+        to: Vec<NodeId>,
+        app: String,
+    },
+    Broadcast {
+        app: String,
+    },
+    Request {
+        to: NodeId,
+        app: String,
+    },
+    Join {
+        seeds: Vec<String>,
+    },
     Leave,
-    ForceLeave { node: NodeId },
-    Explain { node: NodeId },
+    ForceLeave {
+        node: NodeId,
+    },
+    Explain {
+        node: NodeId,
+    },
     Keys,
     RotateKey,
-    RemoveKey { key: String },
-    Event { name: String },
+    RemoveKey {
+        key: String,
+    },
+    Event {
+        name: String,
+    },
     Query(Query),
     Owners(Owners),
-    Lock { name: String },
+    Lock {
+        name: String,
+        /// True if the client knows the dialogue of [`LockReply`]. Clients and nodes of earlier versions do not.
+        #[serde(default)]
+        dialogue: bool,
+    },
     Leases,
+    Holder {
+        name: String,
+        follow: bool,
+    },
     Tags(TagChange),
     SetLog(LogChange),
     Log,
     Settings,
+}
+
+impl Command {
+    /// Returns true if the node keeps sending replies for as long as it runs.
+    pub(crate) fn is_following(&self) -> bool {
+        matches!(
+            self,
+            Self::Events { follow: true } | Self::Holder { follow: true, .. }
+        )
+    }
+}
+
+/// What the node sends after [`Command::Lock`], apart from an error.
+///
+/// ```text
+/// node:    waiting…  offer           granted             remaining  …  lost
+/// client:                   accept            remaining             …
+/// ```
+///
+/// If the client accepts too late, the node joins the queue again and sends another offer. The node releases the lease
+/// when the connection closes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "reply", rename_all = "snake_case")]
+pub(crate) enum LockReply {
+    Waiting {
+        reason: String,
+    },
+    /// The node holds the lease, and asks whether the client is awake.
+    Offer,
+    Granted {
+        fence: u64,
+    },
+    /// The lease was valid for `remaining` when the node read the question that the client had sent at `asked_at`.
+    Remaining {
+        asked_at: Uptime,
+        remaining: Duration,
+    },
+    Lost {
+        reason: String,
+    },
+    /// If either side does not know the dialogue, the node sends only this, again and again while it holds the lease.
+    /// `until_seconds` is the expiry, as an uptime of the node.
+    Lease {
+        fence: u64,
+        until_seconds: f64,
+    },
+}
+
+/// What the client sends in the dialogue of [`LockReply`].
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "request", rename_all = "snake_case")]
+pub(crate) enum LockRequest {
+    Accept,
+    /// The node only copies `asked_at` into its answer.
+    Remaining {
+        asked_at: Uptime,
+    },
+}
+
+/// The reply to [`Command::Holder`], and the JSON output of `nodosum leases NAME`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) schema: u32,
+    pub(crate) lease: String,
+    pub(crate) state: HolderState,
+    pub(crate) holder: Option<NodeId>,
+    pub(crate) since: Option<String>,
+    pub(crate) fence: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum HolderState {
+    Held,
+    Free,
+    /// The voters have no quorum.
+    Unknown,
 }
 
 /// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, a node must also
@@ -173,6 +284,7 @@ mod tests {
                 members: Some(3),
                 connected: None,
                 ready: true,
+                voting: true,
             }),
             Command::Ping { node: node("n2") },
             Command::Send {

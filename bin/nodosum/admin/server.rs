@@ -1,10 +1,7 @@
 //! The server side of the admin socket.
 //!
-//! The thread `nd-admin` accepts clients and starts one thread for each client. Each client sends one request. At most
-//! [`MAX_CLIENTS`] clients can be connected at the same time. The server sends an error to all further clients.
-//!
-//! A client of `nodosum events --follow` stays connected for a long time. If more than [`MAX_BESIDE_FOLLOWERS`] clients
-//! are connected, the server refuses new clients of this kind.
+//! The thread `nd-admin` accepts clients and starts one thread for each client. Each client sends one request.
+//! [`seats`](super::seats) limits their number.
 //!
 //! The server disconnects a client that sends its request too slowly or reads the answer too slowly. A slow client
 //! blocks only its own thread, not the node.
@@ -13,7 +10,7 @@
 //! The process then ends, which disconnects the clients.
 
 use std::{
-    io::{self, BufReader, Read as _, Write as _},
+    io::{self, BufReader, Write as _},
     ops::ControlFlow,
     os::unix::net::UnixStream,
     sync::{Arc, Weak},
@@ -22,7 +19,7 @@ use std::{
 };
 
 use nodosum::{
-    Answers, EventKind, Lease, Node, NodeId,
+    Answers, EventKind, Node, NodeId,
     unversioned::{
         json::{self, Json},
         spawn_for_app,
@@ -35,18 +32,11 @@ use rustix::{
 
 use super::{
     commands::{carry_out, failure},
-    protocol::{Envelope, MAX_REQUEST_LINE, Reply, VERSION, read_json, read_payload},
+    protocol::{Command, Envelope, MAX_REQUEST_LINE, Reply, VERSION, read_json, read_payload},
+    seats::{Kind, Seat, Seats},
     socket::{Bound, is_gone},
 };
-use crate::print::{Deadline, Failure, cannot, clock::uptime};
-
-/// The maximum number of clients at the same time. Each client needs a thread. This number is
-/// enough, because only people and scripts connect to the admin socket.
-const MAX_CLIENTS: usize = 64;
-
-/// The server refuses a new `nodosum events --follow` if more than this many clients are connected.
-/// Clients that follow events can stay for days, so they must leave room for short commands.
-const MAX_BESIDE_FOLLOWERS: usize = 48;
+use crate::print::{Deadline, Failure, cannot};
 
 /// How often the server checks whether its socket file exists. Other programs can delete the file.
 const PLACE_INTERVAL: Duration = Duration::from_secs(10);
@@ -54,16 +44,13 @@ const PLACE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time limit for each read from a client and for each write to a client.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time limit for each write to a client that follows events. This limit is longer than `CLIENT_TIMEOUT`, because
+/// The time limit for each write to a client that follows something. This limit is longer than `CLIENT_TIMEOUT`, because
 /// people sometimes pause the output in their terminal.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// While the thread of a client waits for events or for answers from other nodes, it checks at this interval whether
 /// the client has disconnected.
-const LOOK_AROUND: Duration = Duration::from_secs(1);
-
-/// The interval at which the node sends `nodosum lock` the expiry time of its lease.
-const LEASE_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const LOOK_AROUND: Duration = Duration::from_secs(1);
 
 /// When the server stops, it waits at most `GRACE` for all clients to get their answers. During that time, it checks
 /// every `GRACE_INTERVAL` whether any client is left.
@@ -98,7 +85,7 @@ impl Server {
     /// that clients get the last events of the node.
     pub(crate) fn stop(self) {
         drop(self.running);
-        // `join` returns quickly, because the thread `nd-admin` never waits for a client.
+        // `join` returns soon, because the thread `nd-admin` waits for nothing but a seat.
         let _ = self.accepting.join();
         let deadline = Deadline::after(GRACE);
         while self.users.strong_count() > 0 && !deadline.is_over() {
@@ -110,6 +97,7 @@ impl Server {
 /// Runs in the thread `nd-admin` and accepts clients until the server stops.
 fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
     let interval = Timespec::try_from(PLACE_INTERVAL).ok();
+    let seats = Arc::new(Seats::default());
     loop {
         let mut waiting = [
             PollFd::new(&bound.listener, PollFlags::IN),
@@ -130,7 +118,7 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
             return;
         }
         let accepted = bound.listener.accept();
-        match accepted.and_then(|(stream, _)| admit(node, stream)) {
+        match accepted.and_then(|(stream, _)| admit(node, &seats, stream)) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => {
@@ -143,34 +131,50 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
     }
 }
 
-fn admit(node: &Arc<Node>, stream: UnixStream) -> io::Result<()> {
+fn admit(node: &Arc<Node>, seats: &Arc<Seats>, stream: UnixStream) -> io::Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-    if clients(node) == MAX_CLIENTS {
-        let why = format!("the node serves {MAX_CLIENTS} admin clients already");
-        // This write never blocks, because one short line fits into the buffer of a new socket.
-        // An error is ignored, because the client may have disconnected already.
-        let _ = write_failure(&stream, &Failure::failed(why));
-        return Ok(());
-    }
-    let node = Arc::clone(node);
-    spawn_for_app("nd-admin-client", move || serve(&node, &stream)).map(drop)
-}
 
-/// Returns the number of clients. The thread of each client holds one clone of `node`, and the thread `nd-admin` holds
-/// one more.
-fn clients(node: &Arc<Node>) -> usize {
-    Arc::strong_count(node) - 1
+    let seat = match seats.admit() {
+        Ok(seat) => seat,
+        Err(refusal) => {
+            // This write never blocks, because one short line fits into the buffer of a new socket.
+            // An error is ignored, because the client may have disconnected already.
+            let _ = write_failure(&stream, &refusal);
+            return Ok(());
+        }
+    };
+    let node = Arc::clone(node);
+    spawn_for_app("nd-admin-client", move || serve(&node, &stream, seat)).map(drop)
 }
 
 /// Runs in the thread of one client. Reads the request and writes the answer.
-fn serve(node: &Arc<Node>, stream: &UnixStream) {
-    let answered = read_request(stream)
-        .and_then(|(request, payload)| carry_out(node, stream, request, payload));
-    if let Err(error) = answered.unwrap_or_else(|failure| write_failure(stream, &failure)) {
+fn serve(node: &Node, stream: &UnixStream, seat: Seat) {
+    let written = match answer(node, stream, seat) {
+        Ok(written) => written,
+        Err(failure) => write_failure(stream, &failure),
+    };
+    if let Err(error) = written {
         log::debug!(target: "admin", error:% = error; "client went away");
     }
+}
+
+fn answer(node: &Node, stream: &UnixStream, seat: Seat) -> Result<io::Result<()>, Failure> {
+    let (request, payload) = read_request(stream)?;
+
+    let kind = match &request.command {
+        Command::Lock { .. } => Kind::Lock,
+        command if command.is_following() => Kind::Follower,
+        _ => Kind::Command,
+    };
+    let _seat = seat.change_to(kind)?;
+    if kind == Kind::Follower {
+        let timeout = stream.set_write_timeout(Some(FOLLOWER_TIMEOUT));
+        timeout.map_err(cannot("set a timeout"))?;
+    }
+
+    carry_out(node, stream, request, payload)
 }
 
 fn read_request(stream: &UnixStream) -> Result<(Envelope, Vec<u8>), Failure> {
@@ -210,15 +214,7 @@ pub(super) fn write_payload(mut stream: &UnixStream, payload: &[u8]) -> io::Resu
 
 /// Sends the client the past events that the node remembers. If `follow` is true, also sends each new event, until the
 /// node stops or the client disconnects. The events are renumbered for each client, from 1 and without gaps.
-pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) -> io::Result<()> {
-    if follow {
-        let clients = clients(node);
-        if clients > MAX_BESIDE_FOLLOWERS {
-            let why = "admin clients are too many for one more that follows events";
-            return write_failure(stream, &Failure::failed(format!("{clients} {why}")));
-        }
-        stream.set_write_timeout(Some(FOLLOWER_TIMEOUT))?;
-    }
+pub(super) fn write_events(node: &Node, stream: &UnixStream, follow: bool) -> io::Result<()> {
     let (recent, events) = node.replay();
     let mut seq = 0;
     let mut write = |at, kind: &EventKind| {
@@ -240,26 +236,6 @@ pub(super) fn write_events(node: &Arc<Node>, stream: &UnixStream, follow: bool) 
         }
     }
     write_reply(stream, "end", Json::object())
-}
-
-/// Regularly sends the client the expiry time of the lease. Returns when the node has lost the lease or the client has
-/// closed the connection. The caller then releases the lease.
-///
-/// The client is `nodosum lock`, and all processes that it starts inherit its socket. So the connection closes only
-/// when all of them have ended.
-pub(super) fn write_lease(mut stream: &UnixStream, lease: &Lease) -> io::Result<()> {
-    stream.set_read_timeout(Some(LEASE_INTERVAL))?;
-    while lease.is_held() {
-        let until = uptime() + lease.remaining();
-        let answer = Json::object().with("fence", lease.fence());
-        // The write can time out if `nodosum lock` is suspended and reads nothing. Its child process may
-        // still be running, so the node ignores the error and keeps the lease.
-        let _ = write_reply(stream, "lease", answer.with("until_seconds", until));
-        if stream.read(&mut [0]).is_ok() {
-            break;
-        }
-    }
-    Ok(())
 }
 
 /// Sends the client each answer to its query as soon as the answer arrives. Returns early if the client disconnects.
@@ -290,7 +266,7 @@ mod tests {
     use std::net::Shutdown;
 
     use super::*;
-    use crate::{admin::Command, print::Exit};
+    use crate::print::Exit;
 
     fn exchange(request: &[u8]) -> Result<(Envelope, Vec<u8>), Failure> {
         let (mut client, server) = UnixStream::pair().unwrap();

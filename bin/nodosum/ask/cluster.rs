@@ -1,4 +1,4 @@
-//! Commands about the cluster as a whole: `nodosum join`, `leave`, `force-leave`, `wait`, `owners` and `keys`.
+//! Commands about the cluster as a whole: `nodosum join`, `leave`, `force-leave`, `owners` and `keys`.
 
 use std::{thread, time::Duration};
 
@@ -6,12 +6,9 @@ use nodosum::{NodeId, unversioned::json::Json};
 
 use crate::{
     admin::{Client, Command, call, protocol, unexpected},
-    args::{Admin, Join, Keys, Owners, Wait},
+    args::{Admin, Join, Keys, Owners},
     print::{Column, Deadline, Exit, Failure, clean, duration, plural, print, show},
 };
-
-/// While no node is running, `nodosum wait` tries to connect at this interval.
-const RETRY: Duration = Duration::from_millis(50);
 
 pub(crate) fn join(args: &Join) -> Result<Exit, Failure> {
     let seeds = args.seeds.clone();
@@ -35,26 +32,6 @@ pub(crate) fn leave(admin: &Admin, timeout: Duration) -> Result<Exit, Failure> {
 pub(crate) fn force_leave(admin: &Admin, node: NodeId) -> Result<Exit, Failure> {
     Client::ask(admin, Command::ForceLeave { node }, &[], None)?.object()?;
     Ok(Exit::Done)
-}
-
-/// Runs `nodosum wait`. Sends the conditions from the command line to the node, which answers as soon as they hold. If
-/// no node is running yet, this function keeps trying to connect until the time-out.
-pub(crate) fn wait(args: &Wait) -> Result<Exit, Failure> {
-    let deadline = Deadline::after(args.timeout);
-    let mut conditions = args.conditions.clone();
-    conditions.ready |= conditions.members.is_none() && conditions.connected.is_none();
-    loop {
-        let remaining = deadline.remaining();
-        let command = Command::Wait(conditions.clone());
-        let client = Client::ask(&args.admin, command, &[], Some(remaining));
-        match client.and_then(|mut client| client.object()) {
-            Ok(_) => return Ok(Exit::Done),
-            Err(failure) if failure.exit == Exit::Unreachable && !deadline.is_over() => {
-                thread::sleep(RETRY.min(deadline.remaining()));
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
 }
 
 /// Shows which members are responsible for a key.

@@ -66,7 +66,9 @@ fn select(args: &Members, members: &mut Vec<Json>) {
         };
         let runs = |app: &String| {
             let mut apps = member.list("apps").iter();
-            let is_silent = member.holds("connected") && member["apps"].is_null();
+            // This is the rule of `App::members`.
+            let is_reachable = member.holds("connected") || member.holds("on_demand");
+            let is_silent = is_reachable && member["apps"].is_null();
             is_silent || apps.any(|it| it.as_str() == Some(app))
         };
         (args.status.is_empty() || args.status.iter().any(|wanted| wanted == status))
@@ -130,6 +132,18 @@ mod tests {
         assert_eq!(selected(&["--app", "orders"]), ["n1", "n2"]);
         assert_eq!(selected(&["--app", "other"]), ["n2"]);
         assert_eq!(selected(&["--sort", "status"]), ["n1", "n2", "n3"]);
+    }
+
+    #[test]
+    fn a_member_that_is_connected_on_demand_may_run_any_application() {
+        let line = ["nodosum", "members", "--app", "orders"];
+        let args::Command::Members(args) = args::Cli::parse_from(line).command.unwrap() else {
+            panic!("not members");
+        };
+        let member = json!({ "node": "n9", "connected": false, "on_demand": true, "apps": null });
+        let mut members = vec![Json::of(&member)];
+        select(&args, &mut members);
+        assert_eq!(members.len(), 1);
     }
 
     #[test]

@@ -5,18 +5,26 @@
     reason = "commands wait in real time, and certificates end by the wall clock"
 )]
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    io,
+    ops::{Add, Sub},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    time::{Duration, Instant, SystemTime},
+};
 
 use jiff::Timestamp;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::{
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
+    timerfd_create, timerfd_settime,
+};
+use serde::{Deserialize, Serialize};
 
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Returns the time since this host booted, including the time in which it was suspended.
-pub(crate) fn uptime() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+pub(crate) fn uptime() -> Uptime {
+    Uptime(Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default())
 }
 
 /// Returns the time from now until `then`. Returns zero if `then` is in the past.
@@ -51,6 +59,75 @@ impl Deadline {
 
     pub(crate) fn is_over(self) -> bool {
         self.remaining().is_zero()
+    }
+}
+
+/// A moment, as the time since this host booted. Unlike an `Instant`, it includes the time in which the host was
+/// suspended. Processes in different time namespaces cannot compare their uptimes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Uptime(Duration);
+
+impl Uptime {
+    /// Returns the time from `earlier` to this moment, or zero if `earlier` is later.
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl Add<Duration> for Uptime {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration))
+    }
+}
+
+impl Sub<Duration> for Uptime {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration))
+    }
+}
+
+impl From<Duration> for Uptime {
+    fn from(since_boot: Duration) -> Self {
+        Self(since_boot)
+    }
+}
+
+impl From<Uptime> for Duration {
+    fn from(uptime: Uptime) -> Self {
+        uptime.0
+    }
+}
+
+/// A file descriptor that becomes readable at an [`Uptime`]. The timeout of `poll` would not do, because it stands
+/// still while the host is suspended.
+pub(crate) struct Alarm(OwnedFd);
+
+impl Alarm {
+    pub(crate) fn new() -> io::Result<Self> {
+        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
+        Ok(Self(timer))
+    }
+
+    /// Sets the alarm. This replaces an earlier one, even if that has gone off.
+    pub(crate) fn set(&self, at: Uptime) -> io::Result<()> {
+        // Zero would switch the timer off.
+        let at = at.0.max(Duration::from_nanos(1));
+        let once = Itimerspec {
+            it_interval: Timespec::default(),
+            it_value: Timespec::try_from(at).map_err(io::Error::other)?,
+        };
+        timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &once)?;
+        Ok(())
+    }
+}
+
+impl AsFd for Alarm {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

@@ -23,15 +23,19 @@ pub(crate) enum Exit {
     Configuration,
     /// Any other exit code. `nodosum demo` returns 128 + n if signal number n has interrupted it.
     ///
-    /// `nodosum lock` passes on the exit code of the command that it has run. It also has three codes of its own:
-    ///
-    /// - 75: another node holds the lease.
-    /// - 69: there are too few votes for a majority, or the lease is lost.
-    /// - 127: the command cannot be run.
+    /// `nodosum lock` passes on the exit code of the command that it has run. Its own codes are the constants
+    /// below.
     Command(u8),
 }
 
 impl Exit {
+    /// The voters have no quorum, or the lease was lost (`EX_UNAVAILABLE`).
+    pub(crate) const LEASE_UNAVAILABLE: Self = Self::Command(69);
+    /// Another node holds the lease (`EX_TEMPFAIL`).
+    pub(crate) const LEASE_HELD: Self = Self::Command(75);
+    /// `nodosum lock` cannot run its command.
+    pub(crate) const CANNOT_RUN: Self = Self::Command(127);
+
     /// Returns the exit code of a search that has found `rows`: `Unmet` if there are none, otherwise `Done`.
     pub(crate) fn found<T>(rows: &[T]) -> Self {
         match rows {

@@ -1,0 +1,51 @@
+//! The node's side of `nodosum leases NAME`: reports who holds one lease.
+
+use std::{io, os::unix::net::UnixStream, time::Duration};
+
+use crossbeam_channel::RecvTimeoutError;
+use jiff::Timestamp;
+use nodosum::{LeaseState, LeaseWatch, unversioned::json::Json};
+
+use super::{
+    protocol::{Holder, HolderState},
+    server::{LOOK_AROUND, write_reply},
+    socket::is_gone,
+};
+
+/// How long the voters may take to tell who holds a lease. This includes a handshake with each of them.
+pub(super) const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn write_holder(client: &UnixStream, name: &str, state: &LeaseState) -> io::Result<()> {
+    let mut reply = Holder {
+        schema: 1,
+        lease: name.to_owned(),
+        state: HolderState::Unknown,
+        holder: None,
+        since: None,
+        fence: None,
+    };
+    match state {
+        LeaseState::Held(holder) => {
+            let since = Timestamp::try_from(holder.since).unwrap_or(Timestamp::UNIX_EPOCH);
+            reply.state = HolderState::Held;
+            reply.holder = Some(holder.node.clone());
+            reply.since = Some(format!("{since:.6}"));
+            reply.fence = Some(holder.fencing_token);
+        }
+        LeaseState::Free => reply.state = HolderState::Free,
+        _ => {}
+    }
+    write_reply(client, "holder", Json::of(&reply))
+}
+
+/// Writes the state of the lease and each change, until the node stops or the client disconnects.
+pub(super) fn follow(client: &UnixStream, name: &str, watch: &LeaseWatch) -> io::Result<()> {
+    loop {
+        match watch.changes().recv_timeout(LOOK_AROUND) {
+            Ok(state) => write_holder(client, name, &state)?,
+            Err(RecvTimeoutError::Timeout) if is_gone(client) => return Ok(()),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+        }
+    }
+}

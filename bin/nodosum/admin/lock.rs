@@ -1,0 +1,185 @@
+//! The node's side of `nodosum lock`: waits for a lease, and holds it until the client's connection closes.
+//!
+//! [`LockReply`] describes the dialogue.
+
+use std::{io, mem, os::unix::net::UnixStream, time::Duration};
+
+use nodosum::{Lease, LeaseError, Node};
+
+use super::{
+    lines::Lines,
+    protocol::{LockReply, LockRequest},
+    socket::is_gone,
+};
+use crate::{
+    print::{Deadline, Failure, cannot, clock::uptime},
+    serve::run::has_ended,
+};
+
+/// How often the thread of a waiting client looks whether the client is still there, and what it waits for. A grant
+/// wakes the thread at once.
+const WAITING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often the thread of a holder looks whether the lease is lost, and reports to a client of an earlier version.
+/// A question or the end of the connection wakes the thread at once.
+const HOLDING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a client may take to accept a lease. A slower one is probably suspended, and must not hold up the others.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most notes that one client gets while it waits. More could fill the socket of a suspended client.
+const MAX_NOTES: usize = 32;
+
+/// Serves one `nodosum lock`. `dialogue` is false for a client of an earlier version.
+pub(super) fn serve(
+    node: &Node,
+    client: &UnixStream,
+    name: &str,
+    dialogue: bool,
+    timeout: Duration,
+) -> Result<io::Result<()>, Failure> {
+    let stream = client.try_clone().map_err(cannot("serve the lock"))?;
+    let mut locker = Locker {
+        node,
+        client,
+        lines: Lines::new(stream),
+        dialogue,
+        deadline: Deadline::after(timeout),
+        notes: 0,
+    };
+
+    while let Some(lease) = locker.acquire(name)? {
+        if let Some(lease) = locker.offer(lease) {
+            locker.hold(&lease);
+            break;
+        }
+    }
+    Ok(Ok(()))
+}
+
+struct Locker<'a> {
+    node: &'a Node,
+    client: &'a UnixStream,
+    lines: Lines,
+    dialogue: bool,
+    deadline: Deadline,
+    /// How many `Waiting` replies the client has got.
+    notes: usize,
+}
+
+impl Locker<'_> {
+    /// Joins the queue, and keeps that place until it is the client's turn. Returns `None` if the client has left.
+    fn acquire(&mut self, name: &str) -> Result<Option<Lease>, LeaseError> {
+        if is_gone(self.client) {
+            return Ok(None);
+        }
+        let campaign = self.node.campaign(name)?;
+        let mut reported = None;
+        loop {
+            // With no time left, `wait` still gives the voters the time for one answer.
+            let timeout = self.deadline.remaining().min(WAITING_INTERVAL);
+            match campaign.wait(timeout) {
+                Ok(lease) => return Ok(Some(lease)),
+                Err(LeaseError::Taken(_) | LeaseError::NoMajority(_)) if !timeout.is_zero() => {}
+                Err(error) => return Err(error),
+            }
+            if is_gone(self.client) {
+                return Ok(None);
+            }
+
+            if let Some(obstacle) = campaign.waiting_for()
+                && is_news(&obstacle, reported.as_ref())
+            {
+                self.note(&obstacle);
+                reported = Some(obstacle);
+            }
+        }
+    }
+
+    fn note(&mut self, obstacle: &LeaseError) {
+        if self.dialogue && self.notes < MAX_NOTES {
+            self.notes += 1;
+            let reason = obstacle.to_string();
+            self.lines.send(&LockReply::Waiting { reason });
+        }
+    }
+
+    /// Returns the lease if the client accepts it in time. Otherwise passes the lease on to the next waiter, and
+    /// returns when the client is awake again or gone.
+    fn offer(&mut self, lease: Lease) -> Option<Lease> {
+        if !self.dialogue {
+            return Some(lease);
+        }
+
+        self.lines.send(&LockReply::Offer);
+        if self.is_accepted_within(ACCEPT_TIMEOUT) {
+            let fence = lease.fence();
+            self.lines.send(&LockReply::Granted { fence });
+            return Some(lease);
+        }
+
+        drop(lease);
+        while !self.is_accepted_within(WAITING_INTERVAL) {
+            if self.lines.is_closed() || has_ended(self.node) {
+                break;
+            }
+        }
+        None
+    }
+
+    fn is_accepted_within(&mut self, timeout: Duration) -> bool {
+        let deadline = Deadline::after(timeout);
+        while !self.lines.is_closed() && !deadline.is_over() {
+            self.lines.wait(deadline.remaining());
+            if self.lines.receive().contains(&LockRequest::Accept) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns when the lease is lost, or when all processes that share the client's connection have exited. Nothing
+    /// that they write ends the lease, because the job may still be running.
+    fn hold(&mut self, lease: &Lease) {
+        while lease.is_held() {
+            if !self.dialogue {
+                let until = uptime() + lease.remaining();
+                self.lines.send(&LockReply::Lease {
+                    fence: lease.fence(),
+                    until_seconds: Duration::from(until).as_secs_f64(),
+                });
+            }
+
+            self.lines.wait(HOLDING_INTERVAL);
+            for request in self.lines.receive() {
+                if let LockRequest::Remaining { asked_at } = request {
+                    self.lines.send(&LockReply::Remaining {
+                        asked_at,
+                        remaining: lease.remaining(),
+                    });
+                }
+            }
+            if self.lines.is_closed() {
+                return;
+            }
+        }
+
+        if self.dialogue {
+            let reason = match lease.loss() {
+                Some(loss) => loss.to_string(),
+                None => "it has expired".to_owned(),
+            };
+            self.lines.send(&LockReply::Lost { reason });
+        }
+    }
+}
+
+/// Returns true if a person who knows `reported` should hear of `obstacle`. The text about missing voters contains a
+/// countdown, so a change of that text alone is no news.
+fn is_news(obstacle: &LeaseError, reported: Option<&LeaseError>) -> bool {
+    match (obstacle, reported) {
+        (_, None) => true,
+        (LeaseError::Taken(holder), Some(LeaseError::Taken(earlier))) => holder != earlier,
+        (_, Some(reported)) => mem::discriminant(obstacle) != mem::discriminant(reported),
+    }
+}

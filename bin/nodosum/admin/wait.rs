@@ -1,0 +1,130 @@
+//! The node's side of `nodosum wait`.
+
+use std::{os::unix::net::UnixStream, thread, time::Duration};
+
+use nodosum::{Node, NotReady, Ready, VoterState};
+
+use super::socket::is_gone;
+use crate::{
+    args::Conditions,
+    print::{Deadline, Exit, Failure, duration, plural},
+    serve::run::has_ended,
+};
+
+/// How often the node checks the conditions.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Waits until all conditions are true at the same time.
+pub(super) fn wait(
+    node: &Node,
+    client: &UnixStream,
+    wanted: &Conditions,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let deadline = Deadline::after(timeout);
+    loop {
+        let missing = missing(node, wanted);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if deadline.is_over() {
+            return Err(timed_out(node, wanted, missing, timeout));
+        }
+
+        thread::sleep(CHECK_INTERVAL.min(deadline.remaining()));
+        // If the client has disconnected, nobody reads the text.
+        if has_ended(node) || is_gone(client) {
+            return Err(Failure::unreachable("the node has ended"));
+        }
+    }
+}
+
+/// Returns a phrase for each condition that is not true now.
+fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
+    let status = node.status();
+    let mut missing = Vec::new();
+
+    let alive = status.members.alive;
+    missing.extend(shortfall(wanted.members, alive, "members alive"));
+    let connected = node.peers().len();
+    missing.extend(shortfall(wanted.connected, connected, "peers connected"));
+
+    if wanted.ready && !status.ready {
+        missing.push("not ready".to_owned());
+    }
+    if wanted.voting
+        && let Some(state) = node.voter_state()
+        && state != VoterState::Voting
+    {
+        missing.push(format!("not voting: {state}"));
+    }
+    missing
+}
+
+/// Returns a text such as `2 of 3 members alive` if `found` is less than `wanted`.
+fn shortfall(wanted: Option<u32>, found: usize, what: &str) -> Option<String> {
+    let wanted = wanted?;
+    if found >= wanted as usize {
+        return None;
+    }
+    Some(format!("{found} of {wanted} {what}"))
+}
+
+/// Returns the failure for conditions that are still `missing`, with the reasons that the node knows.
+fn timed_out(
+    node: &Node,
+    wanted: &Conditions,
+    mut missing: Vec<String>,
+    timeout: Duration,
+) -> Failure {
+    let mut reasons = Vec::new();
+    let mut hint = None;
+    if let Some(count) = wanted.connected
+        && let Err(NotReady::Timeout { missing, .. }) =
+            node.wait_ready(Ready::Peers(count as usize), Duration::ZERO)
+    {
+        reasons = missing;
+        hint = on_demand_hint(node);
+    }
+
+    let status = node.status();
+    if status.is_alone() {
+        reasons.extend(status.seeds.iter().map(ToString::to_string));
+    }
+    for reason in reasons {
+        if !missing.contains(&reason) {
+            missing.push(reason);
+        }
+    }
+
+    let (waited, missing) = (duration(timeout), missing.join(", "));
+    let failure = Failure::new(Exit::Unmet, format!("timed out after {waited}: {missing}"));
+    Failure { hint, ..failure }
+}
+
+/// Returns advice if the node leaves members unconnected on purpose, so that waiting longer would not help.
+fn on_demand_hint(node: &Node) -> Option<String> {
+    let mut members = node.members();
+    members.retain(|member| member.on_demand && !member.connected);
+    if members.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the cluster is larger than max_connections, so the node connects to {} only on demand; \
+         wait for --members instead",
+        plural(members.len(), "member")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_says_how_much_is_missing() {
+        let what = "members alive";
+        assert_eq!(shortfall(Some(3), 2, what).unwrap(), "2 of 3 members alive");
+        assert_eq!(shortfall(Some(3), 3, what), None);
+        assert_eq!(shortfall(None, 0, what), None);
+    }
+}

@@ -1,0 +1,51 @@
+//! `nodosum wait` sends its conditions to the node, which answers as soon as they hold.
+
+use std::{thread, time::Duration};
+
+use crate::{
+    admin::{Client, Command},
+    args::{Admin, Conditions, Wait},
+    ask::leases::Voters,
+    print::{Deadline, Exit, Failure, clean},
+};
+
+/// The pause between two attempts, for example while no node is running yet.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) fn run(args: &Wait) -> Result<Exit, Failure> {
+    let deadline = Deadline::after(args.timeout);
+    let mut conditions = args.conditions.clone();
+    if conditions == Conditions::default() {
+        conditions.ready = true;
+    }
+
+    loop {
+        match attempt(&args.admin, &conditions, deadline) {
+            Ok(()) => return Ok(Exit::Done),
+            Err(failure) if is_temporary(&failure) && !deadline.is_over() => {
+                thread::sleep(RETRY_INTERVAL.min(deadline.remaining()));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+fn is_temporary(failure: &Failure) -> bool {
+    matches!(failure.exit, Exit::Unreachable | Exit::Unmet)
+}
+
+fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result<(), Failure> {
+    let command = Command::Wait(conditions.clone());
+    let reply = Client::ask(admin, command, &[], Some(deadline.remaining()))?.object()?;
+
+    // A node of an earlier version ignores this condition. But it lists the voters with their problems.
+    if conditions.voting
+        && !reply.holds("voting")
+        && let Some(voters) = Voters::ask(admin)?
+        && let Some(problem) = voters.own_problem()
+    {
+        let message = format!("timed out: not voting: {}", clean(problem));
+        return Err(Failure::new(Exit::Unmet, message));
+    }
+    Ok(())
+}
