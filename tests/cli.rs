@@ -72,7 +72,7 @@ fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-const COMMANDS: [&[&str]; 44] = [
+const COMMANDS: [&[&str]; 46] = [
     &["run"],
     &["demo"],
     &["tls"],
@@ -94,6 +94,8 @@ const COMMANDS: [&[&str]; 44] = [
     &["query"],
     &["tags"],
     &["owners"],
+    &["lock"],
+    &["leases"],
     &["join"],
     &["leave"],
     &["force-leave"],

@@ -91,7 +91,9 @@ fn every_command_that_a_document_names_exists_with_its_flags() {
     for path in documents() {
         let text = fs::read_to_string(&path).unwrap();
         for words in whole_commands(&text) {
-            let mut args = words.clone();
+            // The words after `--` belong to another program, and so would `--help`.
+            let own = words.iter().take_while(|word| *word != "--");
+            let mut args: Vec<String> = own.cloned().collect();
             args.push("--help".to_owned());
             let output = nodosum(&args);
             assert!(
@@ -380,7 +382,7 @@ fn json_is_what_its_document_says() {
             .iter()
             .any(|row| row["next_dial_seconds"].is_number())
     });
-    let reads: [(&str, &[&str]); 18] = [
+    let reads: [(&str, &[&str]); 20] = [
         ("members", &["members"]),
         ("conns", &["conns"]),
         ("status", &["status"]),
@@ -395,6 +397,8 @@ fn json_is_what_its_document_says() {
         ("tags", &["tags"]),
         ("owners", &["owners", "nightly", "--count", "2"]),
         ("leases", &["leases"]),
+        ("leases-name", &["leases", "report"]),
+        ("leases-name", &["leases", "free"]),
         ("keys-list", &["keys", "list"]),
         ("log-show", &["log", "set", "info", "--for", "5m"]),
         ("members---explain", &["members", "n3", "--explain"]),

@@ -66,6 +66,15 @@ impl Lab {
         self.dir.join(name)
     }
 
+    /// Returns the path relative to the working directory of the test, where it can. Sockets need a short path.
+    pub fn short_path(&self, name: &str) -> PathBuf {
+        let path = self.path(name);
+        match path.strip_prefix(std::env::current_dir().unwrap()) {
+            Ok(relative) => relative.to_owned(),
+            Err(_) => path,
+        }
+    }
+
     /// Returns the directory and does not delete it, so that somebody can read its logs.
     pub fn keep(mut self) -> PathBuf {
         std::mem::take(&mut self.dir)
@@ -301,7 +310,13 @@ impl Node<'_> {
 
     /// Prepares a command that talks to this node.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = self.lab.command(&[], args);
+        self.command_within(&[], args)
+    }
+
+    /// Prepares a command that talks to this node, with words such as `nohup` before the program's name.
+    pub fn command_within(&self, within: &[&str], args: &[&str]) -> Command {
+        let within: Vec<String> = within.iter().map(|&word| word.to_owned()).collect();
+        let mut command = self.lab.command(&within, args);
         command.env("NODOSUM_ADMIN", self.file("sock"));
         command
     }
