@@ -307,7 +307,7 @@ fn verify(leaf: &Issued, root: &X509) -> Result<(), String> {
     let leaf = leaf.map_err(|error| error.to_string())?;
     let (not_before, _) = validity_of(&leaf)?;
     let root = std::slice::from_ref(root);
-    verify_chain(root, &leaf, &[], not_before + BACKDATED)
+    verify_chain(root, &leaf, &[], Some(not_before + BACKDATED))
 }
 
 #[cfg(test)]

@@ -31,21 +31,29 @@ fn of_strangers(is_shown_to_group: bool) -> u32 {
 /// Reads a text file of at most `most` bytes, and returns the text in UTF-8 without a byte order mark.
 ///
 /// The file can contain UTF-8 or UTF-16. UTF-16 text must begin with a byte order mark. If a file has no byte order
-/// mark, the function returns the bytes unchanged, even if they are not valid UTF-8. This is useful for PEM files,
-/// which can contain any bytes around their blocks.
+/// mark, the function returns the bytes unchanged, even if they are not valid UTF-8.
 ///
 /// # Errors
 ///
 /// Returns `InvalidData` if the file has more than `most` bytes. Returns the error of the operating system if the
 /// file is not readable.
 pub fn read(file: impl Read, most: u64) -> io::Result<Vec<u8>> {
+    read_bytes(file, most).map(to_utf8)
+}
+
+/// Reads a file of at most `most` bytes, and does not decode it.
+///
+/// # Errors
+///
+/// The same errors as [`read`].
+pub fn read_bytes(file: impl Read, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.take(most.saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > most {
         let why = format!("it has more than {most} bytes");
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
-    Ok(to_utf8(bytes))
+    Ok(bytes)
 }
 
 fn to_utf8(mut bytes: Vec<u8>) -> Vec<u8> {

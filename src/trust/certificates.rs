@@ -11,15 +11,19 @@
 //! The table [`Certificates`] keeps at most two certificates for each node: the old and the new one. After a
 //! node has renewed its certificate, data that it signed with the old key may still arrive.
 //!
-//! If a third certificate of a node arrives, it replaces one of the two. The table evicts a claimed certificate before
-//! a proven one. If both arrived in the same way, the table evicts the older one. A claimed certificate never replaces
-//! a newer certificate. Otherwise, old certificates could push out new ones.
+//! If a third certificate of a node arrives, it replaces one of the two. The certificate that has signed the node's
+//! newest record stays, so old certificates cannot push out the one in use. The dates of the certificates cannot decide
+//! this, because an operator may roll a renewal back.
 //!
-//! The table always keeps this node's own certificate. The table refuses certificates on the deny-list. A
-//! full table also refuses new certificates. The caller can make room with [`Certificates::retain`], which
-//! removes the certificates of former members.
+//! The table always keeps this node's own certificate. The table refuses certificates on the deny-list, and those whose
+//! CA this node has stopped trusting. A full table also refuses new certificates. The caller can make room with
+//! [`Certificates::retain`], which removes the certificates of former members.
 
-use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::SystemTime,
+};
 
 use boring::x509::X509;
 
@@ -42,8 +46,7 @@ const MAX_CERTIFICATES: usize = MAX_PER_NODE * MAX_MEMBERS;
 /// A cache of parsed certificates. All nodes of this process share it, so only one of them has to check a certificate.
 static KNOWN: Checked<Leaf> = Checked::new();
 
-/// Where a certificate came from. The variants are sorted from the least to the most important. The table keeps two
-/// certificates for each node. To make room for a third, it evicts the stored one with the less important origin.
+/// Where a certificate came from. The variants are sorted from the least to the most important.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     /// A third node has passed on the certificate.
@@ -54,14 +57,25 @@ enum Origin {
     Own,
 }
 
+#[derive(Debug)]
+struct Stored {
+    leaf: Arc<Leaf>,
+    origin: Origin,
+    /// The highest incarnation among the verified records that this certificate has signed.
+    signed: Option<u64>,
+}
+
 /// A table that holds a limited number of certificates. The key of each entry is a hash of the certificate, the
 /// *fingerprint*.
 #[derive(Debug)]
 pub struct Certificates {
     pub(super) identity: Identity,
-    by_fingerprint: BTreeMap<[u8; 32], (Arc<Leaf>, Origin)>,
+    by_fingerprint: BTreeMap<[u8; 32], Stored>,
     by_node: BTreeMap<NodeId, Vec<[u8; 32]>>,
     denied: DenyList,
+    /// The certificates whose CA this node has stopped trusting. Only certificates that this node had accepted before
+    /// get here, which limits the size.
+    distrusted: BTreeSet<[u8; 32]>,
 }
 
 impl Certificates {
@@ -72,13 +86,20 @@ impl Certificates {
             by_fingerprint: BTreeMap::new(),
             by_node: BTreeMap::new(),
             denied: DenyList::default(),
+            distrusted: BTreeSet::new(),
         };
         certificates.renew(identity);
         certificates
     }
 
     /// Adds this node's new certificate. From now on, the table trusts only the authority in `identity`.
+    ///
+    /// If a CA is no longer trusted, the caller must pass the stored certificates to [`recheck`](Self::recheck).
     pub fn renew(&mut self, identity: &Identity) {
+        if !self.identity.trusts_all_of(identity) {
+            // The added CA may be one that was removed by mistake.
+            self.distrusted.clear();
+        }
         self.identity = identity.clone();
         // `insert` never refuses this node's own certificate.
         let _ = self.insert(Arc::clone(identity.leaf()), Origin::Own);
@@ -94,8 +115,10 @@ impl Certificates {
         // While a cluster forms, a third node has usually passed on the certificate before the handshake. The table
         // then only marks it as proven.
         let key = fingerprint(der);
-        if let Some((_, origin)) = self.by_fingerprint.get_mut(&key) {
-            *origin = Origin::Proven.max(*origin);
+        // The handshake can use intermediate certificates that `recheck` does not have.
+        self.distrusted.remove(&key);
+        if let Some(stored) = self.by_fingerprint.get_mut(&key) {
+            stored.origin = Origin::Proven.max(stored.origin);
             return Ok(key);
         }
         let leaf = KNOWN.once(&[der], || parse(der).map(|(leaf, _)| leaf))?;
@@ -137,12 +160,55 @@ impl Certificates {
     pub(super) fn get(&self, fingerprint: &[u8; 32]) -> Option<&Leaf> {
         self.by_fingerprint
             .get(fingerprint)
-            .map(|(leaf, _)| &**leaf)
+            .map(|stored| &*stored.leaf)
+    }
+
+    /// Returns all certificates in DER.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<[u8]>> {
+        self.by_fingerprint.values().map(|stored| &stored.leaf.der)
+    }
+
+    /// Notes that a certificate has signed a valid record with this incarnation.
+    pub(super) fn note_signed(&mut self, fingerprint: &[u8; 32], incarnation: u64) {
+        if let Some(stored) = self.by_fingerprint.get_mut(fingerprint) {
+            stored.signed = stored.signed.max(Some(incarnation));
+        }
+    }
+
+    /// Checks a certificate again that this node has accepted earlier. If no trusted CA has issued it, removes it and
+    /// treats it as denied from now on.
+    pub(crate) fn recheck(&mut self, der: &[u8]) {
+        if self.identity.trusts_issuer_of(der) {
+            return;
+        }
+        let key = fingerprint(der);
+        self.distrusted.insert(key);
+
+        let Some(removed) = self.by_fingerprint.remove(&key) else {
+            return;
+        };
+        let node = &removed.leaf.node;
+        if let Some(held) = self.by_node.get_mut(node) {
+            held.retain(|other| *other != key);
+            if held.is_empty() {
+                self.by_node.remove(node);
+            }
+        }
+    }
+
+    /// Returns whether [`recheck`](Self::recheck) has refused the certificate with this fingerprint.
+    pub(crate) fn is_distrusted(&self, fingerprint: &[u8; 32]) -> bool {
+        self.distrusted.contains(fingerprint)
     }
 
     /// Looks up a certificate by its fingerprint. Returns it in DER, so that the caller can pass it on.
     pub fn der(&self, fingerprint: &[u8; 32]) -> Option<&[u8]> {
         self.get(fingerprint).map(|leaf| &*leaf.der)
+    }
+
+    /// Returns the node that the certificate with this fingerprint names.
+    pub(crate) fn owner(&self, fingerprint: &[u8; 32]) -> Option<&NodeId> {
+        self.get(fingerprint).map(|leaf| &leaf.node)
     }
 
     /// Returns the certificates of a node. There are at most two.
@@ -157,7 +223,7 @@ impl Certificates {
     /// A certificate can have two fingerprints (see `leaf::is_denied`), and `denied` may list only one.
     /// So the result is `denied` plus the fingerprint under which each denied certificate was stored.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
-        let known = self.by_fingerprint.values().map(|(leaf, _)| leaf);
+        let known = self.by_fingerprint.values().map(|stored| &stored.leaf);
         let known = known.filter(|leaf| leaf.is_on(denied));
         let known: Vec<_> = known.map(|leaf| Fingerprint(leaf.fingerprint)).collect();
         self.denied = Arc::new(denied.iter().copied().chain(known).collect());
@@ -166,9 +232,9 @@ impl Certificates {
         Arc::clone(&self.denied)
     }
 
-    /// Returns whether the deny-list contains this fingerprint.
+    /// Returns whether the deny-list contains this fingerprint, or this node has stopped trusting the certificate's CA.
     pub fn is_denied(&self, fingerprint: &[u8; 32]) -> bool {
-        self.denied.contains(&Fingerprint(*fingerprint))
+        self.denied.contains(&Fingerprint(*fingerprint)) || self.is_distrusted(fingerprint)
     }
 
     /// Removes the certificates of every node for which `keep` returns false. Always keeps this node's own
@@ -179,7 +245,8 @@ impl Certificates {
     }
 
     fn keep(&mut self, mut is_kept: impl FnMut(&Leaf) -> bool) {
-        self.by_fingerprint.retain(|_, (leaf, _)| is_kept(leaf));
+        self.by_fingerprint
+            .retain(|_, stored| is_kept(&stored.leaf));
         self.by_node.retain(|_, held| {
             held.retain(|key| self.by_fingerprint.contains_key(key));
             !held.is_empty()
@@ -196,30 +263,39 @@ impl Certificates {
                 return Err(format!("certificate names cluster {named:?}"));
             }
         }
-        if let Some((_, known)) = self.by_fingerprint.get_mut(&fingerprint) {
-            *known = origin.max(*known);
+        if let Some(stored) = self.by_fingerprint.get_mut(&fingerprint) {
+            stored.origin = origin.max(stored.origin);
             return Ok(fingerprint);
         }
-        let held = self.by_node.get(&leaf.node).map_or(&[][..], Vec::as_slice);
-        if held.len() >= MAX_PER_NODE {
-            let held = held.iter().filter_map(|key| self.by_fingerprint.get(key));
-            let least = held.min_by_key(|(held, origin)| (*origin, held.not_before));
-            // If a third node has passed `leaf` on (`Origin::Claimed`), `leaf` may evict only an older
-            // certificate.
-            let is_newer = |(least, _): &&(Arc<Leaf>, _)| leaf.not_before > least.not_before;
-            let least = least.filter(|least| origin > Origin::Claimed || is_newer(least));
-            let Some(least) = least.map(|(least, _)| least.fingerprint) else {
-                return Err(format!("newer certificates of {} are known", leaf.node));
-            };
-            self.by_fingerprint.remove(&least);
+        if let Some(evicted) = self.to_evict(&leaf.node) {
+            self.by_fingerprint.remove(&evicted);
         } else if self.by_fingerprint.len() >= MAX_CERTIFICATES && origin < Origin::Own {
             return Err(format!("more than {MAX_CERTIFICATES} certificates"));
         }
         let held = self.by_node.entry(leaf.node.clone()).or_default();
         held.retain(|key| self.by_fingerprint.contains_key(key));
         held.push(fingerprint);
-        self.by_fingerprint.insert(fingerprint, (leaf, origin));
+        let stored = Stored {
+            leaf,
+            origin,
+            signed: None,
+        };
+        self.by_fingerprint.insert(fingerprint, stored);
         Ok(fingerprint)
+    }
+
+    /// Returns the certificate that must make room for another one of `node`, if there is no room.
+    fn to_evict(&self, node: &NodeId) -> Option<[u8; 32]> {
+        let held = self.by_node.get(node)?;
+        if held.len() < MAX_PER_NODE {
+            return None;
+        }
+        let own = self.identity.fingerprint();
+        held.iter()
+            .filter(|key| **key != own)
+            .filter_map(|key| self.by_fingerprint.get(key))
+            .min_by_key(|stored| (stored.signed, stored.origin, stored.leaf.not_before))
+            .map(|stored| stored.leaf.fingerprint)
     }
 }
 
@@ -316,27 +392,45 @@ mod tests {
     }
 
     #[test]
-    fn a_third_certificate_displaces_what_matters_least() {
+    fn a_third_certificate_is_taken_whatever_its_age_and_the_one_in_use_stays() {
         let authority = Authority::new();
         let mut certificates = Certificates::new(&authority.identity("n1"));
-        let [old, proven, new, newest] =
+        let [oldest, old, in_use, newest] =
             [2_001, 2_002, 2_003, 2_004].map(|year| issued_in(&authority, year));
-        let proven_key = certificates.insert_proven(&proven).unwrap();
-        let new_key = certificates.insert_claimed(&new, now()).unwrap();
-        let refused = certificates.insert_claimed(&old, now());
-        assert_eq!(refused.unwrap_err(), "newer certificates of n2 are known");
-        let newest_key = certificates.insert_claimed(&newest, now()).unwrap();
-        assert!(certificates.get(&proven_key).is_some() && certificates.get(&new_key).is_none());
-        // A certificate from a handshake (`insert_proven`) may replace a newer one that came from a
-        // third node (`insert_claimed`).
-        let old_key = certificates.insert_proven(&old).unwrap();
-        assert!(certificates.get(&old_key).is_some() && certificates.get(&newest_key).is_none());
-        // A renewed certificate from a third node replaces the older proven one. It may arrive
-        // before its owner connects to this node.
-        let newest_key = certificates.insert_claimed(&newest, now()).unwrap();
-        assert!(certificates.get(&newest_key).is_some() && certificates.get(&old_key).is_none());
-        assert_eq!(certificates.of(&node("n2")).count(), 2);
+        let newest_key = certificates.insert_proven(&newest).unwrap();
+        certificates.note_signed(&newest_key, 1);
+        let in_use_key = certificates.insert_claimed(&in_use, now()).unwrap();
+        certificates.note_signed(&in_use_key, 2);
+
+        for other in [&old, &oldest, &newest] {
+            let key = certificates.insert_claimed(other, now()).unwrap();
+            assert!(certificates.get(&key).is_some());
+            assert!(certificates.get(&in_use_key).is_some());
+            assert_eq!(certificates.of(&node("n2")).count(), 2);
+        }
         assert_eq!(certificates.by_fingerprint.len(), 3);
+    }
+
+    #[test]
+    fn a_certificate_of_a_removed_ca_counts_as_denied_until_the_ca_returns() {
+        let [old, new] = [(); 2].map(|()| Authority::new());
+        let trusts_both = new.identity_that_trusts("n1", [&old, &new]);
+        let mut certificates = Certificates::new(&trusts_both);
+        let peers = [old.identity("n2"), new.identity("n3")];
+        for peer in &peers {
+            certificates.insert_proven(peer.certificate_der()).unwrap();
+        }
+
+        certificates.renew(&new.identity("n1"));
+        for peer in &peers {
+            certificates.recheck(peer.certificate_der());
+        }
+        assert!(certificates.is_denied(&peers[0].fingerprint()));
+        assert!(!certificates.is_denied(&peers[1].fingerprint()));
+        assert_eq!(certificates.of(&node("n2")).count(), 0);
+
+        certificates.renew(&trusts_both);
+        assert!(!certificates.is_denied(&peers[0].fingerprint()));
     }
 
     #[test]
@@ -348,7 +442,11 @@ mod tests {
         for i in certificates.by_fingerprint.len()..MAX_CERTIFICATES {
             let mut key = [0; 32];
             key[..8].copy_from_slice(&i.to_be_bytes());
-            let other = (Arc::clone(two.leaf()), Origin::Claimed);
+            let other = Stored {
+                leaf: Arc::clone(two.leaf()),
+                origin: Origin::Claimed,
+                signed: None,
+            };
             certificates.by_fingerprint.insert(key, other);
         }
         let refused = certificates.insert_proven(three.certificate_der());

@@ -40,7 +40,10 @@ use boring::{
 use ring::hkdf;
 
 pub(crate) use super::leaf::validity_of;
-use super::leaf::{Leaf, serves_both_ends};
+use super::{
+    leaf::{Leaf, serves_both_ends},
+    pem,
+};
 use crate::{
     error::IdentityError,
     names::{ClusterName, NodeId, full_name},
@@ -66,6 +69,9 @@ const MAX_PEM_BYTES: u64 = 256 * 1024;
 /// The maximum number of certificates in one PEM input. Each verification tries all of them, so too many
 /// certificates would make it slow.
 const MAX_PEM_CERTIFICATES: usize = 16;
+
+/// BoringSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which the crate `boring` has no name.
+const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
 
 /// The certificate, the private key and the authority of a node. Cloning an identity is cheap.
 #[derive(Clone)]
@@ -145,11 +151,22 @@ impl Identity {
         key: impl AsRef<Path>,
         authority: impl AsRef<Path>,
     ) -> Result<Self, IdentityError> {
-        Self::from_pem(
+        let identity = Self::from_pem(
             &read_file(certificate.as_ref(), false)?,
             &read_file(key.as_ref(), true)?,
             &read_file(authority.as_ref(), false)?,
-        )
+        );
+        let Err(IdentityError::Malformed { what, why }) = identity else {
+            return identity;
+        };
+
+        let path = match what {
+            "certificate" => certificate.as_ref(),
+            "key" => key.as_ref(),
+            _ => authority.as_ref(),
+        };
+        let why = format!("{}: {why}", path.display());
+        Err(IdentityError::Malformed { what, why })
     }
 
     /// Reads an identity from the files `node.pem`, `node.key` and `ca.pem` in a directory.
@@ -305,8 +322,53 @@ impl Identity {
     }
 
     /// Verifies the certificate of a peer during the TLS handshake.
+    ///
+    /// Accepts a valid certificate of another node than the dialled one. The caller must compare the names after the
+    /// handshake. It can then report who answered, whereas TLS would only report "bad certificate".
     pub(crate) fn verify(&self, context: &mut X509StoreContextRef, now: SystemTime) -> bool {
-        verify(context, &self.0.authority, now)
+        if verify(context, &self.0.authority, Some(now)) {
+            return true;
+        }
+        if context.verify_result() != Err(X509VerifyError::HOSTNAME_MISMATCH) {
+            return false;
+        }
+
+        let chain = chain_of(context);
+        let Some((leaf, issuers)) = chain.split_first() else {
+            return false;
+        };
+        let is_valid = verify_chain(&self.0.authority, leaf, issuers, Some(now)).is_ok();
+        clear_errors();
+        is_valid
+    }
+
+    /// Returns whether a CA that this identity trusts has issued the certificate `der`. Ignores the validity period,
+    /// because an expired certificate keeps its connections.
+    pub(crate) fn trusts_issuer_of(&self, der: &[u8]) -> bool {
+        let Ok(leaf) = X509::from_der(der) else {
+            return false;
+        };
+        verify_chain(&self.0.authority, &leaf, self.intermediates(), None).is_ok()
+    }
+
+    /// Returns whether this identity trusts every CA that `other` trusts.
+    pub(crate) fn trusts_all_of(&self, other: &Self) -> bool {
+        contains_all(&self.0.authority, &other.0.authority)
+    }
+
+    /// Returns whether `other` has every intermediate certificate that this identity has.
+    pub(crate) fn shares_intermediates_with(&self, other: &Self) -> bool {
+        contains_all(other.intermediates(), self.intermediates())
+    }
+
+    /// Returns whether one of the CAs that `other` trusts has issued this identity's certificate.
+    pub(crate) fn is_trusted_by(&self, other: &Self) -> bool {
+        let leaf = &self.chain()[0];
+        verify_chain(&other.0.authority, leaf, self.intermediates(), None).is_ok()
+    }
+
+    fn intermediates(&self) -> &[X509] {
+        &self.chain()[1..]
     }
 
     /// Lists the issuer certificates that [`verify_chain`](Self::verify_chain) can use. This list and
@@ -327,7 +389,7 @@ impl Identity {
     /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to the authority. The chain
     /// can contain this node's intermediate certificates. If the check fails, returns the reason.
     pub(super) fn verify_chain(&self, leaf: &X509Ref, now: SystemTime) -> Result<(), String> {
-        verify_chain(&self.0.authority, leaf, &self.chain()[1..], now)
+        verify_chain(&self.0.authority, leaf, self.intermediates(), Some(now))
     }
 
     pub(super) fn sign_with(&self, context: &[u8], bytes: &[u8]) -> Result<Vec<u8>, SignError> {
@@ -341,6 +403,31 @@ impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Identity({})", self.certificate_name())
     }
+}
+
+fn contains_all(certificates: &[X509], wanted: &[X509]) -> bool {
+    let present: Vec<Vec<u8>> = certificates
+        .iter()
+        .filter_map(|it| it.to_der().ok())
+        .collect();
+    wanted
+        .iter()
+        .all(|it| it.to_der().is_ok_and(|der| present.contains(&der)))
+}
+
+/// Returns the chain that BoringSSL has built, from the leaf to the CA.
+fn chain_of(context: &X509StoreContextRef) -> Vec<X509> {
+    context
+        .chain()
+        .into_iter()
+        .flatten()
+        .map(ToOwned::to_owned)
+        .collect()
+}
+
+/// Clears BoringSSL's error queue. Otherwise, the errors of a failed first try would fail the TLS handshake.
+fn clear_errors() {
+    let _ = ErrorStack::get();
 }
 
 /// Creates a store that trusts only these certificates.
@@ -357,7 +444,7 @@ fn trusting(authority: &[X509]) -> Result<X509StoreBuilder, ErrorStack> {
 }
 
 /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to a certificate in `authority`.
-/// The chain can contain certificates from `intermediates`.
+/// The chain can contain certificates from `intermediates`. Without `now`, ignores all validity periods.
 ///
 /// Makes the same checks as TLS clients and TLS servers, including name constraints. If the check fails,
 /// returns the reason.
@@ -365,17 +452,18 @@ pub(crate) fn verify_chain(
     authority: &[X509],
     leaf: &X509Ref,
     intermediates: &[X509],
-    now: SystemTime,
+    now: Option<SystemTime>,
 ) -> Result<(), String> {
     let verified = || {
         let mut others = Stack::new()?;
         for certificate in intermediates {
             others.push(certificate.clone())?;
         }
-        let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let seconds = i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX);
         X509StoreContext::new()?.init(&trusting(authority)?.build(), leaf, &others, |context| {
-            context.verify_param_mut().set_time(seconds);
+            match now {
+                Some(now) => context.verify_param_mut().set_time(unix_seconds(now)),
+                None => context.verify_param_mut().try_set_flags(NO_CHECK_TIME)?,
+            }
             let why = match (verify(context, authority, now), context.verify_result()) {
                 (true, _) => return Ok(serve_both_ends(context.chain(), authority)),
                 (false, Err(X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY)) => {
@@ -392,13 +480,18 @@ pub(crate) fn verify_chain(
     verified().unwrap_or_else(|failed: ErrorStack| Err(failed.to_string()))
 }
 
+fn unix_seconds(time: SystemTime) -> i64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX)
+}
+
 /// Verifies the certificate in `context`.
 ///
 /// BoringSSL tries only the first authority whose name and key identifier match the issuer. Without
 /// key identifiers, it can pick the wrong one of several authorities with the same name. So after a
 /// failure, this function tries again. It then leaves out each authority that has an issuer's name
 /// but not that issuer's key.
-fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime) -> bool {
+fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: Option<SystemTime>) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
     // A wrong authority causes one of two errors: the signature does not match, or that authority's certificate has
     // expired. Before BoringSSL reports either error, it has checked any host name and the purpose (TLS client or
@@ -408,8 +501,7 @@ fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime
     else {
         return is_valid;
     };
-    let chain = context.chain().into_iter().flatten();
-    let chain: Vec<X509> = chain.map(ToOwned::to_owned).collect();
+    let chain = chain_of(context);
     let is_no_namesake = |one: &&X509| {
         let is_named = |it: &&X509| one.issued(it).is_ok() && it.issued(it).is_err();
         let has_signed = |it: &X509| it.verify(&*one.public_key()?);
@@ -419,8 +511,7 @@ fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: SystemTime
     let rest: Vec<X509> = authority.iter().filter(is_no_namesake).cloned().collect();
     let is_valid =
         rest.len() < authority.len() && verify_chain(&rest, &chain[0], &chain[1..], now).is_ok();
-    // Clears BoringSSL's error queue. Otherwise, old errors from `verify_cert` above would fail the TLS handshake.
-    let _ = ErrorStack::get();
+    clear_errors();
     is_valid
 }
 
@@ -470,7 +561,7 @@ pub(crate) fn certificates_and_key(
     key: &[u8],
 ) -> Result<(Vec<X509>, PKey<Private>), Malformed> {
     let mut found = certificates("certificate", pem)?;
-    let key = PKey::private_key_from_pem(key).map_err(|why| ("key", unreadable(&why)))?;
+    let key = private_key(key).map_err(|why| ("key", why))?;
     if let Some(own) = found.iter().position(|one| belongs_to(&key, one)) {
         found.swap(0, own);
     }
@@ -482,8 +573,16 @@ pub(crate) fn belongs_to(key: &PKey<Private>, certificate: &X509) -> bool {
     public.is_ok_and(|public| key.public_eq(&public))
 }
 
-fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<X509>, Malformed> {
-    let found = X509::stack_from_pem(pem).map_err(|why| (what, unreadable(&why)))?;
+fn private_key(text: &[u8]) -> Result<PKey<Private>, String> {
+    let mut strict = pem::normalize(text)?.into_bytes();
+    let key = PKey::private_key_from_pem(&strict).map_err(|why| unreadable(&why));
+    super::wipe(&mut strict);
+    key
+}
+
+fn certificates(what: &'static str, text: &[u8]) -> Result<Vec<X509>, Malformed> {
+    let strict = pem::normalize(text).map_err(|why| (what, why))?;
+    let found = X509::stack_from_pem(strict.as_bytes()).map_err(|why| (what, unreadable(&why)))?;
     match found.len() {
         0 => Err((what, "no PEM certificate in it".into())),
         1..=MAX_PEM_CERTIFICATES => Ok(found),
@@ -504,7 +603,7 @@ fn unreadable(error: &ErrorStack) -> String {
     }
 }
 
-/// Reads a PEM file. If `is_key` is true, refuses a file that other users can read.
+/// Reads the bytes of a PEM file, for [`pem::normalize`]. If `is_key` is true, refuses a file that other users can read.
 ///
 /// # Errors
 ///
@@ -524,7 +623,7 @@ pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
             mode: found.permissions().mode() & 0o7777,
         });
     }
-    text_file::read(file, MAX_PEM_BYTES).map_err(failed)
+    text_file::read_bytes(file, MAX_PEM_BYTES).map_err(failed)
 }
 
 #[cfg(test)]
@@ -809,6 +908,42 @@ mod tests {
     }
 
     #[test]
+    fn both_of_two_joined_cas_with_byte_order_marks_are_trusted() {
+        let authorities = [Authority::new(), Authority::new()];
+        let joined = format!(
+            "\u{feff}{}\u{feff}{}",
+            authorities[0].pem(),
+            authorities[1].pem()
+        );
+
+        for authority in &authorities {
+            let issued = authority.issue(&["n1.test.nodosum"]);
+            let key = issued.key.serialize_pem();
+            let identity = Identity::from_pem(
+                issued.certificate.as_bytes(),
+                key.as_bytes(),
+                joined.as_bytes(),
+            );
+            identity.unwrap().check(now()).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_issuer_of_an_expired_certificate_is_still_recognised() {
+        let [own, foreign] = [(); 2].map(|()| Authority::new());
+        let identity = own.identity("n1");
+        let expired = |authority: &Authority| {
+            let issued = authority.issue_with(&["n2.test.nodosum"], |params| {
+                params.not_after = date_time_ymd(2_020, 1, 1);
+            });
+            issued.der
+        };
+
+        assert!(identity.trusts_issuer_of(&expired(&own)));
+        assert!(!identity.trusts_issuer_of(&expired(&foreign)));
+    }
+
+    #[test]
     fn derived_keys_depend_on_the_key_and_the_label() {
         let authority = Authority::new();
         let (one, two) = (authority.identity("n1"), authority.identity("n2"));
@@ -865,6 +1000,12 @@ mod tests {
             .unwrap()
             .check(now())
             .unwrap();
+        scratch.write("ca.pem", "", 0o644);
+        let error = Identity::from_dir(&scratch.0).unwrap_err().to_string();
+        assert!(
+            error.ends_with("/ca.pem: no PEM certificate in it"),
+            "{error}"
+        );
         scratch.write("ca.pem", &"x".repeat(300_000), 0o644);
         let error = Identity::from_dir(&scratch.0).unwrap_err().to_string();
         assert!(error.contains("more than"), "{error}");

@@ -353,6 +353,32 @@ impl Keyring {
         self.confirmed_by(node).contains(&id)
     }
 
+    /// Returns whether the member `node` has confirmed that it has exactly the keys of this keyring.
+    pub(crate) fn is_in_step(&self, node: &NodeId) -> bool {
+        self.keys.iter().all(|key| self.has_confirmed(node, key.id)) && !self.has_other_keys(node)
+    }
+
+    /// Returns whether the member `node` may still have a key that this keyring has removed.
+    pub(crate) fn may_have_removed_key(&self, node: &NodeId) -> bool {
+        self.floor.is_some() && (self.confirmed_by(node).is_empty() || self.has_other_keys(node))
+    }
+
+    fn has_other_keys(&self, node: &NodeId) -> bool {
+        self.confirmed_by(node)
+            .iter()
+            .any(|id| self.get(*id).is_none())
+    }
+
+    /// Returns the ids of the keys in `offer` that this keyring has not removed.
+    pub(crate) fn unremoved_ids(&self, offer: &Self) -> Vec<KeyId> {
+        offer
+            .keys
+            .iter()
+            .filter(|key| Some(key.rank()) > self.floor)
+            .map(GroupKey::id)
+            .collect()
+    }
+
     fn confirmed_by(&self, node: &NodeId) -> &[KeyId] {
         self.confirmed.get(node).map_or(&[], Vec::as_slice)
     }

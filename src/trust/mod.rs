@@ -8,6 +8,7 @@ mod checked;
 pub mod identity;
 mod keyring;
 mod leaf;
+pub mod pem;
 mod seal;
 #[cfg(test)]
 #[cfg(feature = "ca")]

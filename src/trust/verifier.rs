@@ -77,7 +77,7 @@ pub enum Refusal {
     /// The record names another cluster.
     #[error("record of cluster {0}")]
     ForeignCluster(ClusterName),
-    /// The record names a certificate that is on the deny-list.
+    /// The record names a certificate that is on the deny-list, or whose CA is no longer trusted.
     #[error("certificate of {0} is denied")]
     Denied(NodeId),
     /// The record names a certificate of another node.
@@ -136,6 +136,8 @@ impl Verifier {
         }
         let mut remembered = self.remembered.get(&record.node).into_iter().flatten();
         if let Some(known) = remembered.find(|known| known.signed == *signed) {
+            self.certificates
+                .note_signed(&record.certificate, record.incarnation);
             return Ok(Verdict::Verified(Arc::clone(known)));
         }
         let Some(certificate) = self.certificates.get(&record.certificate) else {
@@ -166,6 +168,9 @@ impl Verifier {
                 certificate: Arc::clone(&certificate.der),
             })
         })?;
+        let record = &verified.record;
+        self.certificates
+            .note_signed(&record.certificate, record.incarnation);
         self.remember(&verified);
         Ok(Verdict::Verified(verified))
     }

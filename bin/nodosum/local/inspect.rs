@@ -35,11 +35,11 @@ pub(crate) fn run(path: &Path, output: DemoFormat) -> Result<Exit, Failure> {
         false => path.to_owned(),
     };
     let shown = file.display();
-    let text = File::open(&file).and_then(|file| text_file::read(file, MAX_PEM_BYTES));
+    let text = File::open(&file).and_then(|file| text_file::read_bytes(file, MAX_PEM_BYTES));
     let text =
         text.map_err(|error| Failure::configuration(format!("cannot read {shown}: {error}")))?;
-    // The conversion to UTF-8 is lossy, because the text between the certificates in a PEM file can have any encoding.
-    let certificates = certificates(&String::from_utf8_lossy(&text), Timestamp::now())
+    let certificates = trust::pem::normalize(&text)
+        .and_then(|text| certificates(&text, Timestamp::now()))
         .map_err(|why| Failure::configuration(format!("{shown}: {why}")))?;
     let pages = certificates.iter().map(page);
     let object = Json::object().with("schema", 1);

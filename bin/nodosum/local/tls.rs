@@ -15,7 +15,7 @@ use std::{
 use nodosum::{
     NodeId,
     ca::{Authority, CaError},
-    trust::identity::read_file,
+    trust::{identity::read_file, pem},
 };
 
 use crate::{
@@ -44,14 +44,7 @@ fn create_authority(args: &CaCreate) -> Result<Exit, Failure> {
 }
 
 fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
-    let read = |name, is_key| {
-        let bytes = read_file(&args.ca.join(name), is_key);
-        let text = bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        text.map_err(Failure::configuration)
-    };
-    let key = read("ca.key", true)?;
-    let authority = Authority::from_pem(&read("ca.pem", false)?, &key)
-        .map_err(|error| Failure::configuration(format!("{}: {error}", args.ca.display())))?;
+    let authority = load_authority(&args.ca)?;
     let certified = authority.cluster();
     if let Some(asked) = args.cluster.as_ref().filter(|asked| *asked != certified) {
         let why = format!("--cluster is {asked}, but the authority serves {certified}");
@@ -64,6 +57,29 @@ fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
         "hint: next 'nodosum run --tls-dir {out}'; to join other hosts, add --bind IP:PORT --seed HOST:PORT"
     ));
     Ok(Exit::Done)
+}
+
+fn load_authority(dir: &Path) -> Result<Authority, Failure> {
+    let key_path = dir.join("ca.key");
+    let certificate_path = dir.join("ca.pem");
+    let key = read_pem(&key_path, true)?;
+    let certificate = read_pem(&certificate_path, false)?;
+
+    Authority::from_pem(&certificate, &key).map_err(|error| {
+        let path = match error {
+            CaError::Malformed { what: "key", .. } => &key_path,
+            CaError::Malformed { .. } => &certificate_path,
+            _ => dir,
+        };
+        Failure::configuration(format!("{}: {error}", path.display()))
+    })
+}
+
+/// Reads a PEM file, and returns it in the strict form, which every version of nodosum reads completely.
+fn read_pem(path: &Path, is_key: bool) -> Result<String, Failure> {
+    let bytes = read_file(path, is_key).map_err(Failure::configuration)?;
+    pem::normalize(&bytes)
+        .map_err(|why| Failure::configuration(format!("{}: {why}", path.display())))
 }
 
 /// Issues a certificate for `node`. Writes the certificate, its key and the certificate of the authority to the
