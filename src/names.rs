@@ -215,7 +215,8 @@ debug_as_display!(KeyId);
 ///
 /// Use fingerprints to deny certificates; see [`Node::set_denied`](crate::Node::set_denied). As
 /// text, a fingerprint has 64 hexadecimal digits. The command `nodosum tls inspect` prints this
-/// text. You can also use the format of OpenSSL, which has a colon after every two digits.
+/// text. You can also use the line that `openssl x509 -fingerprint -sha256` prints, with or without
+/// its label.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
@@ -228,6 +229,10 @@ impl FromStr for Fingerprint {
     type Err = InvalidFingerprint;
 
     fn from_str(text: &str) -> Result<Self, InvalidFingerprint> {
+        let text = match text.split_once('=') {
+            Some((label, digits)) if label.eq_ignore_ascii_case("SHA256 Fingerprint") => digits,
+            _ => text,
+        };
         let pairs: Vec<&str> = text.split(':').collect();
         let has_colons = pairs.len() == 32 && pairs.iter().all(|pair| pair.len() == 2);
         let text: &str = if has_colons { &pairs.concat() } else { text };

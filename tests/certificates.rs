@@ -21,10 +21,10 @@ use std::{
 };
 
 use nodosum::{
-    CommandError, Events, Fingerprint, Identity, IdentityError, Node, NodeId, Ready, RenewError,
-    StartError, ca::Authority,
+    CommandError, EventKind, Events, Fingerprint, Identity, IdentityError, KeyId, Node, NodeId,
+    Ready, RenewError, StartError, ca::Authority,
 };
-use support::{Chatter, Lab, PATIENCE, eventually, full_mesh, id};
+use support::{Chatter, Lab, PATIENCE, await_event, eventually, full_mesh, id};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -210,9 +210,6 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
         &lab.authority,
         Authority::new(lab.cluster(), 24 * HOUR).unwrap(),
     );
-    // Each node keeps only the two newest certificates of each other node. A certificate is newer if it becomes valid
-    // later. The start of the validity is a whole second, so two certificates from the same second look equally new.
-    // Therefore, the certificates of this test become valid a minute apart.
     let issue = |authority: &Authority, node: &Node, step: u32| {
         let begins = SystemTime::now() - HOUR + Duration::from_secs(60) * step;
         certificates::issue(authority, node.id().as_str(), |params| {
@@ -242,6 +239,11 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
             });
         }
     }
+
+    eventually(
+        "the connections from the time of the old authority are replaced",
+        || nodes.iter().all(|node| endings(node).len() >= 2),
+    );
 
     // From now on, the nodes accept only certificates of the new authority.
     let seed = nodes[0].quic_addr().to_string();
@@ -334,4 +336,187 @@ fn the_certificates_that_the_manual_makes_with_openssl_serve_a_cluster() {
     }
     full_mesh(&nodes, PATIENCE);
     fs::remove_dir_all(dir).unwrap();
+}
+
+fn issued_by(issuer: &Authority, node: &str, trusted: &[&Authority]) -> Identity {
+    let issued = issuer.issue(&id(node), HOUR).unwrap();
+    identity((issued.certificate_pem, issued.key_pem), trusted)
+}
+
+/// Starts `count` nodes that may have `max_connections` each, and waits until all know each other.
+fn start_limited(lab: &Lab, count: usize, max_connections: usize) -> Vec<Node> {
+    let mut nodes: Vec<Node> = Vec::new();
+    for number in 1..=count {
+        let seed = nodes.first().map(|first| first.quic_addr().to_string());
+        let builder = lab
+            .builder(&format!("n{number}"))
+            .max_connections(max_connections);
+        nodes.push(builder.seeds(seed).start().unwrap());
+    }
+    for node in &nodes {
+        node.wait_ready(Ready::Members(count), PATIENCE).unwrap();
+        node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+    }
+    nodes
+}
+
+/// Gives `node` a new identity, and waits until all `nodes` believe what it signs with it.
+fn renew_and_wait(node: &Node, identity: Identity, nodes: &[Node]) {
+    let print = Fingerprint(identity.fingerprint());
+    node.renew_identity(identity).unwrap();
+    eventually("all know the new certificate", || {
+        nodes.iter().all(|other| {
+            other
+                .members()
+                .iter()
+                .any(|member| member.certificate == print)
+        })
+    });
+}
+
+fn newest_key(node: &Node) -> KeyId {
+    node.keys().unwrap().keys[0].id
+}
+
+#[test]
+fn a_node_of_a_replaced_ca_is_removed_everywhere_and_gets_no_new_key() {
+    let lab = Lab::new("replaced");
+    let old = &lab.authority;
+    let new = Authority::new(lab.cluster(), 24 * HOUR).unwrap();
+    // Most members have no connection to the node that stays behind.
+    let mut nodes = start_limited(&lab, 8, 6);
+    let behind = nodes.pop().unwrap();
+    behind
+        .renew_identity(issued_by(old, "n8", &[old, &new]))
+        .unwrap();
+
+    for node in &nodes {
+        node.renew_identity(issued_by(old, node.id().as_str(), &[old, &new]))
+            .unwrap();
+    }
+    let issued: Vec<_> = nodes
+        .iter()
+        .map(|node| new.issue(node.id(), HOUR).unwrap())
+        .collect();
+    let trusting = |index: usize, trusted: &[&Authority]| {
+        let issued = issued[index].clone();
+        identity((issued.certificate_pem, issued.key_pem), trusted)
+    };
+    for (index, node) in nodes.iter().enumerate() {
+        renew_and_wait(node, trusting(index, &[old, &new]), &nodes);
+    }
+    let events: Vec<Events> = nodes.iter().map(Node::events).collect();
+    for (index, node) in nodes.iter().enumerate() {
+        node.renew_identity(trusting(index, &[&new])).unwrap();
+    }
+
+    eventually("nobody knows it", || {
+        nodes.iter().all(|node| !is_known(node, behind.id())) && behind.peers().is_empty()
+    });
+    eventually("the others seal with a key that it never had", || {
+        let known = newest_key(&behind);
+        nodes
+            .iter()
+            .all(|node| newest_key(node) != known && node.keys().unwrap().is_settled())
+    });
+    for events in &events {
+        let mut left = told(events);
+        left.retain(|line| line.contains("member_left"));
+        assert_eq!(left, ["n8 member_left: certificate denied"]);
+    }
+}
+
+#[test]
+fn members_find_each_other_after_they_change_their_ca_in_one_step() {
+    let lab = Lab::new("jump");
+    let new = Authority::new(lab.cluster(), 24 * HOUR).unwrap();
+    let nodes = lab.start(2);
+    let seed = nodes[0].quic_addr().to_string();
+    nodes[1].edit_seeds(Vec::new(), vec![seed]).unwrap();
+
+    nodes[0]
+        .renew_identity(issued_by(&new, "n1", &[&new]))
+        .unwrap();
+    eventually("the old CA is refused", || {
+        !is_known(&nodes[0], nodes[1].id())
+    });
+    nodes[1]
+        .renew_identity(issued_by(&new, "n2", &[&new]))
+        .unwrap();
+    full_mesh(&nodes, PATIENCE);
+}
+
+#[test]
+fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
+    let lab = Lab::new("restarted");
+    let old = &lab.authority;
+    let new = Authority::new(lab.cluster(), 24 * HOUR).unwrap();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("old-ca-{}", std::process::id()));
+    let builder = |identity| Node::builder(identity).profile(nodosum::Profile::Local);
+
+    let n1 = builder(issued_by(&new, "n1", &[old, &new]))
+        .state_dir(&dir)
+        .start()
+        .unwrap();
+    let seed = n1.quic_addr().to_string();
+    let n2 = builder(issued_by(&new, "n2", &[old, &new]))
+        .seed(&seed)
+        .start()
+        .unwrap();
+    let n3 = builder(issued_by(old, "n3", &[old, &new]))
+        .seed(&seed)
+        .start()
+        .unwrap();
+    let nodes = [n1, n2, n3];
+    full_mesh(&nodes, PATIENCE);
+    let [n1, n2, n3] = nodes;
+    n1.shutdown(PATIENCE);
+    let known = newest_key(&n3);
+    n3.abort();
+
+    let n1 = builder(issued_by(&new, "n1", &[&new]))
+        .state_dir(&dir)
+        .start()
+        .unwrap();
+    n1.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    eventually("the key is rotated", || {
+        n2.keys().unwrap().keys[0].id != known
+    });
+    let rows = n1.connections();
+    assert!(
+        rows.iter().all(|row| row.peer != Some(id("n3"))),
+        "{rows:?}"
+    );
+
+    n1.shutdown(PATIENCE);
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn no_event_is_lost_when_a_certificate_is_renewed_or_rolled_back_in_a_large_cluster() {
+    let lab = Lab::new("rollback");
+    let nodes = start_limited(&lab, 8, 6);
+    let events: Vec<Events> = nodes.iter().map(Node::events).collect();
+    let renewed = &nodes[3];
+
+    // The later certificates are older than all that the members know.
+    for (step, age) in [2, 1, 30, 40].into_iter().enumerate() {
+        let begins = SystemTime::now() - Duration::from_secs(60) * age;
+        let issued = certificates::issue(&lab.authority, "n4", |params| {
+            params.not_before = begins.into();
+        });
+        renewed
+            .renew_identity(identity(issued, &[&lab.authority]))
+            .unwrap();
+        let sent = format!("step-{step}");
+        renewed.emit_event(&sent, "").unwrap();
+
+        for events in &events {
+            await_event(
+                events,
+                &sent,
+                |kind| matches!(kind, EventKind::UserEvent { name, .. } if *name == sent),
+            );
+        }
+    }
 }

@@ -13,7 +13,7 @@ mod support;
 
 use std::thread;
 
-use nodosum::{CommandError, KeyId, Node};
+use nodosum::{CommandError, KeyId, MemberStatus, Node, Profile, Ready};
 use support::{Chatter, Lab, PATIENCE, eventually, full_mesh};
 
 fn keys_of(node: &Node) -> Vec<KeyId> {
@@ -116,4 +116,48 @@ fn a_node_that_was_killed_before_a_rotation_recovers_when_it_returns() {
     full_mesh(&nodes, PATIENCE);
     settled_on(&nodes, new);
     assert!(!keys_of(&nodes[2]).contains(&old));
+}
+
+#[test]
+fn members_without_a_connection_confirm_a_rotation_and_a_removal_or_are_named() {
+    const MEMBERS: usize = 9;
+    let lab = Lab::new("keys");
+    let mut nodes: Vec<Node> = Vec::new();
+    for number in 1..=MEMBERS {
+        let seed = nodes.first().map(|first| first.quic_addr().to_string());
+        // With slow timers, a crashed member stays a member until the test has looked.
+        let builder = lab.builder(&format!("n{number}")).profile(Profile::Wan);
+        nodes.push(builder.max_connections(6).seeds(seed).start().unwrap());
+    }
+    let asker = nodes.pop().unwrap();
+    asker.wait_ready(Ready::Members(MEMBERS), PATIENCE).unwrap();
+
+    let old = sealing(&asker).unwrap();
+    let new = asker.rotate_key().unwrap();
+    assert_eq!(asker.keys().unwrap().members, MEMBERS);
+    eventually("all have confirmed the key", || {
+        asker.keys().unwrap().is_settled()
+    });
+    assert!(nodes.iter().all(|node| keys_of(node).contains(&new)));
+
+    asker.remove_key(old).unwrap();
+    eventually("all have confirmed the removal", || {
+        asker.keys().unwrap().removal_unconfirmed.is_empty()
+    });
+    assert!(nodes.iter().all(|node| keys_of(node) == [new]));
+
+    let far = asker
+        .members()
+        .into_iter()
+        .find(|member| member.on_demand)
+        .unwrap()
+        .node;
+    nodes.iter().find(|node| *node.id() == far).unwrap().abort();
+    asker.rotate_key().unwrap();
+    let keys = asker.keys().unwrap();
+    let is_dead = asker
+        .members()
+        .iter()
+        .any(|member| member.node == far && member.status == MemberStatus::Dead);
+    assert!(is_dead || keys.keys[0].missing.contains(&far), "{keys:?}");
 }

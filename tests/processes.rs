@@ -745,8 +745,17 @@ fn a_killed_node_is_dead_within_the_bound_and_comes_back_on_other_ports() {
     all_ask_all(&nodes);
     nothing_alarming(&nodes);
     for node in &nodes[..2] {
-        assert_eq!(node.departures("n3"), 1, "{}", node.name);
+        logged_one_death(node, "n3");
     }
+}
+
+/// Checks that the log reports the death of `dead` once at INFO, and the loss of its connection at most once.
+fn logged_one_death(node: &Node<'_>, dead: &str) {
+    let mut lines = node.log();
+    lines.retain(|line| line["msg"] == "member dead" && line["node"] == dead);
+    assert_eq!(lines.len(), 1, "{}: {lines:?}", node.name);
+    assert_eq!(lines[0]["level"], "INFO");
+    assert!(node.departures(dead) <= 2, "{}", node.name);
 }
 
 #[test]
@@ -821,7 +830,7 @@ fn a_node_that_stands_still_is_spared_for_a_while_and_recovers_by_itself() {
     };
     assert_eq!(nodes.each_ref().map(deaths), [1, 1, 0]);
     for node in &nodes[..2] {
-        assert_eq!(node.departures("n3"), 1, "{}", node.name);
+        logged_one_death(node, "n3");
     }
 }
 

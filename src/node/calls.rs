@@ -78,6 +78,12 @@ impl Node {
         self.handle.shared.home.sender(name)
     }
 
+    /// Counts all threads of the process as this node's. Only the program `nodosum` uses this call.
+    #[doc(hidden)]
+    pub fn own_process(&self) {
+        self.handle.shared.counts.lock().owns_process = true;
+    }
+
     /// Adds seeds, which are addresses of other nodes, and dials them. Waits until one seed has answered, or until
     /// every seed has failed once.
     ///
@@ -117,8 +123,12 @@ impl Node {
     }
 
     /// Replaces this node's certificate while the node is running. The new certificate must contain the same node name
-    /// and the same cluster name. Existing connections stay open. New connections use the new certificate and the new
+    /// and the same cluster name. Peers stay connected. New connections use the new certificate and the new
     /// certificate authority. From now on, the node makes all its signatures with the new key.
+    ///
+    /// If `identity` no longer trusts a CA, the node treats that CA's certificates like
+    /// [denied ones](Self::set_denied). It also replaces the connections that renewed members opened under that CA.
+    /// Messages and requests are not affected, but a stream on such a connection ends after 10 s.
     ///
     /// # Errors
     ///
@@ -199,33 +209,47 @@ impl Node {
     /// Returns the gossip keys of this node. For each key, the result contains the number of members that have the key.
     /// [`Keys::is_settled`] returns true if all members have the newest key.
     ///
+    /// In a large cluster, this node dials the members whose keys it does not know, and the call waits up to a second
+    /// for them. If members are still missing in the result, call again.
+    ///
     /// # Errors
     ///
     /// [`CommandError::Stopped`] or [`CommandError::Timeout`].
     pub fn keys(&self) -> Result<Keys, CommandError> {
-        self.ask(|reactor, _| reactor.keys())
+        self.handle
+            .shared
+            .await_reply(CALL_TIMEOUT, Reactor::report_keys)
     }
 
     /// Makes a new gossip key, sends the key to the other nodes, and returns the id of the key. A node encrypts gossip
-    /// with the old key until all connected members have the new key. So every connected member can decrypt every
-    /// datagram. A disconnected member gets the new key when it connects again.
+    /// with the old key until all connected members have the new key. Each node passes the key on, so it
+    /// also reaches the members without a connection to this node. [`keys`](Self::keys) shows who has confirmed it. A
+    /// member that is away gets the new key when it connects again.
     ///
     /// # Errors
     ///
     /// [`CommandError::Keys`] if there is no key yet. [`CommandError::Left`] if this node has left the cluster.
     pub fn rotate_key(&self) -> Result<KeyId, CommandError> {
-        self.ask(Reactor::rotate_key)?
+        self.ask(|reactor, now| {
+            let key = reactor.rotate_key(now)?;
+            reactor.start_census();
+            Ok(key)
+        })?
     }
 
     /// Removes a gossip key and all older keys, on all nodes. If a node is disconnected now, it removes these keys when
-    /// it connects again.
+    /// it connects again. [`Keys::removal_unconfirmed`] names the members that may still have them.
     ///
     /// # Errors
     ///
     /// [`CommandError::KeyInUse`] if this node encrypts gossip with one of these keys. [`CommandError::UnknownKey`] if
     /// this node does not have the key. [`CommandError::Left`] if this node has left the cluster.
     pub fn remove_key(&self, id: KeyId) -> Result<(), CommandError> {
-        self.ask(move |reactor, now| reactor.remove_key(now, id))?
+        self.ask(move |reactor, now| {
+            reactor.remove_key(now, id)?;
+            reactor.start_census();
+            Ok(())
+        })?
     }
 
     /// Sends a small event to all nodes, including this node. Subscribers get the event as

@@ -528,7 +528,7 @@ pub struct Status {
     /// that the host is short of processor time. The node then does fewer things at the same time, and waits longer for
     /// answers.
     pub strain: Duration,
-    /// The number of threads of this node.
+    /// The number of threads of this node. In `nodosum run`, these are all threads of the process.
     pub threads: usize,
     /// The data that this node has refused.
     pub refused: RefusedCounts,
@@ -577,11 +577,13 @@ pub struct Keys {
     /// True if the node has a single key that never changes. In this version, the value is always false, because no
     /// setting creates such a key.
     pub fixed: bool,
-    /// The number of alive and suspected members, including this node. Each of these members should have every key. In
-    /// a large cluster, the number includes only this node and the members that are connected to it.
+    /// The number of alive and suspected members, including this node. Each of these members should have every key.
     pub members: usize,
     /// All keys, the newest first.
     pub keys: Vec<KeyInfo>,
+    /// The members that have not confirmed yet that they dropped the removed keys, ordered by name. The list contains
+    /// at most 32 names.
+    pub removal_unconfirmed: Vec<NodeId>,
 }
 
 impl Keys {
@@ -604,8 +606,8 @@ pub struct KeyInfo {
     pub generation: u32,
     /// True if this node encrypts gossip with this key. The node can decrypt gossip with all its keys.
     pub seals: bool,
-    /// The number of members that have this key, including this node.
+    /// The number of members that have confirmed this key, including this node.
     pub confirmed: usize,
-    /// The members that do not have this key yet, ordered by name. The list contains at most 32 names.
+    /// The members that have not confirmed this key yet, ordered by name. The list contains at most 32 names.
     pub missing: Vec<NodeId>,
 }

@@ -1,17 +1,21 @@
 //! Keeps this node's advertised address up to date, unless the settings contain a fixed address.
 //!
 //! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed address. The first
-//! connection *settles* the address: this node takes the local address from which it reaches that peer. If the host
-//! later loses this address, the next connection settles it again.
+//! connection *settles* the address: this node takes the local address from which it reaches that peer. Each later
+//! connection can change it, if the host has lost the address, or if the new peer shows a better one; see [`Candidate`].
 //!
 //! If the settings contain a host name to advertise, the node looks up this name in DNS at regular intervals.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
-use crate::{names::canonical, reactor::Reactor, sys::address};
+use crate::{
+    names::{ConnectionId, canonical},
+    reactor::Reactor,
+    sys::{address, interfaces},
+};
 
 /// The time between two DNS look-ups of the host name that this node advertises. If the name gets a new address, other
 /// nodes dial the old address until the next look-up.
@@ -45,19 +49,81 @@ pub(crate) struct Advertised {
     pub(crate) is_gossip_fixed: bool,
 }
 
+/// What speaks for advertising one of this host's addresses.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    /// True if the address belongs to a network inside this host, such as `docker0`.
+    is_host_only: bool,
+    /// True if this node has reached a seed from the address.
+    leads_to_seed: bool,
+    /// The number of peers that this node reaches from the address.
+    peers: usize,
+}
+
+impl Candidate {
+    /// Returns whether this address should replace `current`. A tie keeps `current`, because every change makes the
+    /// members dial again.
+    fn beats(self, current: Self) -> bool {
+        if self.is_host_only != current.is_host_only {
+            return current.is_host_only;
+        }
+        if current.peers == 0 {
+            return true;
+        }
+        if self.leads_to_seed != current.leads_to_seed {
+            return self.leads_to_seed;
+        }
+        // The margin keeps the address from flapping while connections come and go.
+        self.peers > 2 * current.peers
+    }
+}
+
 impl Reactor {
-    /// Corrects the advertised address if it is only a guess, or no longer belongs to this host. The
-    /// new address is the local one from which this host reaches `peer`. Does nothing if the settings
-    /// specify the address or host name to advertise.
-    pub(super) fn settle_address(&mut self, now: Instant, peer: SocketAddr) {
+    /// Advertises the local address from which this host reaches `peer`, if that is better than the current address.
+    /// `connection` has just finished its handshake with the peer. Does nothing if the settings specify the address or
+    /// host name to advertise.
+    pub(super) fn settle_address(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        peer: SocketAddr,
+    ) {
+        let Source::Routes { is_settled } = self.advertised.source else {
+            return;
+        };
+        let Some(ip) = address::towards(canonical(peer)) else {
+            return;
+        };
+        self.advertised.source = Source::Routes { is_settled: true };
+        if self.cluster.mesh.seed_of(connection).is_some() {
+            self.seed_routes.retain(|known| address::is_here(*known));
+            self.seed_routes.insert(ip);
+        }
+
         let own = self.cluster.swim.me().record.quic_addr;
-        if let Source::Routes { is_settled } = &mut self.advertised.source
-            && !(*is_settled && address::is_here(own.ip()))
-            && let Some(ip) = address::towards(canonical(peer))
-        {
-            *is_settled = true;
+        if ip == own.ip() {
+            return;
+        }
+        if !is_settled || !address::is_here(own.ip()) || self.is_better(ip, own.ip()) {
             self.advertise(now, SocketAddr::new(ip, own.port()));
         }
+    }
+
+    /// Returns whether `new`, which leads to a peer that is just connecting, should replace `current`.
+    fn is_better(&self, new: IpAddr, current: IpAddr) -> bool {
+        let mut sources = vec![new];
+        for (_, connection) in self.cluster.mesh.connected() {
+            if let Some(link) = self.endpoint.connection(connection) {
+                sources.extend(address::towards(canonical(link.addr)));
+            }
+        }
+
+        let candidate = |ip| Candidate {
+            is_host_only: interfaces::is_host_only(ip),
+            leads_to_seed: self.seed_routes.contains(&ip),
+            peers: sources.iter().filter(|source| **source == ip).count(),
+        };
+        candidate(new).beats(candidate(current))
     }
 
     /// Starts a DNS look-up of the host name that this node advertises, if the next look-up is due.
@@ -123,5 +189,40 @@ impl Reactor {
         self.cluster.swim.set_addrs(quic, gossip);
         // Signs the new record now, so that a new peer never gets the old one.
         self.carry_out_all(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_peers(peers: usize) -> Candidate {
+        Candidate {
+            is_host_only: false,
+            leads_to_seed: false,
+            peers,
+        }
+    }
+
+    #[test]
+    fn the_address_that_other_hosts_reach_wins_then_that_of_the_seeds_then_a_clear_majority() {
+        let bridge = Candidate {
+            is_host_only: true,
+            leads_to_seed: true,
+            peers: 9,
+        };
+        assert!(with_peers(1).beats(bridge));
+        assert!(!bridge.beats(with_peers(0)));
+
+        let seeded = Candidate {
+            leads_to_seed: true,
+            ..with_peers(1)
+        };
+        assert!(seeded.beats(with_peers(9)));
+        assert!(!with_peers(9).beats(seeded));
+        assert!(with_peers(1).beats(Candidate { peers: 0, ..seeded }));
+
+        assert!(!with_peers(2).beats(with_peers(1)));
+        assert!(with_peers(3).beats(with_peers(1)));
     }
 }

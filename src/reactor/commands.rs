@@ -19,16 +19,11 @@ use crate::{
     observe::rows::MemberStatus,
     published::Stage,
     reactor::Reactor,
-    trust::Identity,
 };
 
 /// The maximum time that one turn of the reactor's loop spends on each of its two queues: calls from other threads, and
 /// reports from connections. Without this limit, a long queue could delay gossip.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
-
-/// After a renewal of its certificate, this node starts a sync with at most this many peers to give them the new
-/// certificate. The number is limited, because each sync costs time. The other peers get the certificate later.
-const MAX_RENEWAL_SYNCS: usize = 16;
 
 /// The maximum time that a shutdown waits for all connections to end.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
@@ -176,24 +171,6 @@ impl Reactor {
         self.cluster.mesh.join(now, add);
         self.publish_seeds();
         Ok(())
-    }
-
-    /// Replaces the certificate and the key of this node. Then starts a sync with some peers. The syncs carry the new
-    /// certificate, which the peers need to verify this node's signatures.
-    pub(crate) fn renew(&mut self, now: Instant, identity: Identity) {
-        self.verifier.certificates.renew(&identity);
-        let is_same = identity.fingerprint() == self.identity.fingerprint();
-        self.identity = identity;
-        if is_same {
-            // The certificate has not changed, so the peers need no update. Only the trusted certificate
-            // authority may be different.
-            return;
-        }
-        self.cluster.swim.renew_record();
-        self.carry_out_all(now);
-        for node in self.shared.snapshot.peers().keys().take(MAX_RENEWAL_SYNCS) {
-            self.cluster.sync_with(now, node);
-        }
     }
 
     /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at the deadline.

@@ -35,20 +35,19 @@ impl Reactor {
             } => {
                 let fingerprint = Fingerprint(trust::fingerprint(&certificate));
                 self.endpoint.handle_up(connection, fingerprint);
-                if trust::is_denied(&certificate, &self.shared.context.denied.lock()) {
-                    // The certificate passed the handshake, but an operator has put it on the deny-list since then.
+                let is_denied = trust::is_denied(&certificate, &self.shared.context.denied.lock());
+                if is_denied || !self.admit_certificate(connection, &certificate) {
+                    // The certificate passed the handshake, but an operator has denied it or removed its CA since then.
                     let close = WorkerCommand::Close(CloseCode::Denied);
                     self.endpoint.command(connection, close);
                     return;
                 }
-                self.settle_address(now, addr);
+                self.settle_address(now, connection, addr);
                 self.count_up(side);
                 if let Some(link) = self.endpoint.connection(connection) {
                     self.shared.snapshot.count(link, &peer);
                 }
-                if let Err(error) = self.verifier.certificates.insert_proven(&certificate) {
-                    log::warn!(target: "swim", peer:%, error:%; "certificate not remembered");
-                }
+                self.learn_from_handshake(now, &peer, &certificate);
                 let rings_differ = self.keyring.digest().as_slice() != keyring_digest;
                 let cluster = &mut self.cluster;
                 cluster.mesh.handle_version(&peer, is_old);
@@ -129,6 +128,7 @@ impl Reactor {
 
     fn on_down(&mut self, now: Instant, connection: ConnectionId, reason: &CloseReason) {
         self.drop_syncs_of(connection);
+        self.trust.handle_down(connection);
         self.overloading.remove(&connection);
         let Some(link) = self.endpoint.connection(connection) else {
             return;

@@ -14,7 +14,7 @@ use crate::{
     reactor::{Limit, Reactor},
     sys::waker::rest_after,
     transport::Datagram,
-    trust::{Header, OpenError, Verdict},
+    trust::{self, Header, OpenError, Verdict},
     wire::record::{Signed, SignedRecord, VerifiedRecord},
 };
 
@@ -65,7 +65,8 @@ impl Reactor {
             Ok((sender, message)) => {
                 log::trace!(target: "swim", from:% = sender; "{} bytes", datagram.len());
                 let certificates = message.certificates.iter();
-                let mut records: Vec<_> = certificates.flat_map(|der| self.learn(der)).collect();
+                let mut records: Vec<_> =
+                    certificates.flat_map(|der| self.learn(now, der)).collect();
                 records.extend(self.verify(now, &message.records));
                 let forced: Vec<_> = message.forced_leaves().cloned().collect();
                 let events = message.events.clone();
@@ -123,7 +124,11 @@ impl Reactor {
                     cluster.handle_user_event(now, event);
                     return;
                 }
-                Err(refusal) => refusal.to_string(),
+                Err(refusal) => {
+                    // The origin may have renewed its certificate.
+                    self.hold_event(now, event.origin, signed);
+                    refusal.to_string()
+                }
             },
             Err(error) => error.to_string(),
         };
@@ -162,21 +167,48 @@ impl Reactor {
 
     /// Stores a certificate that another node has passed on. Then verifies the records that were waiting for this
     /// certificate, and returns the valid ones.
-    pub(super) fn learn(&mut self, certificate: &[u8]) -> Vec<Arc<VerifiedRecord>> {
-        let certificates = &mut self.verifier.certificates;
-        match certificates.insert_claimed(certificate, SystemTime::now()) {
-            Ok(fingerprint) => self.verifier.take_verified(&fingerprint),
+    pub(super) fn learn(&mut self, now: Instant, certificate: &[u8]) -> Vec<Arc<VerifiedRecord>> {
+        let is_new = self.is_new_certificate(certificate);
+        let fingerprint = match self
+            .verifier
+            .certificates
+            .insert_claimed(certificate, SystemTime::now())
+        {
+            Ok(fingerprint) => fingerprint,
             Err(error) => {
-                log::debug!(target: "swim", error:%; "certificate refused");
-                Vec::new()
+                self.log_refused_certificate(now, certificate, &error);
+                return Vec::new();
             }
+        };
+
+        if is_new && let Some(node) = self.verifier.certificates.owner(&fingerprint) {
+            self.fetches.handle_certificate(now, node);
         }
+        self.verifier.take_verified(&fingerprint)
+    }
+
+    /// Stores the certificate with which `peer` has proved its name.
+    pub(super) fn learn_from_handshake(&mut self, now: Instant, peer: &NodeId, certificate: &[u8]) {
+        let is_new = self.is_new_certificate(certificate);
+        match self.verifier.certificates.insert_proven(certificate) {
+            Ok(_) if is_new => self.fetches.handle_certificate(now, peer),
+            Ok(_) => {}
+            Err(error) => log::warn!(target: "swim", peer:%, error:%; "certificate not remembered"),
+        }
+    }
+
+    fn is_new_certificate(&self, der: &[u8]) -> bool {
+        self.verifier
+            .certificates
+            .der(&trust::fingerprint(der))
+            .is_none()
     }
 
     /// Verifies the records of members, and returns the valid ones. A record is a node's signed description of itself.
     ///
     /// This node can verify a record only with the certificate of the record's node. If the certificate is missing,
-    /// this node dials the address in the record, because the handshake brings the certificate.
+    /// this node fetches it for a member. For a new node, it dials the address in the record, because the handshake
+    /// brings the certificate.
     pub(super) fn verify(
         &mut self,
         now: Instant,
@@ -188,6 +220,12 @@ impl Reactor {
                 Verdict::Verified(record) => verified.push(record),
                 Verdict::Waiting(record) => {
                     self.shared.counts.lock().refused.unproven_records += 1;
+                    let member = self.cluster.swim.member(&record.node);
+                    let is_news =
+                        member.is_some_and(|it| it.record.record.incarnation < record.incarnation);
+                    if is_news && record.node != self.shared.node {
+                        self.fetches.start(now, &record.node);
+                    }
                     if !record.left {
                         self.cluster
                             .mesh

@@ -1,6 +1,7 @@
 //! Manages the keys that encrypt gossip, and the list of denied certificates.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -72,6 +73,10 @@ impl Reactor {
         peer: &NodeId,
         bytes: &[u8],
     ) {
+        // The peer of a stale connection could plant a key that it knows, or get this node's keys as the answer.
+        if self.trust.is_stale(connection) {
+            return;
+        }
         let Ok(offer) = Keyring::decode(bytes) else {
             self.shared.counts.lock().refused.keyrings += 1;
             log::debug!(target: "swim", peer:%; "malformed keyring");
@@ -88,8 +93,10 @@ impl Reactor {
             return;
         }
         let merged = self.keyring.merge(&offer);
-        // Notes that the peer has the keys that it has just sent.
-        self.keyring.confirm_also(peer, &offer.ids());
+        // Notes that the peer has the keys that it has just sent. A delayed offer can contain removed keys that the
+        // peer no longer has.
+        let offered = self.keyring.unremoved_ids(&offer);
+        self.keyring.confirm_also(peer, &offered);
         if merged.changed {
             log::debug!(target: "swim", peer:%, keys = self.keyring.keys().len();
                 "keyring changed");
@@ -105,18 +112,18 @@ impl Reactor {
         }
     }
 
-    pub(crate) fn keys(&self) -> Keys {
-        let (me, cluster) = (&self.shared.node, &self.cluster);
-        let others: Vec<&NodeId> = cluster
+    /// Returns the alive and suspect members, except this node.
+    pub(super) fn living_others(&self) -> impl Iterator<Item = &NodeId> {
+        self.cluster
             .swim
             .members()
             .filter(|member| member.status.is_here())
             .map(|member| &member.record.record.node)
-            .filter(|node| *node != me)
-            // In a large cluster, counts only the connected members, because the others do not tell this node
-            // which keys they have.
-            .filter(|node| !cluster.swim.is_large() || !cluster.mesh.links(node).is_empty())
-            .collect();
+            .filter(|node| **node != self.shared.node)
+    }
+
+    pub(super) fn keys(&self) -> Keys {
+        let others: Vec<&NodeId> = self.living_others().collect();
         let send = self.keyring.send_key().map(GroupKey::id);
         let keys = self.keyring.keys().iter().rev().map(|key| {
             let id = key.id();
@@ -132,7 +139,12 @@ impl Reactor {
                 missing: missing.collect(),
             }
         });
+        let removal_unconfirmed = others
+            .iter()
+            .filter(|node| self.keyring.may_have_removed_key(node))
+            .take(MAX_MISSING_NAMED);
         Keys {
+            removal_unconfirmed: removal_unconfirmed.copied().cloned().collect(),
             fixed: false,
             members: others.len() + 1,
             keys: keys.collect(),
@@ -168,7 +180,9 @@ impl Reactor {
         let frames = vec![Control::Keyring(self.keyring.encode()), self.keys_held()];
         let mesh = &self.cluster.mesh;
         for connection in mesh.connected().flat_map(|(node, _)| mesh.links(node)) {
-            self.tell(*connection, frames.clone());
+            if !self.trust.is_stale(*connection) {
+                self.tell(*connection, frames.clone());
+            }
         }
         let newest = self.newest_key();
         if let Some(rekey) = &mut self.rekey
@@ -198,10 +212,15 @@ impl Reactor {
         self.is_expelling = true;
         self.expel(now);
         if denied.iter().any(|print| !before.contains(print)) {
-            match &mut self.rekey {
-                Some(rekey) => rekey.is_repeated = true,
-                None => self.plan_rekey(now),
-            }
+            self.request_rekey(now);
+        }
+    }
+
+    /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who may know the key.
+    pub(super) fn request_rekey(&mut self, now: Instant) {
+        match &mut self.rekey {
+            Some(rekey) => rekey.is_repeated = true,
+            None => self.plan_rekey(now),
         }
     }
 
@@ -214,13 +233,24 @@ impl Reactor {
         let own = self.identity.fingerprint();
         let is_denied = |print: &[u8; 32]| *print != own && certificates.is_denied(print);
         let cluster = &mut self.cluster;
+        let of_removed_ca: BTreeSet<NodeId> = cluster
+            .swim
+            .members()
+            .map(|member| &member.record.record)
+            .filter(|record| certificates.is_distrusted(&record.certificate))
+            .map(|record| record.node.clone())
+            .collect();
         let expelled = cluster.expel(now, MAX_EXPELLED, is_denied);
         let is_left = |m: membership::MemberView<'_>| is_denied(&m.record.record.certificate);
         self.is_expelling = cluster.swim.members().any(is_left);
         self.endpoint.close_denied(&DenyList::default(), &expelled);
         self.publish_changes();
         for node in expelled {
-            log::warn!(target: "swim", node:%; "certificate denied; member given up");
+            if of_removed_ca.contains(&node) {
+                log::warn!(target: "swim", node:%; "certificate of a removed CA; member given up");
+            } else {
+                log::warn!(target: "swim", node:%; "certificate denied; member given up");
+            }
             let reason = CloseCode::Denied.to_string();
             self.emit(EventKind::MemberLeft { node, reason });
         }
@@ -254,6 +284,14 @@ impl Reactor {
         }
         if rekey.is_repeated {
             self.plan_rekey(now);
+        }
+    }
+
+    /// Forgets which keys a member has confirmed, because it may have restarted without keys. A connected member
+    /// reports its keys by itself.
+    pub(super) fn forget_confirmations(&mut self, node: &NodeId) {
+        if self.cluster.mesh.links(node).is_empty() {
+            self.keyring.forget(node);
         }
     }
 

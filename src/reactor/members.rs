@@ -11,61 +11,10 @@ use crate::{
     names::NodeId,
     observe::rows::MemberStatus,
     reactor::Reactor,
-    roster::Image,
     transport::millis,
-    wire::record::Record,
 };
 
-/// The maximum number of members from the roster file whose signatures the reactor verifies in one turn of its loop.
-/// Verifying 16 members takes a few milliseconds.
-const SAVED_BUDGET: usize = 16;
-
 impl Reactor {
-    /// Prepares to dial the members in the roster file, which this node saved before its restart. Their signatures are
-    /// verified later, a few at a time, because verifying all of them together would take too long.
-    pub(super) fn remember(&mut self, now: Instant, image: Image) {
-        log::info!(target: "node", members = image.entries.len(),
-            incarnation = image.incarnation; "members remembered from an earlier life");
-        for entry in image.entries {
-            match Record::decode(&entry.record.payload) {
-                Ok(record) if self.verifier.certificates.is_denied(&record.certificate) => {
-                    log::debug!(target: "swim", node:% = record.node; "saved member is denied");
-                }
-                Ok(record) => {
-                    self.cluster.remember(now, &record, &entry);
-                    self.unverified.push_back(entry);
-                }
-                Err(error) => log::debug!(target: "swim", error:%; "saved record refused"),
-            }
-        }
-    }
-
-    /// Verifies the records of the next few members from the roster file. Keeps their certificates, so that this node
-    /// can immediately verify gossip from these members. Returns `false` if no saved member remains.
-    ///
-    /// If a valid record says that a member has left the cluster, this node remembers that.
-    pub(super) fn verify_saved(&mut self, now: Instant) -> bool {
-        for _ in 0..SAVED_BUDGET {
-            let Some(entry) = self.unverified.pop_front() else {
-                return false;
-            };
-            // The roster file has no certificate for a member that has been dead for a long time.
-            if entry.certificate.is_empty() {
-                continue;
-            }
-            let mut records = self.learn(&entry.certificate);
-            let record = self.verifier.verify(&entry.record).into_verified();
-            records.extend(record.filter(|record| record.record.left));
-            for record in records {
-                self.cluster
-                    .swim
-                    .handle_heard(now, &self.shared.node, record);
-            }
-            self.carry_out_all(now);
-        }
-        true
-    }
-
     /// Deletes the certificates of nodes that are neither members nor connected.
     ///
     /// Does nothing while a sync is arriving, because a sync brings certificates of nodes that will soon be members.
@@ -94,6 +43,7 @@ impl Reactor {
             membership::Event::Up { node } => {
                 log::info!(target: "swim", node:%; "member up");
                 self.gone.remove(&node);
+                self.forget_confirmations(&node);
                 self.doubt(&node, false);
                 self.emit(EventKind::MemberUp { node });
             }
@@ -108,22 +58,27 @@ impl Reactor {
                 self.emit(EventKind::MemberAlive { node });
             }
             membership::Event::Dead { node, by } => {
-                let level = self.departure_level(&node);
+                self.gone.insert(node.clone());
                 self.note_moment(now, &node, MemberStatus::Dead);
                 let why = self.why_dead(&node);
-                log::log!(target: "swim", level, node:%, by:%, why; "member dead");
+                log::info!(target: "swim", node:%, by:%, why; "member dead");
                 self.doubt(&node, true);
                 let reason = format!("suspected by {by} and {why}");
                 self.emit(EventKind::MemberDead { node, reason });
             }
             membership::Event::Left { node, by } => {
-                let level = self.departure_level(&node);
+                self.gone.insert(node.clone());
                 let reason =
                     by.map_or_else(|| "left".to_owned(), |by| format!("forced out by {by}"));
-                log::log!(target: "swim", level, node:%, reason = reason.as_str(); "member left");
+                log::info!(target: "swim", node:%, reason = reason.as_str(); "member left");
                 self.emit(EventKind::MemberLeft { node, reason });
             }
-            membership::Event::Updated { node, .. } => {
+            membership::Event::Updated {
+                node, boot_changed, ..
+            } => {
+                if boot_changed {
+                    self.forget_confirmations(&node);
+                }
                 log::debug!(target: "swim", node:%; "member updated");
                 self.emit(EventKind::MemberUpdated { node });
             }
@@ -177,8 +132,8 @@ impl Reactor {
         }
     }
 
-    /// Returns the log level for a message about the departure of `node`: INFO for the first message,
-    /// then DEBUG until the node comes back.
+    /// Returns the log level for the loss of the connection to `node`: INFO if it is the first sign of the node's
+    /// departure, then DEBUG until the node comes back.
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
         // A peer that is not a member always gets INFO. Its departure causes only one log line,
         // "disconnected".

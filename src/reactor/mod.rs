@@ -19,13 +19,17 @@
 )]
 
 pub(crate) mod address;
+mod census;
 pub(crate) mod commands;
 mod connections;
 pub(crate) mod explain;
+mod fetching;
 mod gossip;
 mod keys;
 mod members;
 pub(crate) mod publish;
+mod renewal;
+mod saved;
 pub(crate) mod shared;
 mod sync;
 #[cfg(feature = "ca")]
@@ -33,7 +37,8 @@ mod sync;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     os::fd::AsFd,
     sync::Arc,
     time::{Duration, Instant},
@@ -50,13 +55,17 @@ use crate::{
     published::Stage,
     reactor::{
         address::Advertised,
+        census::Census,
         commands::{Command, LeaveReport},
         explain::Moments,
+        fetching::Fetches,
         keys::Rekey,
+        renewal::Trust,
+        saved::Saved,
         shared::Shared,
         sync::{Incoming, SyncKey},
     },
-    roster::{self, Image},
+    roster::Image,
     sys::{
         resolver::{self, Resolver},
         threads::catch,
@@ -93,12 +102,16 @@ pub(crate) struct Reactor {
     endpoint: Endpoint,
     gossip: BoundSocket,
     pub(crate) advertised: Advertised,
+    /// The addresses of this host from which this node has reached a seed.
+    seed_routes: BTreeSet<IpAddr>,
     notices: Receiver<Box<(ConnectionId, Notice)>>,
     commands: Receiver<Command>,
     resolver: Resolver,
     verifier: Verifier,
-    /// The members that this node has loaded from its roster file, and whose signatures it has not verified yet.
-    unverified: VecDeque<roster::Entry>,
+    trust: Trust,
+    fetches: Fetches,
+    saved: Saved,
+    census: Census,
     keyring: Keyring,
     sealer: Sealer,
     opener: Opener,
@@ -125,7 +138,7 @@ pub(crate) struct Reactor {
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
-    /// INFO. Further such lines have level DEBUG, until the member comes back.
+    /// INFO. Further lines "disconnected" have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
     moments: Moments,
     /// The threads that wait until this node has left the cluster. Each entry has a deadline and a channel for the
@@ -196,7 +209,11 @@ impl Reactor {
         let mut reactor = Self {
             resolver: Resolver::new(Arc::clone(&context.reactor)),
             verifier,
-            unverified: VecDeque::new(),
+            trust: Trust::default(),
+            fetches: Fetches::default(),
+            saved: Saved::default(),
+            census: Census::default(),
+            seed_routes: BTreeSet::new(),
             keyring: Keyring::new(),
             sealer: Sealer::new(&context.cluster, &context.node, context.boot),
             opener: Opener::new(&context.cluster, &context.node, context.boot),
@@ -247,6 +264,7 @@ impl Reactor {
                 | self.take_commands(now)
                 | self.read_listener(now)
                 | self.verify_saved(now)
+                | self.recheck_certificates(now)
                 | self.expel(now);
             self.serve_far_members(now);
             self.on_time(now);
@@ -264,6 +282,9 @@ impl Reactor {
             self.rekey.as_ref().map(|rekey| rekey.at),
             self.leave_replies.iter().map(|(at, _)| *at).min(),
             self.next_look_up(),
+            self.trust.poll_timeout(),
+            self.fetches.poll_timeout(),
+            self.census.poll_timeout(),
         ];
         let deadline = deadline.into_iter().flatten().min();
         let fds = [
@@ -306,6 +327,9 @@ impl Reactor {
             self.on_own_name(now, &seed, &result);
             self.cluster.mesh.handle_resolved(now, &seed, result);
         }
+        self.replace_stale(now);
+        self.fetch_certificates(now);
+        self.advance_census(now);
         self.cluster.handle_timeout(now);
         self.pass_on_strain();
         self.rekey_if_due(now);

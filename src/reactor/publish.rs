@@ -20,6 +20,7 @@ use crate::{
     },
     published::{Row, Stage},
     reactor::{Reactor, explain::Explanation, shared::Shared},
+    sys::threads,
     transport::{Connection, IDLE_THREADS, QUICHE_VERSION, process_queued},
 };
 
@@ -197,13 +198,21 @@ impl Shared {
             workers => workers,
         };
         let peer_threads = alone + (links.len() - alone).min(shared);
-        BTreeMap::from([
+        let mut by_role = BTreeMap::from([
             ("reactor", usize::from(runs)),
+            ("time", usize::from(runs)),
             ("roster", usize::from(runs && self.writer.is_some())),
             ("peer", peer_threads),
             ("work", self.home.workers.count()),
             ("http", usize::from(runs && self.http_addr.is_some())),
-        ])
+        ]);
+
+        let owns_process = self.counts.lock().owns_process;
+        if owns_process && let Some(all) = threads::in_process() {
+            let known: usize = by_role.values().sum();
+            by_role.insert("other", all.saturating_sub(known));
+        }
+        by_role
     }
 
     pub(crate) fn figures(&self) -> Figures {

@@ -24,7 +24,7 @@ use crate::{
     transport::{Context, holds_lock},
 };
 
-/// The counters of a node. Only the reactor changes them.
+/// The counters of a node.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) health_score: u32,
@@ -32,6 +32,8 @@ pub(crate) struct Counts {
     pub(crate) strain: Duration,
     /// True if other members answer over QUIC connections, but not by gossip datagrams.
     pub(super) gossip_blocked: bool,
+    /// True if the process exists only to run this node, so that all its threads count as the node's.
+    pub(crate) owns_process: bool,
     pub(super) refused: RefusedCounts,
     pub(super) lost: LostCounts,
     pub(super) membership: membership::Counters,

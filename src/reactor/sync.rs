@@ -9,6 +9,7 @@ use crate::{
     observe::rows::{MemberStatus, Side},
     reactor::Reactor,
     transport::Command as WorkerCommand,
+    trust::Keyring,
     wire::{
         close::CloseCode,
         control::{Entry, Known, SyncFrame},
@@ -59,7 +60,13 @@ impl Reactor {
             // A new cluster has no gossip key yet. The node that answers a sync creates the first one.
             self.ensure_key(now);
         }
-        let frames = self.sync_frames(known, entries);
+        let keyring = if self.trust.is_stale(connection) {
+            Keyring::new().encode()
+        } else {
+            self.keyring.encode()
+        };
+        let mut frames = vec![SyncFrame::Keyring(keyring).encode()];
+        frames.extend(member_frames(known, entries));
         log::debug!(target: "swim", connection:%, frames = frames.len(); "sync");
         let command = match stream {
             Some(stream) => WorkerCommand::AnswerSync { stream, frames },
@@ -69,26 +76,6 @@ impl Reactor {
             log::debug!(target: "reactor", connection:%; "sync not taken");
             self.cluster.handle_sync_broken(connection);
         }
-    }
-
-    pub(super) fn sync_frames(
-        &self,
-        known: &Known,
-        entries: Vec<membership::SyncEntry>,
-    ) -> Vec<Vec<u8>> {
-        let mut frames = vec![SyncFrame::Keyring(self.keyring.encode()).encode()];
-        frames.extend(SyncFrame::known(known).map(SyncFrame::encode));
-        for member in entries {
-            let forced = member.forced;
-            let entry = Entry {
-                record: member.record.signed.clone(),
-                status: member.status,
-                certificate: member.record.certificate.to_vec(),
-                forced: forced.map(|forced| (forced.issuer, forced.signature)),
-            };
-            frames.push(SyncFrame::Entry(entry).encode());
-        }
-        frames
     }
 
     pub(super) fn handle_sync_frame(&mut self, now: Instant, key: SyncKey, frame: SyncFrame) {
@@ -123,7 +110,7 @@ impl Reactor {
         // Verifies each entry immediately. Verifying thousands of entries together would delay gossip for seconds.
         let mut released = Vec::new();
         if !entry.certificate.is_empty() {
-            released = self.learn(&entry.certificate);
+            released = self.learn(now, &entry.certificate);
         }
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
         // `released` holds the records that were waiting for this entry's certificate. Drops those that
@@ -221,4 +208,20 @@ impl Reactor {
             }
         }
     }
+}
+
+/// Encodes the part of a sync message that is about members.
+pub(super) fn member_frames(known: &Known, entries: Vec<membership::SyncEntry>) -> Vec<Vec<u8>> {
+    let mut frames: Vec<_> = SyncFrame::known(known).map(SyncFrame::encode).collect();
+    for member in entries {
+        let forced = member.forced;
+        let entry = Entry {
+            record: member.record.signed.clone(),
+            status: member.status,
+            certificate: member.record.certificate.to_vec(),
+            forced: forced.map(|forced| (forced.issuer, forced.signature)),
+        };
+        frames.push(SyncFrame::Entry(entry).encode());
+    }
+    frames
 }

@@ -12,7 +12,7 @@ use crate::{
     names::{BootId, Fingerprint, NodeId},
     observe::rows::{MemberStatus, Side},
     published::Ready,
-    reactor::{Reactor, commands::QUEUE_TIME},
+    reactor::{Reactor, commands::QUEUE_TIME, sync::member_frames},
     transport::Notice,
     trust::{Identity, testing::Authority},
     wire::{
@@ -297,7 +297,7 @@ fn a_forced_leave_is_taken_from_a_sync_that_names_its_signer_later() {
         forced.signature = z.sign_statement(&forced.signed_bytes()).unwrap();
         reactor.cluster.swim.handle_forced_leave(now, forced);
         assert_eq!(status(reactor, m.node()), Some(MemberStatus::Left));
-        reactor.sync_frames(&Known::default(), reactor.cluster.swim.sync_entries(None))
+        member_frames(&Known::default(), reactor.cluster.swim.sync_entries(None))
     });
     let (peer, boot, addr) = (member.id().clone(), member.boot_id(), member.quic_addr());
     on_reactor(&joiner, move |reactor, mut now| {
@@ -331,4 +331,157 @@ fn whoever_looks_for_another_node_here_does_not_refuse_this_one() {
     let ended = || nodes[1].closed_connections();
     eventually("the handshake ends", || !ended().is_empty());
     assert_eq!(ended()[0].reason, "closed by the peer: identity");
+}
+
+#[test]
+fn another_node_at_the_address_of_a_member_is_named() {
+    let nodes = nodes(2);
+    let addr = nodes[1].quic_addr();
+    on_reactor(&nodes[0], move |reactor, _| {
+        let id = reactor.cluster.mesh.allocate();
+        let gone = "n9".parse().unwrap();
+        reactor.endpoint.dial(id, Some(&gone), addr).unwrap();
+    });
+
+    let ended = || nodes[0].closed_connections();
+    eventually("the handshake ends", || !ended().is_empty());
+    assert_eq!(
+        ended()[0].reason,
+        "identity: certificate is for n2, expected n9"
+    );
+}
+
+#[test]
+fn another_node_of_a_foreign_ca_at_the_address_of_a_member_fails_in_tls() {
+    let node = nodes(1).remove(0);
+    let stranger = Node::builder(Authority::new().identity("n2"))
+        .start()
+        .unwrap();
+    let addr = stranger.quic_addr();
+    on_reactor(&node, move |reactor, _| {
+        let id = reactor.cluster.mesh.allocate();
+        let gone = "n9".parse().unwrap();
+        reactor.endpoint.dial(id, Some(&gone), addr).unwrap();
+    });
+
+    eventually("the handshake ends", || {
+        !node.closed_connections().is_empty()
+    });
+    let reason = &node.closed_connections()[0].reason;
+    assert!(
+        reason.starts_with("TLS: ") && reason.contains("we refused"),
+        "{reason}"
+    );
+}
+
+#[test]
+fn an_event_that_overtakes_its_certificate_is_delivered_when_the_certificate_is_fetched() {
+    let authority = Authority::new();
+    let first = Node::builder(authority.identity("n1")).start().unwrap();
+    let second = Node::builder(authority.identity("n2"))
+        .seed(first.quic_addr().to_string())
+        .start()
+        .unwrap();
+    first.wait_ready(Ready::Members(2), PATIENCE).unwrap();
+    let renewed = authority.identity("n2");
+    let events = first.events();
+
+    // The event is not in the second node's list of recent events, so no sync brings it again.
+    let signer = renewed.clone();
+    let event = on_reactor(&second, move |reactor, _| {
+        let event = reactor
+            .cluster
+            .swim
+            .prepare_event("deploy", Vec::new(), None)
+            .unwrap();
+        let payload = event.encode();
+        let signature = signer.sign_event(&payload).unwrap();
+        membership::SignedEvent { payload, signature }
+    });
+    on_reactor(&first, move |reactor, now| reactor.handle_event(now, event));
+    // The second node does not announce its certificate.
+    on_reactor(&second, move |reactor, _| {
+        reactor.verifier.certificates.renew(&renewed);
+        reactor.identity = renewed;
+        reactor.cluster.swim.renew_record();
+    });
+
+    loop {
+        let event = events.recv_timeout(PATIENCE).unwrap();
+        if matches!(event.kind, EventKind::UserEvent { .. }) {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_connection_of_a_removed_ca_gets_no_key_and_is_closed_if_no_handshake_replaces_it() {
+    let [old, new] = [(); 2].map(|()| Authority::new());
+    let first = Node::builder(new.identity_that_trusts("n1", [&old, &new]))
+        .start()
+        .unwrap();
+    let impostor = Node::builder(old.identity_that_trusts("n2", [&old, &new]));
+    let impostor = impostor
+        .seed(first.quic_addr().to_string())
+        .start()
+        .unwrap();
+    impostor.wait_ready(Ready::Members(2), PATIENCE).unwrap();
+    first.wait_ready(Ready::Members(2), PATIENCE).unwrap();
+    first.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+
+    // The member's record names a certificate of the new CA, which the peer cannot show in a handshake.
+    let genuine = new.identity("n2");
+    let trusts_new = new.identity("n1");
+    let key = on_reactor(&first, move |reactor, now| {
+        let member = reactor.cluster.swim.member(genuine.node()).unwrap();
+        let mut record = member.record.record.clone();
+        record.incarnation += 1_000;
+        reactor.learn(now, genuine.certificate_der());
+        hear(reactor, now, genuine.sign(record).unwrap());
+
+        reactor.cluster.mesh.stop();
+        reactor.renew(now, trusts_new);
+        let key = reactor.rotate_key(now).unwrap();
+        reactor.cluster.sync_with(now, genuine.node());
+        key
+    });
+    let peer = impostor.id().clone();
+    first.ping(&peer, PATIENCE).unwrap();
+    on_reactor(&first, |reactor, now| {
+        reactor.replace_stale(now + 10 * SECOND)
+    });
+
+    eventually("the connection is closed", || impostor.peers().is_empty());
+    assert!(
+        impostor
+            .keys()
+            .unwrap()
+            .keys
+            .iter()
+            .all(|held| held.id != key)
+    );
+}
+
+#[test]
+fn events_without_a_certificate_are_held_within_limits_and_then_given_up() {
+    let node = nodes(1).remove(0);
+    on_reactor(&node, |reactor, now| {
+        for number in 0..1_000_u32 {
+            let origin = format!("m{}", number % 100).parse().unwrap();
+            let event = membership::SignedEvent {
+                payload: number.to_be_bytes().into(),
+                signature: Vec::new(),
+            };
+            reactor.hold_event(now, origin, event);
+        }
+        assert_eq!(reactor.fetches.sizes(), (64, 256));
+
+        let mut last = now;
+        while let Some(due_at) = reactor.fetches.poll_timeout() {
+            reactor.fetch_certificates(due_at);
+            last = due_at;
+        }
+        assert_eq!(reactor.fetches.sizes(), (0, 0));
+        assert_eq!((last - now).as_secs(), 45);
+    });
 }

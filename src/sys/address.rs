@@ -2,9 +2,11 @@
 //! container, for example, gets its address only when it starts.
 
 use std::{
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
+
+use super::interfaces;
 
 /// Destinations for looking up the default route. They are reserved for documentation (RFC 5737,
 /// RFC 3849), so a host normally has no more specific route to them.
@@ -30,13 +32,16 @@ pub fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Returns the address from which this host sends to `peer`. Returns `None` if there is no route, or if other hosts
-/// cannot use the address, because it is a loopback address or an IPv6 link-local address.
+/// cannot use the address, because it is a loopback address or an IPv6 link-local address. Instead of a temporary IPv6
+/// address, returns the stable one.
 pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
     let own = connected(peer).and_then(|socket| socket.local_addr());
-    Some(own.ok()?.ip()).filter(|ip| match ip {
-        IpAddr::V4(ip) => !ip.is_loopback(),
-        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
-    })
+    match own.ok()?.ip() {
+        ip if ip.is_loopback() => None,
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => None,
+        IpAddr::V6(ip) => Some(interfaces::stable(ip).into()),
+        ip @ IpAddr::V4(_) => Some(ip),
+    }
 }
 
 /// Returns the address at which other hosts most likely reach a socket that is bound to `any`, an unspecified address.
@@ -53,20 +58,14 @@ pub(crate) fn guess(any: IpAddr, seeds: &[String]) -> IpAddr {
 }
 
 /// Returns an address in each IPv4 network to which this host has a route. `guess` needs them for a host without a
-/// default route, such as a host without internet access.
+/// default route, such as a host without internet access. The networks inside this host come last.
 fn networks() -> impl Iterator<Item = SocketAddr> {
-    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let networks = routes.lines().filter_map(|line| {
-        let network = line.split_whitespace().nth(1)?;
-        let network = u32::from_str_radix(network, 16)
-            .ok()
-            .filter(|it| *it != 0)?;
-        // `/proc/net/route` prints the four bytes of the address as a native-endian number, so
-        // `to_ne_bytes` restores them. Adding 1 gives the first host address of the network.
-        let first = u32::from_be_bytes(network.to_ne_bytes()).checked_add(1)?;
-        Some(SocketAddr::new(Ipv4Addr::from(first).into(), 9))
-    });
-    networks.collect::<Vec<_>>().into_iter()
+    let mut routes = interfaces::routes();
+    routes.sort_by_key(interfaces::Route::is_host_only);
+    routes.into_iter().map(|route| {
+        let first_host = route.network.to_bits().saturating_add(1);
+        SocketAddr::new(Ipv4Addr::from_bits(first_host).into(), 9)
+    })
 }
 
 /// Returns true if `ip` is a local address of this host, so that a socket can bind to it.

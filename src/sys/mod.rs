@@ -7,6 +7,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 pub(crate) mod address;
 pub mod group;
+pub(crate) mod interfaces;
 #[cfg(feature = "http")]
 pub(crate) mod process;
 pub(crate) mod resolver;

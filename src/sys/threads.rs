@@ -2,7 +2,7 @@
 
 use std::{
     ffi::CString,
-    io,
+    fs, io,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
     time::{Duration, Instant},
@@ -47,6 +47,15 @@ fn start(
         .name(name.to_owned())
         .stack_size(stack_bytes)
         .spawn(body)
+}
+
+/// Returns the number of threads in this process, or `None` if the system does not tell it.
+pub(crate) fn in_process() -> Option<usize> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let count = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Threads:"))?;
+    count.trim().parse().ok()
 }
 
 /// Changes the name that the operating system shows for this thread. Panic messages still use the first name.

@@ -26,7 +26,7 @@ pub enum CloseCode {
     /// The closing node has seen a second process with the peer's identity. Usually, the peer has restarted, and this
     /// connection belongs to its old process. It can also mean that two running processes share one identity.
     Superseded,
-    /// The peer's certificate is on the deny-list of the closing node.
+    /// The peer's certificate is on the deny-list of the closing node, or that node has stopped trusting its CA.
     Denied,
     /// A code that this version does not know. The peer has a newer version.
     Unknown(u64),

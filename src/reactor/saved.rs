@@ -1,0 +1,113 @@
+//! Restores the members from the roster file, which this node saved before its restart.
+//!
+//! The deny-list or the trusted CAs may have changed while this node was stopped. This node then forgets the members
+//! that it no longer trusts, and rotates the gossip key, which they may know.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Instant,
+};
+
+use crate::{
+    reactor::Reactor,
+    roster::{Entry, Image},
+    trust,
+    wire::record::Record,
+};
+
+/// The maximum number of members from the roster file whose signatures the reactor verifies in one turn of its loop.
+/// Verifying 16 members takes a few milliseconds.
+const SAVED_BUDGET: usize = 16;
+
+/// The progress of verifying the roster file.
+#[derive(Default)]
+pub(super) struct Saved {
+    unverified: VecDeque<Entry>,
+    /// The fingerprints of the saved certificates that no trusted CA has issued.
+    untrusted: BTreeSet<[u8; 32]>,
+    /// True if a member that was alive at the last save is still trusted.
+    has_trusted_member: bool,
+}
+
+impl Reactor {
+    /// Prepares to dial the members in the roster file. Their signatures are verified later, a few at a time, because
+    /// verifying all of them together would take too long.
+    pub(super) fn remember(&mut self, now: Instant, image: Image) {
+        log::info!(target: "node", members = image.entries.len(),
+            incarnation = image.incarnation; "members remembered from an earlier life");
+
+        let mut has_denied = false;
+        for entry in image.entries {
+            match Record::decode(&entry.record.payload) {
+                Ok(record) if self.verifier.certificates.is_denied(&record.certificate) => {
+                    log::debug!(target: "swim", node:% = record.node; "saved member is denied");
+                    has_denied = true;
+                }
+                Ok(record) => {
+                    self.cluster.remember(now, &record, &entry);
+                    self.saved.unverified.push_back(entry);
+                }
+                Err(error) => log::debug!(target: "swim", error:%; "saved record refused"),
+            }
+        }
+        if has_denied {
+            self.request_rekey(now);
+        }
+    }
+
+    /// Verifies the next few members from the roster file. Returns `false` if no saved member remains.
+    pub(super) fn verify_saved(&mut self, now: Instant) -> bool {
+        for _ in 0..SAVED_BUDGET {
+            let Some(entry) = self.saved.unverified.pop_front() else {
+                self.forget_untrusted(now);
+                return false;
+            };
+            // The roster file has no certificate for a member that has been dead for a long time.
+            if !entry.certificate.is_empty() {
+                self.verify_entry(now, &entry);
+            }
+        }
+        true
+    }
+
+    /// Keeps the member's certificate, so that this node can immediately verify its gossip. If a valid record says that
+    /// the member has left the cluster, this node remembers that.
+    fn verify_entry(&mut self, now: Instant, entry: &Entry) {
+        let mut records = self.learn(now, &entry.certificate);
+
+        let fingerprint = trust::fingerprint(&entry.certificate);
+        let is_stored = self.verifier.certificates.der(&fingerprint).is_some();
+        if !is_stored && !self.identity.trusts_issuer_of(&entry.certificate) {
+            self.saved.untrusted.insert(fingerprint);
+        } else if entry.status.is_here() {
+            self.saved.has_trusted_member = true;
+        }
+
+        let record = self.verifier.verify(&entry.record).into_verified();
+        records.extend(record.filter(|record| record.record.left));
+        for record in records {
+            self.cluster
+                .swim
+                .handle_heard(now, &self.shared.node, record);
+        }
+        self.carry_out_all(now);
+    }
+
+    fn forget_untrusted(&mut self, now: Instant) {
+        let untrusted = std::mem::take(&mut self.saved.untrusted);
+        if untrusted.is_empty() {
+            return;
+        }
+        self.request_rekey(now);
+
+        // If no member is trusted, the whole cluster may have changed its CA while it was stopped. The saved addresses
+        // are then the only way back.
+        if !self.saved.has_trusted_member {
+            return;
+        }
+        for node in self.cluster.roster.expel(|print| untrusted.contains(print)) {
+            log::debug!(target: "swim", node:%; "saved member is of a removed CA");
+            self.cluster.mesh.member_forgotten(now, &node);
+        }
+    }
+}
