@@ -284,6 +284,136 @@ fn a_node_tells_the_address_that_leads_to_the_others_also_after_a_change() {
     assert_eq!(n2.json(&["status"])["quic_addr"], quic(102));
 }
 
+#[test]
+fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
+    let Some(mut network) = Network::new("docker", 2) else {
+        return;
+    };
+    let lab = Lab::new("netns-docker");
+    let (host, container) = (network.namespace("n1"), network.add("box"));
+    ip(&[
+        "-n", &host, "link", "add", "docker0", "type", "veth", "peer", "name", "eth0", "netns",
+        &container,
+    ]);
+    ip(&[
+        "-n",
+        &host,
+        "address",
+        "add",
+        "172.17.0.1/16",
+        "dev",
+        "docker0",
+    ]);
+    ip(&["-n", &host, "link", "set", "docker0", "up"]);
+    network.address("box", "172.17.0.2");
+    ip(&["-n", &container, "link", "set", "eth0", "up"]);
+    ip(&[
+        "-n",
+        &container,
+        "route",
+        "add",
+        "default",
+        "via",
+        "172.17.0.1",
+    ]);
+
+    let mut n1 = network.node(&lab, 1, &[]);
+    n1.bind(&format!("0.0.0.0:{PORT}"));
+    n1.start();
+    assert_eq!(n1.quic, quic(1));
+    let seed = quic(1);
+    let mut boxed = lab
+        .node("box")
+        .flags(&["--seed", &seed])
+        .within(&["ip", "netns", "exec", &container]);
+    boxed.bind(&format!("0.0.0.0:{PORT}"));
+    boxed.start();
+    n1.wait(2, 1, PATIENCE);
+
+    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    n2.start();
+    eventually("the other host knows an address that it reaches", || {
+        n2.member("n1")["quic_addr"] == quic(1)
+    });
+}
+
+#[test]
+fn a_stable_ipv6_address_is_advertised_instead_of_a_temporary_one() {
+    let Some(network) = Network::new("privacy", 1) else {
+        return;
+    };
+    let lab = Lab::new("netns-privacy");
+    let host = network.namespace("n1");
+    let settings =
+        "cd /proc/sys/net/ipv6/conf/eth0 && echo 2 > use_tempaddr && echo 0 > accept_dad";
+    ip(&["netns", "exec", &host, "sh", "-c", settings]);
+    ip(&[
+        "-n",
+        &host,
+        "address",
+        "add",
+        "fd77::1/64",
+        "dev",
+        "eth0",
+        "mngtmpaddr",
+        "nodad",
+    ]);
+    eventually("the kernel prefers the temporary address", || {
+        let route = system("ip", &["-n", &host, "route", "get", "fd77::2"]).stdout;
+        let route = String::from_utf8(route).unwrap();
+        route.contains("src fd77:") && !route.contains("src fd77::1 ")
+    });
+
+    let mut n1 = network.node(&lab, 1, &["--seed", &format!("[fd77::2]:{PORT}")]);
+    n1.bind(&format!("[::]:{PORT}"));
+    n1.start();
+    assert_eq!(n1.quic, format!("[fd77::1]:{PORT}"));
+}
+
+#[test]
+fn the_doctor_tells_a_narrow_path_from_a_closed_port() {
+    let Some(network) = Network::new("narrow", 2) else {
+        return;
+    };
+    let lab = Lab::new("netns-narrow");
+    let mut n1 = network.node(&lab, 1, &[]);
+    n1.start();
+    ip(&[
+        "-n",
+        &network.namespace("switch"),
+        "link",
+        "set",
+        "n1",
+        "mtu",
+        "1000",
+    ]);
+
+    let host = network.namespace("n2");
+    let examine = |seed: &str| {
+        let program = env!("CARGO_BIN_EXE_nodosum");
+        let nobody = lab.path("nobody.sock");
+        let doctor = [
+            "doctor",
+            "--seed",
+            seed,
+            "--timeout",
+            "1s",
+            "--admin",
+            nobody.to_str().unwrap(),
+        ];
+        let output = system(
+            "ip",
+            &[&["netns", "exec", &host, program], &doctor[..]].concat(),
+        );
+        String::from_utf8(output.stdout).unwrap()
+    };
+    eventually("the path is named", || {
+        examine(&quic(1)).contains("too narrow for QUIC")
+    });
+    let closed = examine(&format!("{}:9", address(1)));
+    assert!(closed.contains("does not answer over UDP"), "{closed}");
+}
+
 fn address(number: u8) -> String {
     format!("10.77.0.{number}")
 }
@@ -299,11 +429,11 @@ fn calm(nodes: &[Node<'_>], departures: impl Fn(&str, &str) -> usize) {
     for node in nodes {
         let lines = node.log().len();
         // A start needs three lines in the log. Each peer that comes needs two more, and each peer
-        // that goes needs one.
+        // that goes needs up to two: the loss of its connection, and its death.
         assert!(lines <= 30, "{}: {lines} lines", node.name);
         for peer in nodes {
             let told = node.departures(&peer.name);
-            let expected = departures(&node.name, &peer.name);
+            let expected = 2 * departures(&node.name, &peer.name);
             assert!(told <= expected, "{}: {told} of {}", node.name, peer.name);
         }
     }

@@ -7,6 +7,8 @@
     reason = "a certificate ends by the real clock"
 )]
 
+#[path = "support/certificates.rs"]
+mod certificates;
 #[path = "support/process.rs"]
 mod process;
 
@@ -16,9 +18,10 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::Path,
     process::{Command, Stdio},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
+use nodosum::ca::Authority;
 use process::{Lab, Node, PATIENCE, eventually};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
@@ -196,6 +199,104 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     n3.start();
     n3.wait(3, 2, PATIENCE);
     assert!(n3.asks("n1"));
+}
+
+#[test]
+fn a_certificate_that_is_not_valid_yet_is_loaded_when_it_is() {
+    let lab = Lab::new("early");
+    let mut n1 = lab.node("n1");
+    n1.start();
+
+    let read = |name| fs::read_to_string(lab.path(name)).unwrap();
+    let authority = Authority::from_pem(&read("ca/ca.pem"), &read("ca/ca.key")).unwrap();
+    let begins = SystemTime::now() + Duration::from_secs(5);
+    let (certificate, key) = certificates::issue(&authority, "n1", |params| {
+        params.not_before = begins.into();
+    });
+    fs::write(lab.path("n1/node.key"), key).unwrap();
+    fs::write(lab.path("n1/node.pem"), certificate).unwrap();
+
+    eventually("the certificate is loaded", || {
+        line(&n1, "certificates reloaded").is_some()
+    });
+    let log = n1.log();
+    let errors = log.iter().filter(|line| line["level"] == "ERROR");
+    assert!(errors.count() <= 1, "{log:?}");
+}
+
+#[test]
+fn a_changed_deny_list_applies_without_a_signal() {
+    let lab = Lab::new("watched");
+    fs::write(lab.path("denied"), "").unwrap();
+    let mut n1 = lab.node("n1").flags(&["--denied-file", "denied"]);
+    n1.start();
+    let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
+    n2.start();
+    n1.wait(2, 1, PATIENCE);
+
+    let print = n1.member("n2")["fingerprint_sha256"].clone();
+    fs::write(lab.path("denied"), print.as_str().unwrap()).unwrap();
+    n1.await_event("member_left", "n2", 1);
+
+    fs::remove_file(lab.path("denied")).unwrap();
+    eventually("a missing file lets nobody in", || {
+        line(&n1, "deny-list before stays").is_some()
+    });
+    assert_eq!(n1.status_of("n2"), "unknown");
+}
+
+#[test]
+fn the_files_of_a_foreign_ca_are_loaded_with_a_warning() {
+    let (lab, staging) = (Lab::new("foreign"), Lab::new("staging"));
+    let mut n1 = lab.node("n1");
+    n1.start();
+
+    staging.done(&[
+        "tls",
+        "ca",
+        "create",
+        "--cluster",
+        "foreign",
+        "--out",
+        "other",
+    ]);
+    staging.done(&[
+        "tls", "cert", "create", "--ca", "other", "--node", "n1", "--out", "n1",
+    ]);
+    for file in ["n1/ca.pem", "n1/node.pem", "n1/node.key"] {
+        fs::copy(staging.path(file), lab.path(file)).unwrap();
+    }
+
+    eventually("the log warns", || {
+        n1.log().iter().any(|line| {
+            line["level"] == "WARN"
+                && line["msg"]
+                    .as_str()
+                    .unwrap()
+                    .contains("did not trust before")
+        })
+    });
+}
+
+#[test]
+fn doctor_and_status_describe_the_process_of_the_node() {
+    let lab = Lab::new("limits");
+    let limited = ["sh", "-c", "ulimit -n 333 && exec \"$@\"", "sh"];
+    let mut n1 = lab.node("n1").within(&limited);
+    n1.start();
+
+    let doctor = n1.json(&["doctor"]);
+    assert_eq!(level(&doctor, "open files"), ["warn"]);
+    assert!(doctor.to_string().contains("up to 333"), "{doctor}");
+
+    // The thread that answers the command exists only meanwhile.
+    eventually("all threads are counted", || {
+        let counted = n1.json(&["status"])["threads"].as_u64().unwrap();
+        let running = fs::read_dir(format!("/proc/{}/task", n1.pid()))
+            .unwrap()
+            .count();
+        counted.abs_diff(running as u64) <= 1
+    });
 }
 
 #[test]

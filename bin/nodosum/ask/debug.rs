@@ -115,7 +115,10 @@ fn collect(args: &Bundle, status: &Json, mut archive: Archive) -> io::Result<()>
         archive.add(&format!("proc/{name}"), proc(&format!("{pid}/{name}")))?;
     }
     for name in ["snmp", "snmp6", "udp", "udp6"] {
-        archive.add(&format!("proc/net-{name}"), proc(&format!("net/{name}")))?;
+        archive.add(
+            &format!("proc/net-{name}"),
+            proc(&format!("{pid}/net/{name}")),
+        )?;
     }
     for name in ["loadavg", "meminfo"] {
         archive.add(&format!("proc/{name}"), proc(name))?;

@@ -12,10 +12,13 @@
 //!
 //! Then the doctor sends larger and larger datagrams with the Don't Fragment flag. The network drops those that exceed
 //! the path MTU. So the answers show how large a datagram to the seed can be.
+//!
+//! If even the smallest size that QUIC allows gets no answer, the doctor sends a short packet of a connection that does
+//! not exist. A node answers it with a stateless reset. That tells a narrow path from a closed port.
 
 use std::{
     fmt::Write as _,
-    fs,
+    io::ErrorKind,
     net::{SocketAddr, ToSocketAddrs as _, UdpSocket},
     path::Path,
     time::Duration,
@@ -24,10 +27,8 @@ use std::{
 use jiff::Timestamp;
 use nodosum::{
     Identity,
-    transport::Offload,
-    unversioned::{connected, forbid_fragments, group, is_here, json::Json},
+    unversioned::{bytes, connected, forbid_fragments, is_here, json::Json},
 };
-use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 
 use crate::{
@@ -41,6 +42,7 @@ use crate::{
     print::{Deadline, Exit, Failure, Paint, clean, clock, duration, plural, print, until},
     serve::{
         configure::{NEW_CERTIFICATE, check_settings, cure, wrong_address},
+        limits::Limits,
         lists::read_seeds,
         run::CLOCK,
         settings::{self, Settings},
@@ -55,6 +57,10 @@ const WANTED_BUFFER_BYTES: u64 = 4 << 20;
 /// few open files and one thread. With `--workers`, a node needs fewer threads.
 const WANTED_FILES: u64 = 4_096;
 const WANTED_THREADS: u64 = 2_048;
+
+/// The doctor warns if a control group allows less memory than this. A quarter of the limit is for messages that wait to
+/// be sent, and one message can have 16 MiB.
+const WANTED_MEMORY_BYTES: u64 = 64 << 20;
 
 /// The doctor warns if the node's health score (Lifeguard's local health multiplier) is at least this number. 0 is
 /// healthy, and a higher score means that the node itself is probably slow. When a member starts or dies, the score can
@@ -88,6 +94,9 @@ const CLOCK_FAILURE: Duration = Duration::from_secs(60);
 /// payload in an Ethernet frame is 1,452 bytes over IPv6 and 1,472 bytes over IPv4. The largest payload in a jumbo
 /// frame over IPv4 is 8,972 bytes.
 const SIZES: [usize; 5] = [1_200, 1_350, 1_452, 1_472, 8_972];
+
+/// The size of the short packet, in bytes. A node answers from 43 bytes on, and every IP path carries this much.
+const SHORT_BYTES: usize = 48;
 
 /// How many times the doctor sends a datagram if no answer arrives.
 const TRIES: u32 = 3;
@@ -178,7 +187,10 @@ fn counts(findings: &[Finding]) -> [usize; 3] {
 
 /// Checks this machine and the running node, and returns the results as text. `nodosum debug bundle` uses this text.
 pub(crate) fn report(admin: &Admin) -> String {
-    page(&[machine(), node(admin)].concat(), Paint::default())
+    let status = call(admin, Command::Status);
+    let mut findings = machine(status.is_ok().then_some(admin));
+    findings.extend(node(admin, status));
+    page(&findings, Paint::default())
 }
 
 fn page(findings: &[Finding], paint: Paint) -> String {
@@ -229,11 +241,12 @@ fn examine(args: &Doctor) -> Vec<Finding> {
         Err(failure) => findings.push(unfit("configuration", &failure)),
     }
     findings.extend(tls_dir.as_deref().map(certificate));
-    findings.extend(machine());
+    let status = call(&args.admin, Command::Status);
+    findings.extend(machine(status.is_ok().then_some(&args.admin)));
     for name in asked.iter().take(MAX_SEEDS) {
         findings.extend(seed(name, args.timeout));
     }
-    let mut of_node = node(&args.admin);
+    let mut of_node = node(&args.admin, status);
     let is_certificate = |found: &Finding| found.subject == CERTIFICATE;
     if tls_dir.is_some() {
         // The certificate in `tls_dir` was checked above. But the running node may still use an older
@@ -281,41 +294,52 @@ fn lasts(whose: &str, left: Duration, is_due: bool) -> Finding {
 
 // ---- machine
 
-fn machine() -> Vec<Finding> {
+/// Checks the limits of the node that answers at `running`. Without a node that reports them, checks the limits of
+/// this command.
+fn machine(running: Option<&Admin>) -> Vec<Finding> {
+    let settings = running.and_then(|admin| call(admin, Command::Settings).ok());
+    let reported = settings.and_then(|settings| settings["limits"].to::<Limits>().ok());
+    let whose = match reported {
+        Some(_) => "of the running node",
+        None => "of this shell; a service or a container has its own",
+    };
+    let limits = reported.unwrap_or_else(Limits::of_this_process);
+
     vec![
-        buffer("receive buffers", "net.core.rmem_max"),
-        buffer("send buffers", "net.core.wmem_max"),
-        offload(),
-        files(),
-        threads(),
-        processors(),
+        ok("limits", whose),
+        buffer(
+            "receive buffers",
+            "net.core.rmem_max",
+            limits.receive_buffer_bytes,
+        ),
+        buffer(
+            "send buffers",
+            "net.core.wmem_max",
+            limits.send_buffer_bytes,
+        ),
+        offload(&limits),
+        files(&limits),
+        threads(&limits),
+        memory(&limits),
+        processors(&limits),
     ]
 }
 
-/// Checks how often Linux has throttled the cgroup of this process for using up its CPU quota.
-fn processors() -> Finding {
-    let stat = group::read("cpu", "cpu.stat").unwrap_or_default();
-    let count = |key| {
-        let mut lines = stat.lines().filter_map(|line| line.split_once(' '));
-        lines.find_map(|(name, count)| (name == key).then(|| count.parse::<u64>().ok())?)
+fn processors(limits: &Limits) -> Finding {
+    let Some(share) = limits.throttled_percent else {
+        return ok("processors", "no limit");
     };
-    let periods = count("nr_periods").unwrap_or(0);
-    let share = 100 * count("nr_throttled").unwrap_or(0) / periods.max(1);
     warn_unless(
         share < THROTTLED_PERCENT,
         "processors",
-        match periods {
-            0 => "no limit".to_owned(),
-            _ => format!("the control group was throttled in {share} % of its time"),
-        },
+        format!("the control group was throttled in {share} % of its time"),
         "the node works late, and others can call it dead",
         "give the container or unit more CPU (--cpus, CPUQuota)",
     )
 }
 
-fn buffer(subject: &str, key: &str) -> Finding {
-    let path = format!("/proc/sys/{}", key.replace('.', "/"));
-    let Some(granted) = number(Path::new(&path)) else {
+fn buffer(subject: &str, key: &str, granted: Option<u64>) -> Finding {
+    let Some(granted) = granted else {
         let told = format!("{key} cannot be read");
         return warn(subject, told, "nothing, if this is no Linux");
     };
@@ -328,50 +352,54 @@ fn buffer(subject: &str, key: &str) -> Finding {
     )
 }
 
-fn offload() -> Finding {
-    let granted = Offload::ALL.granted();
+fn offload(limits: &Limits) -> Finding {
     let word = |granted| if granted { "yes" } else { "no" };
     warn_unless(
-        granted.gso && granted.gro,
+        limits.gso && limits.gro,
         "UDP offload",
-        format!("GSO {}, GRO {}", word(granted.gso), word(granted.gro)),
+        format!("GSO {}, GRO {}", word(limits.gso), word(limits.gro)),
         "bulk is several times slower",
         "a kernel from 5.0 on, outside of sandboxes such as gVisor",
     )
 }
 
-fn files() -> Finding {
-    // Checks only the hard limit, because a node raises its soft limit to the hard limit.
-    let hard = getrlimit(Resource::Nofile).maximum;
+fn files(limits: &Limits) -> Finding {
+    let Some(most) = limits.open_files else {
+        return ok("open files", "no limit");
+    };
     warn_unless(
-        hard.is_none_or(|hard| hard >= WANTED_FILES),
+        most >= WANTED_FILES,
         "open files",
-        hard.map_or_else(|| "no limit".to_owned(), |hard| format!("up to {hard}")),
+        format!("up to {most}"),
         "each peer takes a few",
         format!("LimitNOFILE={WANTED_FILES} in the unit, or ulimit -Hn"),
     )
 }
 
-/// Checks how many threads Linux allows. There are separate limits for the user, the machine and the control group, and
-/// the lowest limit decides.
-fn threads() -> Finding {
-    let user = getrlimit(Resource::Nproc).current;
-    let machine = number(Path::new("/proc/sys/kernel/threads-max"));
-    let group = group::read("pids", "pids.max").and_then(|max| max.trim().parse().ok());
-    let Some(least) = [user, machine, group].into_iter().flatten().min() else {
+fn threads(limits: &Limits) -> Finding {
+    let Some(most) = limits.threads else {
         return ok("threads", "no limit");
     };
     warn_unless(
-        least >= WANTED_THREADS,
+        most >= WANTED_THREADS,
         "threads",
-        format!("up to {least}"),
+        format!("up to {most}"),
         "each peer takes one (with --workers fewer)",
         format!("TasksMax={WANTED_THREADS} in the unit, or ulimit -u, or the container's limit"),
     )
 }
 
-fn number(path: &Path) -> Option<u64> {
-    fs::read_to_string(path).ok()?.trim().parse().ok()
+fn memory(limits: &Limits) -> Finding {
+    let Some(most) = limits.memory_bytes else {
+        return ok("memory", "no limit");
+    };
+    warn_unless(
+        most >= WANTED_MEMORY_BYTES,
+        "memory",
+        format!("up to {}", bytes(most)),
+        "large messages can get the node killed",
+        "raise MemoryMax of the unit and its slice, or the limit of the container and its pod",
+    )
 }
 
 // ---- seeds
@@ -404,9 +432,7 @@ fn reach(subject: &str, addr: SocketAddr, patience: Duration) -> Finding {
         }
     };
     let Some(rtt) = ask(&socket, SIZES[0], patience) else {
-        let mend = "let UDP through to that port and back, and see that a node is bound there: its port for QUIC \
-                    (--bind, by default 7946), not the next one, where gossip goes";
-        return fail(subject, format!("{addr} does not answer over UDP"), mend);
+        return unreached(subject, addr, patience);
     };
     // Tries the larger sizes with a time-out of a few round trips. A datagram that is too large for the
     // path gets no answer, and would otherwise cost the whole `patience`.
@@ -417,6 +443,51 @@ fn reach(subject: &str, addr: SocketAddr, patience: Duration) -> Finding {
     let rtt = duration(rtt);
     let told = format!("{addr} answers in {rtt}; the path carries {largest} bytes of UDP");
     ok(subject, told)
+}
+
+/// Explains why `addr` has not answered a datagram of the smallest size that QUIC allows.
+fn unreached(subject: &str, addr: SocketAddr, patience: Duration) -> Finding {
+    if answers_short_packet(addr, patience) {
+        let told = format!(
+            "{addr} answers, but the path is too narrow for QUIC: {} bytes of UDP do not get through",
+            SIZES[0]
+        );
+        let mend = "raise the MTU of every link and tunnel on the path to at least 1280";
+        return fail(subject, told, mend);
+    }
+
+    let mend = "let UDP through to that port and back, and see that a node is bound there: its port for QUIC \
+                (--bind, by default 7946), not the next one, where gossip goes";
+    fail(subject, format!("{addr} does not answer over UDP"), mend)
+}
+
+/// Returns whether a stateless reset (RFC 9000 §10.3) answers a short packet.
+fn answers_short_packet(addr: SocketAddr, patience: Duration) -> bool {
+    // The first two bits of a short header.
+    const SHORT_HEADER: u8 = 0x40;
+
+    // A new socket, because the old one may hold an error about the large datagram.
+    let Ok(socket) = socket_to(addr) else {
+        return false;
+    };
+    let wait = (patience / TRIES).max(Duration::from_millis(1));
+    if socket.set_read_timeout(Some(wait)).is_err() {
+        return false;
+    }
+
+    let mut answer = [0; SHORT_BYTES];
+    for _ in 0..TRIES {
+        let received = socket
+            .send(&[SHORT_HEADER; SHORT_BYTES])
+            .and_then(|_| socket.recv(&mut answer));
+        match received {
+            // A reset is shorter than its cause, which an echo is not.
+            Ok(length) => return length < SHORT_BYTES && answer[0] & 0xc0 == SHORT_HEADER,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return false,
+            Err(_) => {}
+        }
+    }
+    false
 }
 
 /// Creates a UDP socket that is connected to `addr`. IP fragmentation is off (Don't Fragment), so a datagram that
@@ -473,8 +544,8 @@ fn is_answer(bytes: &[u8], size: usize) -> bool {
 
 // ---- a running node
 
-fn node(admin: &Admin) -> Vec<Finding> {
-    let status = match call(admin, Command::Status) {
+fn node(admin: &Admin, status: Result<Json, Failure>) -> Vec<Finding> {
+    let status = match status {
         Ok(status) => status,
         Err(failure) => {
             // If no node is running, the doctor only warns. Many users run the doctor first and start the node later.

@@ -212,9 +212,21 @@ fn toml_value(values: &[String], many: bool) -> String {
     }
 }
 
-/// Returns `text` as a TOML string. A JSON string is also a valid TOML string.
+/// Returns `text` as a TOML string. Characters that could deceive a reader become escapes of TOML, which keep the value.
 fn toml_text(text: &str) -> String {
-    serde_json::Value::from(clean(text)).to_string()
+    // A JSON string is also a valid TOML string.
+    let quoted = serde_json::Value::from(text).to_string();
+
+    let mut escaped = String::new();
+    for c in quoted.chars() {
+        let alone = c.to_string();
+        if clean(&alone) == alone {
+            escaped.push(c);
+        } else {
+            let _ = write!(escaped, "\\u{:04X}", u32::from(c));
+        }
+    }
+    escaped
 }
 
 /// Returns the text of a new configuration file. The text explains each key and shows its default value or an example.
@@ -371,5 +383,15 @@ mod tests {
             .collect();
         let entries = parse(&all).unwrap_or_else(|mistakes| panic!("{mistakes:?} in {all}"));
         assert_eq!(entries.len(), flags().len());
+    }
+
+    #[test]
+    fn a_shown_text_reads_back_unchanged_and_has_no_hidden_character() {
+        let text = "👩\u{200d}💻 \u{202e}a\u{7f}\u{1b}\t\"b\" \\u{200d}";
+        let shown = toml_text(text);
+        assert_eq!(clean(&shown), shown);
+
+        let read = parse(&format!("tags = {{ team = {shown} }}")).unwrap();
+        assert_eq!(read[0].values, [format!("team={text}")]);
     }
 }

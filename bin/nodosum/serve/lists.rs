@@ -5,15 +5,18 @@
 //! symbolic link that gets a new target, as with a Kubernetes ConfigMap.
 //!
 //! The deny-list contains certificates that this node refuses, for example because somebody has stolen them. Each line
-//! contains the SHA-256 fingerprint of one certificate. The node reads the deny-list when the node starts and when a
-//! HUP signal arrives. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
+//! contains the SHA-256 fingerprint of one certificate. The node reads the deny-list at its start, and again when the
+//! file changes. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
 //! it would accept a certificate that the user wants to deny.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, fs::File, io, path::Path};
 
-use nodosum::{Fingerprint, unversioned::check_seed};
+use nodosum::{
+    Fingerprint,
+    unversioned::{check_seed, text_file},
+};
 
-use crate::{args::Run, print::clean, serve::config_file::read_text, values::seed};
+use crate::{args::Run, values::seed};
 
 /// The maximum size of the seeds file, in bytes. This size is enough, because a node has at most 256 seeds.
 const MAX_SEEDS_BYTES: u64 = 64 * 1024;
@@ -35,9 +38,12 @@ pub(crate) fn seeds_of(run: &Run) -> Result<(BTreeSet<String>, BTreeSet<String>)
 
 /// Returns all seeds in the file, including the invalid seeds.
 pub(crate) fn read_seeds(path: &Path) -> Result<BTreeSet<String>, String> {
-    let text = read_text(path, MAX_SEEDS_BYTES)
+    let text = read_list(path, MAX_SEEDS_BYTES)
         .map_err(|error| format!("cannot read the seeds in {}: {error}", path.display()))?;
-    Ok(entries(&text).flat_map(|(_, entry)| seed(entry)).collect())
+    Ok(entries(&text)
+        .into_iter()
+        .flat_map(|(_, entry)| seed(entry))
+        .collect())
 }
 
 /// Reads the deny-list from the file `run.denied_file`. Returns an empty set if no such file is configured.
@@ -46,21 +52,53 @@ pub(crate) fn denied_of(run: &Run) -> Result<BTreeSet<Fingerprint>, String> {
         return Ok(BTreeSet::new());
     };
     let shown = path.display();
-    let text = read_text(path, MAX_DENIED_BYTES)
+    let text = read_list(path, MAX_DENIED_BYTES)
         .map_err(|error| format!("cannot read the deny-list in {shown}: {error}"))?;
-    let parse = |(line, entry): (usize, &str)| {
-        let print = entry.parse::<Fingerprint>();
-        print.map_err(|error| format!("{shown}:{line}: {}", clean(&error.to_string())))
-    };
-    entries(&text).map(parse).collect()
+
+    let mut denied = BTreeSet::new();
+    for (line, entry) in entries(&text) {
+        let fingerprint =
+            parse_fingerprint(entry).map_err(|why| format!("{shown}:{line}: {why}"))?;
+        denied.insert(fingerprint);
+    }
+    Ok(denied)
+}
+
+fn parse_fingerprint(entry: &str) -> Result<Fingerprint, String> {
+    // Without an option, OpenSSL prints SHA-1, from which nobody can compute the SHA-256 fingerprint.
+    if entry.to_ascii_lowercase().starts_with("sha1 fingerprint=") {
+        return Err("a SHA-1 fingerprint; add -sha256 to 'openssl x509 -fingerprint'".to_owned());
+    }
+    entry
+        .parse::<Fingerprint>()
+        .map_err(|error| error.to_string())
+}
+
+/// Returns the text of a list file. Entries are ASCII, so comments may have any 8-bit encoding.
+fn read_list(path: &Path, most: u64) -> io::Result<String> {
+    let bytes = text_file::read(File::open(path)?, most)?;
+    if bytes.contains(&0) {
+        // It is probably UTF-16 without a byte order mark, or appended to UTF-8.
+        return Err(io::Error::other("it is not saved as UTF-8 text"));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the entries of a list file, each with its line number (from 1). Skips empty lines and
 /// `#` comments.
-fn entries(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let entries = text.lines().map(|line| line.split('#').next());
-    let entries = entries.map(|entry| entry.unwrap_or_default().trim());
-    (1..).zip(entries).filter(|(_, entry)| !entry.is_empty())
+fn entries(text: &str) -> Vec<(usize, &str)> {
+    let mut entries = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        // A lone CR ends a line too, and a byte order mark begins an appended file. A comment must not hide what
+        // follows them.
+        for part in line.split(['\r', '\u{feff}']) {
+            let entry = part.split('#').next().unwrap_or_default().trim();
+            if !entry.is_empty() {
+                entries.push((number, entry));
+            }
+        }
+    }
+    entries
 }
 
 #[cfg(test)]
@@ -119,6 +157,30 @@ mod tests {
             fs::write(&path, saved).unwrap();
             assert_eq!(denied_in(&path), Ok([Fingerprint([0x0a; 32])].into()));
         }
+        fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn lines_of_openssl_and_joined_lists_deny_every_certificate() {
+        let path = std::env::temp_dir().join(format!("nd-joined-{}", std::process::id()));
+        let pairs = |digits: &str| [digits; 32].join(":");
+        let text = format!(
+            "sha256 Fingerprint={}\n# first file\u{feff}SHA256 Fingerprint={}\r\n# n3\r{}\r",
+            pairs("0A"),
+            pairs("0B"),
+            pairs("0C"),
+        );
+        fs::write(&path, [b"# B\xfcro\n", text.as_bytes()].concat()).unwrap();
+        let wanted = [0x0a, 0x0b, 0x0c].map(|byte| Fingerprint([byte; 32]));
+        assert_eq!(denied_in(&path), Ok(wanted.into()));
+
+        fs::write(
+            &path,
+            format!("SHA1 Fingerprint={}\n", ["0A"; 20].join(":")),
+        )
+        .unwrap();
+        let why = denied_in(&path).unwrap_err();
+        assert!(why.contains(":1: ") && why.contains("-sha256"), "{why}");
         fs::remove_file(path).unwrap();
     }
 

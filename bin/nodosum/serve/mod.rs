@@ -2,6 +2,7 @@
 
 pub(crate) mod config_file;
 pub(crate) mod configure;
+pub(crate) mod limits;
 pub(crate) mod lists;
 pub(crate) mod log_writer;
 pub(crate) mod logging;
@@ -10,3 +11,4 @@ pub(crate) mod run;
 pub(crate) mod settings;
 pub(crate) mod signals;
 pub(crate) mod upkeep;
+pub(crate) mod watch;

@@ -43,6 +43,7 @@ use crate::{
         settings,
         signals::Signals,
         upkeep::Upkeep,
+        watch::Watches,
     },
 };
 
@@ -65,6 +66,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     raise_descriptor_limit();
     keep_memory_private();
     check_combination(args)?;
+    let watches = Watches::new(args);
     let identity = load_identity(args.tls_dir.as_deref())?;
     // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not start if the file is
     // unreadable, or if a seed in the settings is invalid.
@@ -75,10 +77,11 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     let socket = bind(&place(args.admin.path.as_deref(), identity.node())?)?;
     settings::publish(&settings);
     let (node, _echo) = start_with_echo(builder, start_failure)?;
+    node.own_process();
     let leave_timeout = args.leave_timeout;
     let served = serve(&node, args, socket);
     let server = served.inspect_err(|_| drop(node.shutdown(leave_timeout)))?;
-    let mut upkeep = Upkeep::new(settings, seeds, Notify::from_env());
+    let mut upkeep = Upkeep::new(settings, seeds, watches, Notify::from_env());
     let exit = wait_for_the_end(&node, &signals, &mut upkeep);
     upkeep.notify.send("STOPPING=1");
     if exit == Exit::Done {

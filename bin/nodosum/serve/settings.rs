@@ -263,8 +263,13 @@ pub(crate) fn publish(settings: &Settings) {
     IN_USE.lock().clone_from(&settings.rows);
 }
 
+/// Returns the settings of the running node, and the limits that the system sets for it.
 pub(crate) fn in_use() -> Json {
-    Json::object().with("settings", Json::of(&*IN_USE.lock()))
+    let settings = Json::of(&*IN_USE.lock());
+    Json::object().with("settings", settings).with(
+        "limits",
+        Json::of(&super::limits::Limits::of_this_process()),
+    )
 }
 
 #[cfg(test)]

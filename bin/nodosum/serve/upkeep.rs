@@ -2,7 +2,7 @@
 //!
 //! - Apply changed settings.
 //! - Read the seeds file regularly. A seed is the address of another node.
-//! - Load the certificate after it has been renewed.
+//! - Load the certificates and the deny-list after their files have changed.
 //! - Warn if the certificate expires soon.
 //! - Report the state of the node to systemd.
 //!
@@ -17,8 +17,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, mem,
-    os::unix::fs::MetadataExt as _,
     time::{Duration, Instant},
 };
 
@@ -33,6 +31,7 @@ use crate::{
         logging,
         notify::Notify,
         settings::{self, Settings},
+        watch::{Stamps, Watches},
     },
 };
 
@@ -73,10 +72,7 @@ pub(crate) struct Upkeep {
     seeds: BTreeSet<String>,
     /// The last error about the seeds. It is kept so that a repeated error is logged only once.
     wrong_seeds: Option<String>,
-    /// The inodes and change times of the certificate files. `certificate_seen` has the values from the last check.
-    /// `certificate_read` has the values from the last attempt to load the files.
-    certificate_seen: Stamps,
-    certificate_read: Stamps,
+    watches: Watches,
     /// The advice in the last warning about the node's addresses, kept so that the same advice is not
     /// logged twice in a row. `None` if the last check found no problem.
     wrong_address: Option<&'static str>,
@@ -88,15 +84,18 @@ pub(crate) struct Upkeep {
 }
 
 impl Upkeep {
-    pub(crate) fn new(settings: Settings, seeds: BTreeSet<String>, notify: Notify) -> Self {
-        let stamps = stamps(&settings.run);
+    pub(crate) fn new(
+        settings: Settings,
+        seeds: BTreeSet<String>,
+        watches: Watches,
+        notify: Notify,
+    ) -> Self {
         Self {
             settings,
             seeds,
             wrong_seeds: None,
             wrong_address: None,
-            certificate_seen: stamps,
-            certificate_read: stamps,
+            watches,
             notify,
             status: String::new(),
             expiry_at: clock::now(),
@@ -115,14 +114,17 @@ impl Upkeep {
             self.take_seeds(node);
         }
         self.take_certificate(node);
+        self.take_deny_list(node);
         let now = clock::now();
         if self.expiry_at <= now {
             self.expiry_at = now + warn_of_expiry(node);
         }
         self.tell_status(node);
-        // `node.keys()` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
+        // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
         // systemd then gets no watchdog report and kills the process.
-        if self.notify.watchdog.is_some() && !matches!(node.keys(), Err(CommandError::Timeout(_))) {
+        if self.notify.watchdog.is_some()
+            && !matches!(node.explain(node.id()), Err(CommandError::Timeout(_)))
+        {
             self.notify.send("WATCHDOG=1");
         }
     }
@@ -156,19 +158,32 @@ impl Upkeep {
         self.wrong_address = mend;
     }
 
-    /// Loads a renewed certificate and its key. This function runs at regular intervals. One call notices that the
-    /// files have changed, and the next call loads them if nothing has changed in between. Without this wait, the node
-    /// could load a new certificate before its new key is written.
+    /// Loads the certificates if their files have changed.
     fn take_certificate(&mut self, node: &Node) {
-        let now = stamps(&self.settings.run);
-        let before = mem::replace(&mut self.certificate_seen, now);
-        if now != before || now == self.certificate_read {
+        let stamps = Stamps::of_certificates(&self.settings.run);
+        if !self.watches.certificates.is_due(&stamps) {
             return;
         }
-        self.certificate_read = now;
-        self.expiry_at = clock::now();
-        if let Err(why) = reload_certificates(node, &self.settings.run) {
-            log::error!(target: "node", error:% = why; "{CERTIFICATES_KEPT}");
+
+        let result = reload_certificates(node, &self.settings.run);
+        if result.is_ok() {
+            self.expiry_at = clock::now();
+        }
+        if let Some(error) = self.watches.certificates.note(stamps, &result) {
+            log::error!(target: "node", error; "{CERTIFICATES_KEPT}");
+        }
+    }
+
+    /// Loads the deny-list if its file has changed.
+    fn take_deny_list(&mut self, node: &Node) {
+        let stamps = Stamps::of_deny_list(&self.settings.run);
+        if !self.watches.deny_list.is_due(&stamps) {
+            return;
+        }
+
+        let result = reload_denied(node, &self.settings.run);
+        if let Some(error) = self.watches.deny_list.note(stamps, &result) {
+            log::error!(target: "node", error; "{DENY_LIST_KEPT}");
         }
     }
 
@@ -218,15 +233,17 @@ impl Upkeep {
         let mut kept = Vec::new();
         // Reloads the certificates first, because the new deny-list can contain the old certificate of this node. In
         // the other order, the node would log an error about its own certificate.
-        self.certificate_read = stamps(after);
+        let stamps = Stamps::of_certificates(after);
         let certificates = reload_certificates(node, after);
+        self.watches.certificates.note(stamps, &certificates);
+
+        let stamps = Stamps::of_deny_list(after);
+        let denied = reload_denied(node, after);
+        self.watches.deny_list.note(stamps, &denied);
+
         for (key, what, outcome) in [
             ("tls_dir", CERTIFICATES_KEPT, certificates),
-            (
-                "denied_file",
-                "deny-list before stays",
-                reload_denied(node, after),
-            ),
+            ("denied_file", DENY_LIST_KEPT, denied),
             ("tags", "tags not changed", reload_tags(node, before, after)),
         ] {
             if let Err(why) = outcome {
@@ -274,18 +291,7 @@ fn reload_tags(node: &Node, before: &Run, after: &Run) -> Outcome {
 }
 
 const CERTIFICATES_KEPT: &str = "certificates not reloaded; those before stay in use";
-
-/// The inode and the ctime (seconds, nanoseconds) of each certificate file, or `None` if the file is missing. The ctime
-/// also changes when the file gets a new owner or mode. This matters, because the node may then be able to read a file
-/// that it could not read before.
-type Stamps = [Option<(u64, i64, i64)>; 3];
-
-fn stamps(settings: &Run) -> Stamps {
-    ["node.pem", "node.key", "ca.pem"].map(|name| {
-        let found = fs::metadata(settings.tls_dir.as_ref()?.join(name)).ok()?;
-        Some((found.ino(), found.ctime(), found.ctime_nsec()))
-    })
-}
+const DENY_LIST_KEPT: &str = "deny-list before stays";
 
 fn reload_certificates(node: &Node, settings: &Run) -> Outcome {
     if let Some(dir) = settings.tls_dir.as_deref() {
@@ -329,7 +335,10 @@ fn warn_of_expiry(node: &Node) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use std::os::{linux::net::SocketAddrExt as _, unix::net};
+    use std::{
+        fs,
+        os::{linux::net::SocketAddrExt as _, unix::net},
+    };
 
     use nodosum::ca::Authority;
 
@@ -350,7 +359,9 @@ mod tests {
         let systemd = net::UnixDatagram::bind_addr(&addr).unwrap();
         let notify = Notify::to(format!("@{name}").as_bytes());
         let settings = settings::load_file(None).unwrap();
-        let (mut upkeep, node) = (Upkeep::new(settings, BTreeSet::new(), notify), start());
+        let watches = Watches::new(&settings.run);
+        let mut upkeep = Upkeep::new(settings, BTreeSet::new(), watches, notify);
+        let node = start();
         upkeep.reload(&node);
         upkeep.turn(&node);
         let mut buffer = [0; 64];
@@ -372,7 +383,9 @@ mod tests {
         systemd.set_nonblocking(true).unwrap();
         let notify = Notify::to(format!("@{name}").as_bytes());
         let settings = settings::load_file(None).unwrap();
-        let (mut upkeep, node) = (Upkeep::new(settings, BTreeSet::new(), notify), start());
+        let watches = Watches::new(&settings.run);
+        let mut upkeep = Upkeep::new(settings, BTreeSet::new(), watches, notify);
+        let node = start();
         while upkeep.notify.status("") {}
         upkeep.turn(&node);
         let mut buffer = [0; 64];
@@ -395,7 +408,13 @@ mod tests {
         )
         .unwrap();
         let settings = settings::load_file(Some(&file)).unwrap();
-        let mut upkeep = Upkeep::new(settings, ["a:1".to_owned()].into(), Notify::from_env());
+        let watches = Watches::new(&settings.run);
+        let mut upkeep = Upkeep::new(
+            settings,
+            ["a:1".to_owned()].into(),
+            watches,
+            Notify::from_env(),
+        );
         let mut look = |text: Option<&str>| {
             match text {
                 Some(text) => fs::write(&listed, text).unwrap(),
