@@ -2,7 +2,7 @@
 //!
 //! If the node is bound to an unspecified address such as `0.0.0.0`, it first advertises a guessed address. The first
 //! connection *settles* the address: this node takes the local address from which it reaches that peer. Each later
-//! connection can change it, if the host has lost the address, or if the new peer shows a better one; see [`Candidate`].
+//! connection can change it, if the host has lost the address, or if the new peer shows a better one.
 //!
 //! If the settings contain a host name to advertise, the node looks up this name in DNS at regular intervals.
 

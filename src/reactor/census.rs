@@ -4,8 +4,9 @@
 //! large cluster, this node takes a *census*: it dials each member whose report is missing or outdated. On the new
 //! connection, the two nodes merge their keyrings and report their keys. Nodes of every version do that.
 //!
-//! A census costs a handshake for each such member. So it runs only on the node that gets a call about keys, or needs the
-//! handshakes themselves. A census asks each member once. The next call starts another census for those that did not answer.
+//! A census costs a handshake for each such member. So it runs only on the node that gets a call about keys, or that
+//! needs the handshakes themselves. A census asks each member once. The next call starts another census for those that
+//! did not answer.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -7,8 +7,8 @@
 //!
 //! A connection is *stale* if the peer proved its name with a certificate of a removed CA. That is normal for a member
 //! that was renewed after the handshake. But the holder of a stolen CA key can have such a connection too, under any
-//! name. Only a new handshake tells the two apart. So this node replaces a stale connection, sends no gossip keys on it,
-//! and closes it after [`STALE_GRACE`].
+//! name. Only a new handshake tells the two apart. So this node replaces a stale connection, sends no gossip keys on
+//! it, and closes it after [`STALE_GRACE`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -603,7 +603,7 @@ fn unreadable(error: &ErrorStack) -> String {
     }
 }
 
-/// Reads the bytes of a PEM file, for [`pem::normalize`]. If `is_key` is true, refuses a file that other users can read.
+/// Reads the bytes of a PEM file, for `pem::normalize`. If `is_key` is true, refuses a file that other users can read.
 ///
 /// # Errors
 ///

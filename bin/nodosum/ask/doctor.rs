@@ -58,8 +58,8 @@ const WANTED_BUFFER_BYTES: u64 = 4 << 20;
 const WANTED_FILES: u64 = 4_096;
 const WANTED_THREADS: u64 = 2_048;
 
-/// The doctor warns if a control group allows less memory than this. A quarter of the limit is for messages that wait to
-/// be sent, and one message can have 16 MiB.
+/// The doctor warns if a control group allows less memory than this. A quarter of the limit is for messages that wait
+/// to be sent, and one message can have 16 MiB.
 const WANTED_MEMORY_BYTES: u64 = 64 << 20;
 
 /// The doctor warns if the node's health score (Lifeguard's local health multiplier) is at least this number. 0 is

@@ -212,7 +212,7 @@ fn toml_value(values: &[String], many: bool) -> String {
     }
 }
 
-/// Returns `text` as a TOML string. Characters that could deceive a reader become escapes of TOML, which keep the value.
+/// Returns `text` as a TOML string. Characters that could deceive a reader become TOML escapes, which keep the value.
 fn toml_text(text: &str) -> String {
     // A JSON string is also a valid TOML string.
     let quoted = serde_json::Value::from(text).to_string();
