@@ -1,7 +1,8 @@
-//! A leader. All nodes run the same program, but only one of them counts. If it stops, another one goes on.
+//! Leader election. All nodes run the same program and want serial numbers, but only the leader counts. The others
+//! forward their requests to it. If it stops, another node goes on.
 //!
 //! Create certificates as in `chat.rs`, also for `n3`. Then run each of these commands in its own
-//! terminal, and end or stop (Ctrl-Z) the one that counts:
+//! terminal, and end or stop (Ctrl-Z) the one that leads:
 //!
 //! ```sh
 //! cargo run --example leader -- target/chat/n1 127.0.0.1:7946
@@ -21,14 +22,16 @@ use std::{
     fs::File,
     io::{self, Read as _, Seek as _, Write as _},
     path::Path,
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use nodosum::{
-    Identity, Node,
+    App, CampaignEvent, Identity, Lease, LeaseWatch, Node,
     crossbeam_channel::{bounded, select, tick},
 };
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
@@ -52,32 +55,63 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let (sender, ended) = bounded(1);
     thread::spawn(move || sender.send(signals.forever().next()));
-    let ticks = tick(Duration::from_millis(100));
-    while ended.is_empty() {
-        // The program looks for signals once a second while another node leads.
-        let Ok(lease) = node.lease("leader", Duration::from_secs(1)) else {
-            continue;
-        };
-        println!("{} leads", node.id());
-        while lease.is_held() && ended.is_empty() {
-            match count(&store, lease.fence()) {
-                Ok(count) => println!("{count}"),
-                Err(error) => eprintln!("not counted: {error}"),
-            }
-            select! {
-                recv(lease.lost()) -> _ => {}
-                recv(ticks) -> _ => {}
-            }
+
+    // The leader works: it answers requests as long as it holds the lease.
+    let leading: Arc<Mutex<Option<Lease>>> = Arc::default();
+    let app = node.register("counter")?;
+    app.on_request(1, {
+        let leading = Arc::clone(&leading);
+        move |_| {
+            let leading = leading.lock();
+            let lease = leading.as_ref().filter(|lease| lease.is_held());
+            let token = lease.ok_or("not the leader")?.fencing_token();
+            let number = count(&store, token).map_err(|error| error.to_string())?;
+            Ok(number.to_string().into_bytes())
+        }
+    })?;
+
+    // Each node campaigns, and sends its requests to whoever leads.
+    let campaign = node.campaign("leader")?;
+    let leader = node.watch_lease("leader")?;
+    let ticks = tick(Duration::from_millis(300));
+    loop {
+        select! {
+            recv(campaign.events()) -> event => match event? {
+                CampaignEvent::Gained(lease) => {
+                    *leading.lock() = Some(lease);
+                    println!("{} leads", node.id());
+                }
+                // Dropping the lost lease puts this node back into the queue.
+                CampaignEvent::Lost(_) => *leading.lock() = None,
+                _ => {}
+            },
+            recv(ticks) -> _ => match next_number(&app, &leader) {
+                Ok(number) => println!("{number}"),
+                Err(error) => eprintln!("no number: {error}"),
+            },
+            recv(ended) -> _ => break,
         }
     }
+
+    // Resigns first, so that the next node leads at once.
+    drop(campaign);
+    *leading.lock() = None;
     node.shutdown(Duration::from_secs(5));
     Ok(())
+}
+
+/// Asks the leader for a number. The leader can be this node.
+fn next_number(app: &App, leader: &LeaseWatch) -> Result<String, Box<dyn Error>> {
+    let state = leader.state();
+    let holder = state.holder().ok_or("no leader is known")?;
+    let reply = app.request(&holder.node, "", Duration::from_millis(500))?;
+    Ok(String::from_utf8(reply)?)
 }
 
 /// Adds one to the number in the store, and returns it.
 ///
 /// A leader can be stopped after `is_held` and before this function. Another one then leads. So the store also keeps
-/// the highest fence, and refuses leaders with a lower one.
+/// the highest fencing token, and refuses leaders with a lower one.
 fn count(store: &Path, fence: u64) -> io::Result<u64> {
     let mut options = File::options();
     let options = options.read(true).write(true).create(true).truncate(false);

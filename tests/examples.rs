@@ -191,6 +191,10 @@ fn one_leader_at_a_time_counts_and_another_one_goes_on_when_it_stops() {
         leader.unwrap()
     };
     let first = next_leader(&programs);
+    // The followers get their numbers from the leader.
+    for program in &programs {
+        while program.line().parse::<u64>().is_err() {}
+    }
     let stopped = Pid::from_child(&programs[first].child);
     kill_process(stopped, Signal::STOP).unwrap();
     let second = next_leader(&programs);

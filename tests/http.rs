@@ -283,6 +283,37 @@ fn is_timeout(stream: &TcpStream) -> bool {
 }
 
 #[test]
+fn readiness_can_wait_until_a_voter_votes() {
+    let _turn = together();
+    let lab = Lab::new("voting");
+    let start = |name, voter, lease_time| {
+        let builder = lab.builder(name).voters([voter]).lease_time(lease_time);
+        let node = builder.http(ANY.parse().unwrap()).start().unwrap();
+        let http = node.http_addr().unwrap();
+        eventually("the node is ready", || get(http, "/readyz").status == 200);
+        (node, http)
+    };
+    let long = Duration::from_secs(600);
+
+    let (starting, http) = start("n1", "n1", long);
+    let answer = get(http, "/readyz?voter");
+    assert_eq!(answer.status, 503);
+    assert!(
+        answer.body.contains("[-]voter it has just started"),
+        "{}",
+        answer.body
+    );
+
+    let (no_voter, http) = start("n2", "n1", long);
+    assert_eq!(get(http, "/readyz?voter").status, 200);
+
+    let (voting, http) = start("n3", "n3", Duration::from_millis(500));
+    voting.wait_voting(PATIENCE).unwrap();
+    assert_eq!(get(http, "/readyz?voter").status, 200);
+    stop(vec![starting, no_voter, voting]);
+}
+
+#[test]
 fn a_node_is_not_ready_as_soon_as_it_leaves() {
     let _turn = together();
     let lab = Lab::new("leaving");

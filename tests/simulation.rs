@@ -135,7 +135,7 @@ fn every_planted_fault_still_fits_the_source() {
 }
 
 #[test]
-fn five_hundred_clusters_never_have_two_holders_of_a_lease() {
+fn five_hundred_clusters_grant_free_leases_and_never_have_two_holders() {
     let report = leases::campaign(FIRST_SEED, 500, threads(), false);
     println!("{:#?}", report.tally);
     let replay = "replay one with ./run bench sim --leases --seeds 1 --from SEED";

@@ -268,8 +268,16 @@ impl Asker {
             .claims
             .get_mut(&id)
             .expect("the caller has found the claim");
-        let ballots = claim.votes.recent(now.uptime, &self.config);
-        let verdicts: Vec<Verdict> = ballots.values().map(|ballot| ballot.verdict).collect();
+        let mut verdicts = Vec::new();
+        for (voter, ballot) in claim.votes.recent(now.uptime, &self.config) {
+            // A voter that has just started queues any claim, but cannot help it to a quorum yet.
+            if !matches!(
+                self.voters.get(voter),
+                Some((_, VoterState::Starting { .. }))
+            ) {
+                verdicts.push(ballot.verdict);
+            }
+        }
         let Some(bid) = claim.bid.next(now, &self.config, claim.fence, &verdicts) else {
             return;
         };
