@@ -32,7 +32,7 @@ pub(super) struct Bid {
     lead: Duration,
     /// False once the voters have found this node's clock to be ahead.
     trusts_clock: bool,
-    /// When the first of the present refusals was seen.
+    /// When a far floor was first seen, unless a quorum has accepted the claim since.
     refused_at: Option<Uptime>,
     changes_in_this_tick: u32,
 }
@@ -89,8 +89,11 @@ impl Bid {
             }
         }
         floors.retain(|floor| *floor < Fence::at(now.wall) + MAX_AHEAD);
-        if floors.is_empty() || accepting >= config.quorum() {
+        if accepting >= config.quorum() {
             self.refused_at = None;
+            return None;
+        }
+        if floors.is_empty() {
             return None;
         }
 
@@ -125,7 +128,6 @@ impl Bid {
             above,
             made_at: now,
             lead,
-            refused_at: None,
             changes_in_this_tick: self.changes_in_this_tick + 1,
             ..*self
         }

@@ -1,6 +1,6 @@
 //! Plays leases on simulated hosts, with the code of production that votes and asks for votes.
 //!
-//! Three seeds of four play a storm. Messages get lost, come twice, late or in another order. Processes crash, stand
+//! Seven seeds of eight play a storm. Messages get lost, come twice, late or in another order. Processes crash, stand
 //! still and restart, clocks run apart by the limit, whole virtual machines stop, and one host can have wrong settings.
 //! Some seeds replace a voter as docs/LEASES.md tells, some have wrong wall clocks, and some mix in processes of the
 //! first release. These rules must hold:
@@ -9,7 +9,7 @@
 //! - Each holder has a higher fence than all holders before, unless a clock was wrong and a voter has restarted too.
 //! - After the faults, somebody gets each lease within two lease times, and everybody gets a turn.
 //!
-//! The fourth seed plays the mild faults of the module `steady`, under which stricter rules hold.
+//! The eighth seed plays the mild faults of the module `steady`, under which stricter rules hold.
 
 mod first_version;
 mod process;
@@ -276,7 +276,7 @@ pub(crate) fn campaign(from: u64, seeds: u64, threads: usize, stop_at_first: boo
 
 /// Plays the run of a seed.
 pub(crate) fn play(seed: u64) -> Outcome {
-    if seed.is_multiple_of(4) {
+    if seed.is_multiple_of(8) {
         return steady::play(seed);
     }
     play_storm(seed)

@@ -6,7 +6,7 @@
 //! many small jobs, and also takes one *hot* lease again and again. These rules must hold:
 //!
 //! - The leader never loses its lease, although two standbys wait for it.
-//! - A free lease is granted within a few round trips.
+//! - A free lease is granted within a few round trips, unless a fault begins or ends meanwhile.
 //! - While the clocks are right, each host gets its turn at the hot lease.
 //! - No two claims hold a lease at the same time, and fences rise, whatever the clocks show.
 
@@ -203,6 +203,10 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
+        if matches!(event, Event::BeginFault | Event::Heal | Event::StepClock) {
+            self.extend_deadlines();
+        }
+
         match event {
             Event::Arrival { from, to, bytes } => {
                 let now = self.clocks(to);
@@ -243,6 +247,17 @@ impl World {
                 };
                 self.outcome.count("steady_clock_steps");
             }
+        }
+    }
+
+    /// Gives the waiting claims more time, because the voters that they need change. A fault may have swallowed a request
+    /// to such a voter, or the release of an earlier fence. The voter then stays blocked for a lease time.
+    fn extend_deadlines(&mut self) {
+        let claims = self.hosts.iter_mut().flat_map(|host| &mut host.claims);
+        for claim in claims.filter(|claim| claim.purpose == Purpose::Free) {
+            claim.deadline = claim
+                .deadline
+                .map(|deadline| deadline + self.lease_time * 5 / 4);
         }
     }
 
@@ -342,20 +357,12 @@ impl World {
     fn timeout(&self, host: usize, purpose: Purpose) -> Option<u64> {
         let delays = (0..self.voters).map(|voter| self.delay(host, voter));
         let round_trip = 2 * delays.max().expect("there are voters");
-        // A request that a fault has swallowed is repeated with the next renewal, a fifth of a lease time and a tick later.
-        // It matters if one fault ends and the next begins while the request travels.
-        let renewal = self.lease_time / 5 + self.lease_time / 40;
-        let is_fault_changing = self.agenda.iter().any(|((at, _), event)| {
-            matches!(event, Event::BeginFault | Event::Heal) && *at <= self.time + 2 * renewal
-        });
-        let repetition = if is_fault_changing { renewal } else { 0 };
-
         match (purpose, self.has_wrong_clocks) {
-            (Purpose::Free, false) => Some(ROUND_TRIPS * round_trip + repetition),
+            (Purpose::Free, false) => Some(ROUND_TRIPS * round_trip),
             (Purpose::Free, true) => {
                 // If the voters disagree and one is down, the claim waits for it for a tenth of a lease time and a tick.
                 let straggler = self.lease_time / 10 + self.lease_time / 40;
-                Some(ROUND_TRIPS_WITH_WRONG_CLOCKS * round_trip + 2 * straggler + repetition)
+                Some(ROUND_TRIPS_WITH_WRONG_CLOCKS * round_trip + straggler)
             }
             // A release that a cut has swallowed blocks its voter for a lease time.
             (Purpose::Hot, false) => Some(3 * self.lease_time),
