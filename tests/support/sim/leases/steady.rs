@@ -51,6 +51,7 @@ enum Event {
     Start(usize),
     Heal,
     StepClock,
+    SetAllClocks(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,8 +111,18 @@ pub(super) fn play(seed: u64) -> Outcome {
     world.plan(lease_time, Event::Want(leader, Purpose::Lead));
     world.plan(2 * lease_time, Event::Want(leader + 1, Purpose::Lead));
     world.plan(2 * lease_time, Event::Want(leader + 2, Purpose::Lead));
-    for event in [Event::Job, Event::Probe, Event::BeginFault] {
-        world.plan(2 * lease_time, event);
+    world.plan(2 * lease_time, Event::BeginFault);
+    if world.has_wrong_clocks && world.rng.below(3) == 0 {
+        // All clocks are wrong together, and the hot lease is taken only twice. So restarted voters cannot see in other
+        // claims how high its fence was.
+        let epoch = wrong_epoch(&mut world.rng, lease_time);
+        world.handle(Event::SetAllClocks(epoch));
+        world.plan(lease_time * 3 / 2, Event::Want(leader, Purpose::Hot));
+        world.plan(2 * lease_time, Event::SetAllClocks(EPOCH));
+        world.plan((LENGTH - 1) * lease_time, Event::Want(leader, Purpose::Hot));
+    } else {
+        world.plan(2 * lease_time, Event::Job);
+        world.plan(2 * lease_time, Event::Probe);
     }
     if world.has_wrong_clocks {
         for _ in 0..8 {
@@ -238,6 +249,11 @@ impl World {
                 self.cuts.clear();
                 let pause = self.rng.below(2) * self.rng.below(self.lease_time);
                 self.plan(pause, Event::BeginFault);
+            }
+            Event::SetAllClocks(epoch) => {
+                for host in &mut self.hosts {
+                    host.epoch = epoch;
+                }
             }
             Event::StepClock => {
                 let host = self.rng.index(self.hosts.len());
