@@ -6,7 +6,7 @@
 //! many small jobs, and also takes one *hot* lease again and again. These rules must hold:
 //!
 //! - The leader never loses its lease, although two standbys wait for it.
-//! - A free lease is granted within a few round trips.
+//! - A free lease is granted within a few round trips, unless a fault begins or ends meanwhile.
 //! - While the clocks are right, each host gets its turn at the hot lease.
 //! - No two claims hold a lease at the same time, and fences rise, whatever the clocks show.
 
@@ -51,6 +51,7 @@ enum Event {
     Start(usize),
     Heal,
     StepClock,
+    SetAllClocks(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,8 +111,18 @@ pub(super) fn play(seed: u64) -> Outcome {
     world.plan(lease_time, Event::Want(leader, Purpose::Lead));
     world.plan(2 * lease_time, Event::Want(leader + 1, Purpose::Lead));
     world.plan(2 * lease_time, Event::Want(leader + 2, Purpose::Lead));
-    for event in [Event::Job, Event::Probe, Event::BeginFault] {
-        world.plan(2 * lease_time, event);
+    world.plan(2 * lease_time, Event::BeginFault);
+    if world.has_wrong_clocks && world.rng.below(3) == 0 {
+        // All clocks are wrong together, and the hot lease is taken only twice. So restarted voters cannot see in other
+        // claims how high its fence was.
+        let epoch = wrong_epoch(&mut world.rng, lease_time);
+        world.handle(Event::SetAllClocks(epoch));
+        world.plan(lease_time * 3 / 2, Event::Want(leader, Purpose::Hot));
+        world.plan(2 * lease_time, Event::SetAllClocks(EPOCH));
+        world.plan((LENGTH - 1) * lease_time, Event::Want(leader, Purpose::Hot));
+    } else {
+        world.plan(2 * lease_time, Event::Job);
+        world.plan(2 * lease_time, Event::Probe);
     }
     if world.has_wrong_clocks {
         for _ in 0..8 {
@@ -203,6 +214,10 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
+        if matches!(event, Event::BeginFault | Event::Heal | Event::StepClock) {
+            self.extend_deadlines();
+        }
+
         match event {
             Event::Arrival { from, to, bytes } => {
                 let now = self.clocks(to);
@@ -235,6 +250,11 @@ impl World {
                 let pause = self.rng.below(2) * self.rng.below(self.lease_time);
                 self.plan(pause, Event::BeginFault);
             }
+            Event::SetAllClocks(epoch) => {
+                for host in &mut self.hosts {
+                    host.epoch = epoch;
+                }
+            }
             Event::StepClock => {
                 let host = self.rng.index(self.hosts.len());
                 self.hosts[host].epoch = match self.rng.below(3) {
@@ -243,6 +263,17 @@ impl World {
                 };
                 self.outcome.count("steady_clock_steps");
             }
+        }
+    }
+
+    /// Gives the waiting claims more time, because the voters that they need change. A fault may have swallowed a request
+    /// to such a voter, or the release of an earlier fence. The voter then stays blocked for a lease time.
+    fn extend_deadlines(&mut self) {
+        let claims = self.hosts.iter_mut().flat_map(|host| &mut host.claims);
+        for claim in claims.filter(|claim| claim.purpose == Purpose::Free) {
+            claim.deadline = claim
+                .deadline
+                .map(|deadline| deadline + self.lease_time * 5 / 4);
         }
     }
 
@@ -342,20 +373,12 @@ impl World {
     fn timeout(&self, host: usize, purpose: Purpose) -> Option<u64> {
         let delays = (0..self.voters).map(|voter| self.delay(host, voter));
         let round_trip = 2 * delays.max().expect("there are voters");
-        // A request that a fault has swallowed is repeated with the next renewal, a fifth of a lease time and a tick later.
-        // It matters if one fault ends and the next begins while the request travels.
-        let renewal = self.lease_time / 5 + self.lease_time / 40;
-        let is_fault_changing = self.agenda.iter().any(|((at, _), event)| {
-            matches!(event, Event::BeginFault | Event::Heal) && *at <= self.time + 2 * renewal
-        });
-        let repetition = if is_fault_changing { renewal } else { 0 };
-
         match (purpose, self.has_wrong_clocks) {
-            (Purpose::Free, false) => Some(ROUND_TRIPS * round_trip + repetition),
+            (Purpose::Free, false) => Some(ROUND_TRIPS * round_trip),
             (Purpose::Free, true) => {
                 // If the voters disagree and one is down, the claim waits for it for a tenth of a lease time and a tick.
                 let straggler = self.lease_time / 10 + self.lease_time / 40;
-                Some(ROUND_TRIPS_WITH_WRONG_CLOCKS * round_trip + 2 * straggler + repetition)
+                Some(ROUND_TRIPS_WITH_WRONG_CLOCKS * round_trip + straggler)
             }
             // A release that a cut has swallowed blocks its voter for a lease time.
             (Purpose::Hot, false) => Some(3 * self.lease_time),
