@@ -454,10 +454,6 @@ fn a_waiter_keeps_its_place_however_long_it_waits() {
     let mut first = Running::start(node.command(&lock(WAITS)));
     first.line();
 
-    // Tokens from the first moments of a lone voter lie just above the floor that it derives from the wall clock.
-    // The smallest step of that clock would renew them, which is not the subject here.
-    for_a_while(Duration::from_secs(1));
-
     // The waits span several lease times, so that claims are renewed in between.
     let mut waiters = Vec::new();
     for name in ["second", "third"] {

@@ -426,6 +426,26 @@ fn the_holder_and_the_order_of_waiters_survive_a_rolling_restart() {
 }
 
 #[test]
+fn a_step_of_the_wall_clocks_does_not_reorder_the_waiters() {
+    // Right after the start, fences are just above the floor that the voters derive from their wall clocks.
+    let mut cluster = Cluster::new();
+    let holder = cluster.claim(3, "report");
+    let first = cluster.claim(4, "report");
+    cluster.pass(LEASE);
+    let second = cluster.claim(5, "report");
+
+    for host in &mut cluster.hosts {
+        host.epoch += SECOND;
+    }
+    cluster.pass(LEASE);
+
+    cluster.release(holder);
+    assert!(cluster.holds(first));
+    cluster.release(first);
+    assert!(cluster.holds(second));
+}
+
+#[test]
 fn a_waiter_gives_back_a_vote_that_the_holder_needs_and_keeps_its_place() {
     let mut cluster = Cluster::new();
     let holder = cluster.claim(3, "report");

@@ -240,8 +240,8 @@ impl Builder {
     /// Connections to nodes that run the first release of nodosum do not count towards the limit, because those nodes
     /// insist on a connection to every member.
     ///
-    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the permanent connections leave little room for other
-    /// connections. Default: 256.
+    /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the permanent connections leave little
+    /// room for other connections. Default: 256.
     pub fn max_connections(mut self, count: usize) -> Self {
         self.mesh.max_connections = count.max(MIN_CONNECTIONS);
         if count < MIN_CONNECTIONS {

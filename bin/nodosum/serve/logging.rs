@@ -57,7 +57,7 @@ pub(crate) const DEFAULT_FILTER: &str = "info,quiche=warn";
 
 /// The targets of nodosum's own log records. A target names the part of the program that wrote the record. In a filter,
 /// `nodosum` stands for all of them.
-const OWN_TARGETS: &str = "swim, mesh, transport, reactor, node, admin, http";
+const OWN_TARGETS: &str = "swim, mesh, transport, reactor, node, lease, admin, http";
 
 /// The maximum time that a panicking thread waits for `nd-log` to write the panic message. The thread must wait,
 /// because the panic can end the process. The time is short, because other threads can be waiting for the panicking

@@ -307,12 +307,11 @@ impl Leases {
 
     fn handle_unsent(&self, state: &mut State, to: &NodeId, letter: Letter, error: &SendErrorKind) {
         let snapshot = &self.home().snapshot;
-        let may_pass = matches!(
-            error,
-            SendErrorKind::NotConnected(_)
-                | SendErrorKind::Disconnected { .. }
-                | SendErrorKind::Timeout(_)
-        );
+        let may_pass = error.is_missing_connection()
+            || matches!(
+                error,
+                SendErrorKind::Disconnected { .. } | SendErrorKind::Timeout(_)
+            );
         if may_pass && snapshot.may_connect(to) {
             if state.outbox.put_back(to, letter) {
                 // A full channel wakes the thread too.

@@ -346,6 +346,15 @@ impl Voter {
             out.events.push_back(Event::Voting);
         }
 
+        // Only here does the assumed floor apply to claims that are already queued. It follows the wall clock, so the
+        // smallest step of that clock could otherwise cost a waiter its place.
+        let assumed_floor = self.recovery.assumed_floor(now, &self.config);
+        let mut queues = std::mem::take(&mut self.queues);
+        for queue in queues.values_mut() {
+            self.refuse_too_low(now, queue, assumed_floor, out);
+        }
+        self.queues = queues;
+
         self.settle_all(now, out);
         for name in self.watchers.names() {
             self.tell_watchers(name, &self.occupancy(name), out);
@@ -398,12 +407,7 @@ impl Voter {
             return;
         }
 
-        let assumed_floor = self.recovery.assumed_floor(now, &self.config);
-        for (fence, entry) in queue.remove_too_low(assumed_floor) {
-            self.quota.give_back(&entry.node);
-            let floor = queue.tail().max(assumed_floor);
-            tell_asker(&entry, queue.ballot(fence, Verdict::TooLow { floor }), out);
-        }
+        self.refuse_too_low(now, queue, queue.floor(), out);
         queue.cast_vote();
 
         let after = queue.summary();
@@ -418,6 +422,16 @@ impl Voter {
         }
         if after.occupancy != before.occupancy {
             self.tell_watchers(name, &after.occupancy, out);
+        }
+    }
+
+    /// Removes the waiting claims that are above neither `floor` nor the floor of the queue, and tells their askers.
+    fn refuse_too_low(&mut self, now: Now, queue: &mut Queue, floor: Fence, out: &mut Output) {
+        let assumed_floor = self.recovery.assumed_floor(now, &self.config);
+        for (fence, entry) in queue.remove_too_low(floor) {
+            self.quota.give_back(&entry.node);
+            let floor = queue.tail().max(assumed_floor);
+            tell_asker(&entry, queue.ballot(fence, Verdict::TooLow { floor }), out);
         }
     }
 

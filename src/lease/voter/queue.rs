@@ -132,8 +132,8 @@ impl Queue {
     }
 
     /// Removes and returns the waiting claims that can never get the vote, because they are not above the floor.
-    pub(super) fn remove_too_low(&mut self, assumed_floor: Fence) -> Vec<(Fence, Entry)> {
-        let floor = self.floor().max(assumed_floor);
+    pub(super) fn remove_too_low(&mut self, other_floor: Fence) -> Vec<(Fence, Entry)> {
+        let floor = self.floor().max(other_floor);
         let voted = self.vote.map(|vote| vote.fence);
         self.remove_if(|fence, entry| {
             entry.held_since.is_none() && fence <= floor && Some(fence) != voted
