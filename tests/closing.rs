@@ -134,11 +134,15 @@ impl Turn {
         self.lines(|line| line.level <= Level::Warn)
     }
 
-    /// Returns the log lines at level INFO that report the loss of `peer`.
+    /// Returns the log lines at level INFO that report the loss of `peer`. Its death is a later event with a line of
+    /// its own.
     fn ends_told(&self, peer: &str) -> Vec<Line> {
         self.lines(|line| {
             line.level == Level::Info
-                && !matches!(line.text.as_str(), "connected" | "member up")
+                && !matches!(
+                    line.text.as_str(),
+                    "connected" | "member up" | "member dead"
+                )
                 && (line.is_about("peer", peer)
                     || (line.target == "swim" && line.is_about("node", peer)))
         })

@@ -67,10 +67,14 @@ impl Reactor {
                 self.emit(EventKind::MemberDead { node, reason });
             }
             membership::Event::Left { node, by } => {
-                self.gone.insert(node.clone());
+                // A node that leaves by itself also disconnects, and one line is enough for both.
+                let level = match by {
+                    Some(_) => log::Level::Info,
+                    None => self.departure_level(&node),
+                };
                 let reason =
                     by.map_or_else(|| "left".to_owned(), |by| format!("forced out by {by}"));
-                log::info!(target: "swim", node:%, reason = reason.as_str(); "member left");
+                log::log!(target: "swim", level, node:%, reason = reason.as_str(); "member left");
                 self.emit(EventKind::MemberLeft { node, reason });
             }
             membership::Event::Updated {
@@ -132,8 +136,8 @@ impl Reactor {
         }
     }
 
-    /// Returns the log level for the loss of the connection to `node`: INFO if it is the first sign of the node's
-    /// departure, then DEBUG until the node comes back.
+    /// Returns the log level for a message about the departure of `node`: INFO for the first message,
+    /// then DEBUG until the node comes back. A death is always logged at INFO.
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
         // A peer that is not a member always gets INFO. Its departure causes only one log line,
         // "disconnected".

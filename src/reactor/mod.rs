@@ -138,7 +138,7 @@ pub(crate) struct Reactor {
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
-    /// INFO. Further lines "disconnected" have level DEBUG, until the member comes back.
+    /// INFO. Further such lines, except "dead", have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
     moments: Moments,
     /// The threads that wait until this node has left the cluster. Each entry has a deadline and a channel for the
