@@ -127,6 +127,16 @@ fn every_member_confirms_a_key(nodes: &[Node<'_>]) {
         "{rotated}"
     );
 
+    let list = here.json(&["keys", "list"]);
+    let old_key = list["keys"][1]["key"].as_str().unwrap();
+    here.text(&["keys", "remove", old_key]);
+    eventually("the removal is confirmed", || {
+        here.json(&["keys", "list"])["removal_unconfirmed"] == json!([])
+    });
+    for node in nodes {
+        assert_eq!(count(&node.json(&["keys", "list"])["keys"]), 1);
+    }
+
     nodes[1].signal(Signal::STOP);
     let output = here.client(&["keys", "rotate", "--timeout", "500ms"]);
     nodes[1].signal(Signal::CONT);

@@ -857,7 +857,15 @@ fn keys_rotate_while_the_nodes_talk_and_a_node_that_stood_still_meanwhile_recove
     let list = nodes[0].json(&["keys", "list"]);
     assert_eq!(
         keys(&list),
-        sorted(&["cluster", "fixed", "keys", "members", "node", "schema"])
+        sorted(&[
+            "cluster",
+            "fixed",
+            "keys",
+            "members",
+            "node",
+            "removal_unconfirmed",
+            "schema"
+        ])
     );
     let expected = [
         "key",

@@ -251,6 +251,7 @@ pub fn keys(node: &NodeId, cluster: &ClusterName, keys: &Keys) -> Json {
         .with("fixed", keys.fixed)
         .with("members", keys.members)
         .with_all("keys", rows)
+        .with_all("removal_unconfirmed", &keys.removal_unconfirmed)
 }
 
 /// Returns the answer to the command `members NODE --explain`. `node` is the node that gives the explanation.

@@ -7,8 +7,11 @@ use nodosum::{NodeId, unversioned::json::Json};
 use crate::{
     admin::{Client, Command, call, protocol, unexpected},
     args::{Admin, Join, Keys, Owners},
-    print::{Column, Deadline, Exit, Failure, clean, duration, plural, print, show},
+    print::{Column, Deadline, Exit, Failure, clean, duration, note, plural, print, show},
 };
+
+/// How long `keys remove` waits for confirmations. Members that answer need a round trip, or a handshake.
+const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) fn join(args: &Join) -> Result<Exit, Failure> {
     let seeds = args.seeds.clone();
@@ -71,11 +74,26 @@ pub(crate) fn keys(args: &Keys) -> Result<Exit, Failure> {
             show(read, &KEY_COLUMNS, view.list("keys"), &view)
         }
         Keys::Rotate { admin, timeout } => rotate(admin, *timeout),
-        Keys::Remove { key, admin } => {
-            let key = key.to_string();
-            Client::ask(admin, Command::RemoveKey { key }, &[], None)?.object()?;
-            Ok(Exit::Done)
+        Keys::Remove { key, admin } => remove(admin, key.to_string()),
+    }
+}
+
+/// Removes a key, and names the members that have not confirmed that in time. They are no failure, because the removal
+/// reaches them without this command.
+fn remove(admin: &Admin, key: String) -> Result<Exit, Failure> {
+    let deadline = Deadline::after(REMOVAL_WAIT);
+    Client::ask(admin, Command::RemoveKey { key }, &[], None)?.object()?;
+    loop {
+        let missing = call(admin, Command::Keys)?.names("removal_unconfirmed");
+        if missing.is_empty() {
+            return Ok(Exit::Done);
         }
+        if deadline.is_over() {
+            let missing = clean(&missing);
+            note(&format!("the removal is not yet confirmed by {missing}"));
+            return Ok(Exit::Done);
+        }
+        thread::sleep(LOOK_AGAIN.min(deadline.remaining()));
     }
 }
 
