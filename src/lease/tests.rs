@@ -554,6 +554,24 @@ fn fences_that_are_ahead_of_all_clocks_keep_rising_through_a_rolling_restart() {
 }
 
 #[test]
+fn a_voter_that_is_being_added_does_not_vouch_for_earlier_fences() {
+    let mut cluster = Cluster::new();
+    for number in [0, 1, 3] {
+        cluster.restart_with(number, |config| config.voters = voters([0]));
+    }
+    cluster.pass(4 * LEASE);
+    let first = cluster.take_turn(3);
+
+    // The fence of this asker would be lower, and `n1` has never seen the first one.
+    cluster.hosts[4].epoch = EPOCH - LEASE * 3 / 2;
+    for number in [0, 4] {
+        cluster.restart_with(number, |config| config.voters = voters([0, 1]));
+    }
+    cluster.pass(LEASE + STEP);
+    assert!(cluster.take_turn(4) > first);
+}
+
+#[test]
 fn a_voter_whose_clock_is_behind_still_makes_a_quorum() {
     let mut cluster = Cluster::with_clocks([EPOCH, EPOCH, EPOCH - TWO_DAYS, EPOCH, EPOCH, EPOCH]);
     cluster.isolate(1);

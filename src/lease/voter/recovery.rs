@@ -119,7 +119,9 @@ impl Recovery {
         Some(self.next_request_at)
     }
 
+    /// The restart may have added a voter to the list or removed one. A quorum of other voters also meets each quorum of
+    /// such an earlier list in a voter other than this one. With an even number of voters, fewer would not.
     fn is_complete(&self, config: &Config) -> bool {
-        self.reports.len() > config.voters.len() - config.quorum()
+        self.reports.len() >= config.quorum()
     }
 }
