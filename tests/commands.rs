@@ -64,7 +64,8 @@ fn every_member_is_listed(nodes: &[Node<'_>]) {
     });
     assert_eq!(here.exit_code(&["members", "n2", "--explain"]), 0);
 
-    let top = here.text(&["top", "-b", "-n", "1", "-d", "0.1"]);
+    // Without a filter, `top` omits healthy members that are connected on demand.
+    let top = here.text(&["top", "-b", "-n", "1", "-d", "0.1", "--filter", ".*"]);
     for other in &nodes[1..] {
         assert!(top.contains(&other.name), "{top}");
     }

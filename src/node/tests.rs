@@ -276,12 +276,15 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
         let connection = node.handle.shared.snapshot.peer(peer).unwrap();
         assert!(connection.command(transport::Command::Panic));
         let is_back = |kind: &EventKind| matches!(kind, EventKind::Connected { .. });
-        let seen = until(&events, is_back);
+        let mut seen = until(&events, is_back);
+        // A spare connection from the previous round may break too.
+        let is_gap = |kind: &EventKind| matches!(kind, EventKind::MessagesMissed { .. });
+        assert!(seen.iter().any(is_gap), "{seen:?}");
+        seen.retain(|kind| !is_gap(kind));
         let [
             EventKind::Disconnected {
                 node: lost, reason, ..
             },
-            EventKind::MessagesMissed { .. },
             EventKind::Connected { node: found, .. },
         ] = &seen[..]
         else {
