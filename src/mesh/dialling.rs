@@ -277,9 +277,9 @@ impl Mesh {
         let is_full = self.is_full();
         let is_free = fresh + doubtful < max && !is_full;
         let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // Limits the concurrent dials for applications to half of `max_connections`. Otherwise, the new
-        // connections could evict each other before the applications have used them.
-        let max_asked = (self.config.max_connections / 2).min(MAX_ASKED);
+        // The dial of a silent member keeps its slot for seconds, so even a low `max_connections` needs many slots.
+        // The other half of the hard limit is for connections that are busy.
+        let max_asked = (self.hard_limit() / 2).min(MAX_ASKED);
         let free = [
             is_free,
             is_half_free,

@@ -1965,6 +1965,16 @@ fn in_a_large_cluster_a_node_dials_near_members_and_those_that_are_asked_for() {
 }
 
 #[test]
+fn dials_of_silent_members_do_not_delay_the_next_one_that_is_asked_for() {
+    let (mut story, names) = crowded();
+    let near = story.connect_all();
+    for far in names.iter().filter(|name| !near.contains(name)) {
+        story.mesh.ask(story.now, &id(far), story.now + 5 * SECOND);
+        assert_eq!(story.dials().len(), 1, "{far}");
+    }
+}
+
+#[test]
 fn the_pauses_between_dials_grow_again_when_the_application_has_stopped_waiting() {
     let (mut story, _) = crowded();
     let near = story.connect_all();
