@@ -206,6 +206,8 @@ pub(crate) struct Snapshot {
     /// The members whose last connection was evicted, each with what `flush` must know about it.
     evicted: Mutex<BTreeMap<NodeId, Past>>,
     limits: Mutex<ConnectionLimits>,
+    /// When an application last chose the receivers of a broadcast.
+    pub(crate) broadcast_at: Mutex<Option<Instant>>,
     totals: Mutex<Totals>,
     closed: Mutex<VecDeque<ClosedConnection>>,
     /// The members that applications have asked to connect to, each with the time until which the

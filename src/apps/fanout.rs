@@ -88,7 +88,13 @@ impl App {
     /// Sends a message to all other members that are alive or suspect, and to all connected peers. Each of them is in
     /// one of the two lists of the result. See [`send_many`](Self::send_many) for how long the call waits.
     pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
-        let others: Vec<NodeId> = self.0.home.snapshot.others().into_iter().collect();
+        // The lock lets the reactor see every broadcast that has left out a member which then comes back.
+        let snapshot = &self.0.home.snapshot;
+        let mut broadcast_at = snapshot.broadcast_at.lock();
+        let others: Vec<NodeId> = snapshot.others().into_iter().collect();
+        *broadcast_at = Some(now());
+        drop(broadcast_at);
+
         self.send_many(&others, payload, timeout)
     }
 }

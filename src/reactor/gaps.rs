@@ -2,7 +2,10 @@
 //!
 //! There are two causes. A connection can end with messages in flight, which its session notices. Or a peer has
 //! considered this node dead, and has therefore sent it nothing. Only the peer knows that, so it says so with the frame
-//! `GaveUp` as soon as the two are in contact again.
+//! `GaveUp` as soon as the two are in contact again. In a large cluster, it dials for that purpose, but only if a
+//! broadcast has left the node out. Otherwise, the end of a partition would make half the cluster dial the other half.
+
+use std::time::{Duration, Instant};
 
 use crate::{
     apps::events::EventKind,
@@ -12,17 +15,36 @@ use crate::{
     wire::{close::CloseReason, control::Control},
 };
 
+/// How long this node keeps dialling a member only to tell it of a gap. Any later connection brings the news too.
+const DIAL_FOR: Duration = Duration::from_secs(30);
+
+/// A member that this node has considered dead.
+pub(super) struct GivenUp {
+    /// The process that seemed dead.
+    boot: BootId,
+    since: Instant,
+}
+
 impl Reactor {
     /// Keeps track of the members that this node has given up.
-    pub(super) fn note_absence(&mut self, event: &membership::Event) {
+    pub(super) fn note_absence(&mut self, now: Instant, event: &membership::Event) {
         match event {
             membership::Event::Dead { node, .. } => {
                 if let Some(member) = self.cluster.swim.member(node) {
-                    self.given_up
-                        .insert(node.clone(), member.record.record.boot);
+                    let boot = member.record.record.boot;
+                    let since = match self.given_up.get(node) {
+                        Some(earlier) if earlier.boot == boot => earlier.since,
+                        _ => now,
+                    };
+                    self.given_up.insert(node.clone(), GivenUp { boot, since });
                 }
             }
-            membership::Event::Up { node } => self.confess_giving_up(node),
+            membership::Event::Up { node } => {
+                self.confess_giving_up(node);
+                if self.was_left_out(node) {
+                    self.cluster.mesh.ask(now, node, now + DIAL_FOR);
+                }
+            }
             membership::Event::Forgotten { node } => {
                 self.given_up.remove(node);
             }
@@ -30,10 +52,22 @@ impl Reactor {
         }
     }
 
+    /// Returns true if the present process of the member has missed a broadcast, and has not been told.
+    fn was_left_out(&self, node: &NodeId) -> bool {
+        let (Some(given_up), Some(member)) =
+            (self.given_up.get(node), self.cluster.swim.member(node))
+        else {
+            return false;
+        };
+        let broadcast_at = *self.shared.snapshot.broadcast_at.lock();
+        member.record.record.boot == given_up.boot
+            && broadcast_at.is_some_and(|at| at >= given_up.since)
+    }
+
     /// If this node had given up the member, and is now connected to it, tells the member so.
     pub(super) fn confess_giving_up(&mut self, node: &NodeId) {
         if let Some(connection) = self.cluster.mesh.current(node)
-            && let Some(boot) = self.given_up.remove(node)
+            && let Some(GivenUp { boot, .. }) = self.given_up.remove(node)
         {
             self.tell(connection, vec![Control::GaveUp(boot.0.to_vec())]);
         }

@@ -139,9 +139,8 @@ pub(crate) struct Reactor {
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
-    /// The members that this node has considered dead, and has not told so yet. Each has the boot id of the process
-    /// that seemed dead.
-    given_up: BTreeMap<NodeId, BootId>,
+    /// The members that this node has considered dead, and has not told so yet.
+    given_up: BTreeMap<NodeId, gaps::GivenUp>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
     /// INFO. Further such lines, except "dead", have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
@@ -354,7 +353,7 @@ impl Reactor {
             } else if let Some(event) = self.cluster.poll_event() {
                 match event {
                     cluster::Event::Member(event) => {
-                        self.note_absence(&event);
+                        self.note_absence(now, &event);
                         self.on_member(now, event);
                     }
                     cluster::Event::Peer(event) => self.on_peer(now, event),
