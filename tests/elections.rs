@@ -141,9 +141,15 @@ fn a_node_that_stops_leaves_the_queue_but_does_not_give_away_a_lease_in_use() {
     });
     let lease = nodes[3].lease("leader", Duration::ZERO).unwrap();
 
+    // A lease that the program has never received is not in use.
+    let unread = nodes[3].campaign("unread").unwrap();
+    eventually("the campaign has won", || !unread.events().is_empty());
+
     let valid_until = Instant::now() + lease.remaining();
     nodes[3].shutdown(PATIENCE);
     assert_eq!(lease.loss(), Some(LeaseLoss::Stopped));
+    assert!(unread.events().is_empty());
+    let _free = nodes[1].lease("unread", PATIENCE).unwrap();
     let _next = nodes[1].lease("leader", PATIENCE).unwrap();
     assert!(Instant::now() >= valid_until);
 }
@@ -234,4 +240,23 @@ fn the_first_request_reaches_voters_that_are_dialled_on_demand() {
             .values()
             .all(|it| matches!(it, VoterState::Starting { .. }))
     });
+}
+
+#[test]
+fn a_watch_beyond_the_limit_is_refused() {
+    let lab = Lab::new("many-watches");
+    let nodes = start(&lab, 1, |_, builder| {
+        builder.voters(["n1"]).lease_time(TEN_MINUTES)
+    });
+    let watch = |number: usize| nodes[0].watch_lease(&number.to_string());
+
+    let mut watches: Vec<LeaseWatch> = (0..4_096).map(|it| watch(it).unwrap()).collect();
+    assert_eq!(watch(4_096).unwrap_err(), LeaseError::TooManyWatches);
+    assert!(
+        watch(0).is_ok(),
+        "a second watch of one lease takes no room"
+    );
+
+    watches.pop();
+    assert!(watch(4_096).is_ok());
 }

@@ -20,6 +20,9 @@ pub enum LeaseError {
     /// The name of the lease is empty, or longer than 128 bytes.
     #[error("the name of a lease has 1 to 128 bytes")]
     InvalidName,
+    /// This node watches 4,096 other leases already.
+    #[error("a node can watch at most 4096 leases")]
+    TooManyWatches,
     /// The node is shut down.
     #[error("node is shut down")]
     Stopped,

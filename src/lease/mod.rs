@@ -153,6 +153,11 @@ impl Core {
 
     // ---- looking at leases and voters
 
+    /// Returns false if one request has no room for a watch of this lease beside the others.
+    pub fn can_watch(&self, name: &str) -> bool {
+        self.observer.has_room_for(name)
+    }
+
     /// Asks who holds the lease `name`. [`Event::Observed`] brings the answer, and then each change.
     pub fn watch(&mut self, now: Now, name: &str) -> WatchId {
         self.observer.watch(now, name, &mut self.out)

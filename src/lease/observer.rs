@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     Config, Event, Holder, Listing, Now, Observation, Uptime, VoterState,
+    config::MAX_CLAIMS,
     message::{Answer, AnswerBody, Occupancy, RequestBody, Version},
     output::Output,
 };
@@ -51,6 +52,10 @@ impl Observer {
             listings: BTreeMap::new(),
             next_renewal_at: Uptime::default(),
         }
+    }
+
+    pub(super) fn has_room_for(&self, name: &str) -> bool {
+        self.watches.len() < MAX_CLAIMS || self.watches.contains_key(name)
     }
 
     pub(super) fn watch(&mut self, now: Now, name: &str, out: &mut Output) -> WatchId {

@@ -86,7 +86,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`] or [`LeaseError::Stopped`].
+    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`], [`LeaseError::TooManyWatches`] or
+    /// [`LeaseError::Stopped`].
     pub fn lease_state(&self, name: &str, timeout: Duration) -> Result<LeaseState, LeaseError> {
         self.watch_lease(name)?.first_answer(timeout)
     }
@@ -96,7 +97,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`] or [`LeaseError::Stopped`].
+    /// [`LeaseError::NoVoters`], [`LeaseError::InvalidName`], [`LeaseError::TooManyWatches`] or
+    /// [`LeaseError::Stopped`].
     pub fn watch_lease(&self, name: &str) -> Result<LeaseWatch, LeaseError> {
         LeaseWatch::begin(self.lease_service()?, name)
     }

@@ -28,6 +28,8 @@ pub(super) struct CampaignId(ClaimId);
 struct Candidate {
     name: Arc<str>,
     events: Sender<CampaignEvent>,
+    /// The other end of `events`. It is never the last receiver, so dropping it drops no `Lease`.
+    unread: Receiver<CampaignEvent>,
     claim: ClaimId,
 }
 
@@ -66,6 +68,7 @@ impl Claims {
             Candidate {
                 name,
                 events,
+                unread: receiver.clone(),
                 claim,
             },
         );
@@ -164,6 +167,16 @@ impl Claims {
         for id in waiting {
             self.end_campaign(core, now, id);
         }
+    }
+
+    /// Takes back the leases that the program has not taken out of their campaigns. The caller must drop the result
+    /// without the lock.
+    pub(super) fn take_unread(&self) -> Vec<CampaignEvent> {
+        let candidates = self.campaigns.values();
+        let holders = candidates.filter(|candidate| self.held.contains_key(&candidate.claim));
+        holders
+            .flat_map(|holder| holder.unread.try_iter())
+            .collect()
     }
 
     pub(super) fn stop(&mut self, journal: &mut Vec<Entry>) {

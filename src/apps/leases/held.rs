@@ -13,7 +13,7 @@ use super::{Leases, Phase, claims::CampaignId, clocks};
 use crate::lease::{ClaimId, Fence, LeaseLoss};
 
 /// A lease that this node holds; see [`Node::lease`](crate::Node::lease). When you drop this value, the
-/// next node gets the lease at once.
+/// next node gets the lease at once. So drop it before this node leaves the cluster.
 #[must_use = "dropping it gives the lease back"]
 pub struct Lease {
     pub(super) leases: Arc<Leases>,

@@ -200,15 +200,17 @@ impl Leases {
 
     /// Leaves all queues, because the node leaves the cluster. Waits at most `timeout` for connections to the voters.
     ///
-    /// Held leases stay, because the program may rely on them until they expire.
+    /// The leases that the program has received stay, because it may rely on them until they expire.
     pub(crate) fn withdraw(self: &Arc<Self>, timeout: Duration) {
         let deadline = deadline_after(now(), timeout);
-        self.update(|state, now| {
+        let unread = self.update(|state, now| {
             if state.phase == Phase::Running {
                 state.phase = Phase::Leaving;
                 state.claims.withdraw_waiting(&mut state.core, now);
             }
+            state.claims.take_unread()
         });
+        drop(unread);
 
         let snapshot = &self.home().snapshot;
         let mut state = self.state.lock();

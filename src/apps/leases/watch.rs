@@ -62,6 +62,9 @@ impl LeaseWatch {
             if state.phase == Phase::Stopped {
                 return Err(LeaseError::Stopped);
             }
+            if !state.core.can_watch(name) {
+                return Err(LeaseError::TooManyWatches);
+            }
             let id = state.core.watch(now, name);
             state.watches.insert(id, subscriber);
             Ok(id)

@@ -346,6 +346,6 @@ fn explain(verdict: Verdict) -> &'static str {
         Verdict::Queued | Verdict::Recalled => "it votes for another claim",
         Verdict::TooLow { .. } => "it wants a higher fencing token",
         Verdict::TooHigh { .. } => "its clock is behind the clock of this node",
-        Verdict::Full => "it stores too many claims of this node",
+        Verdict::Full => "it stores too many claims of this node, the limit is 4096",
     }
 }
