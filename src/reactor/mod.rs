@@ -53,7 +53,7 @@ use crate::{
     cluster::{self, Cluster},
     error::CommandError,
     mesh,
-    names::{BootId, ConnectionId, NodeId, canonical},
+    names::{ConnectionId, NodeId, canonical},
     published::Stage,
     reactor::{
         address::Advertised,
