@@ -64,11 +64,11 @@ fn every_member_is_listed(nodes: &[Node<'_>]) {
     });
     assert_eq!(here.exit_code(&["members", "n2", "--explain"]), 0);
 
-    // Without a filter, `top` omits healthy members that are connected on demand.
-    let top = here.text(&["top", "-b", "-n", "1", "-d", "0.1", "--filter", ".*"]);
-    for other in &nodes[1..] {
-        assert!(top.contains(&other.name), "{top}");
-    }
+    let top = here.text(&["top", "-b", "-n", "1", "-d", "0.1"]);
+    assert!(
+        top.contains(&format!("members {} alive", nodes.len())),
+        "{top}"
+    );
 
     let owners = |node: &Node<'_>| node.text(&["owners", "key", "-o", "name"]);
     assert!(nodes.iter().all(|node| owners(node) == owners(here)));
@@ -148,6 +148,21 @@ fn every_member_confirms_a_key(nodes: &[Node<'_>]) {
     );
 }
 
+/// `n1` and `n3` have no other reason to connect in a large cluster.
+fn a_member_that_missed_a_broadcast_is_told(nodes: &[Node<'_>]) {
+    let (absent, sender) = (&nodes[0], &nodes[2]);
+    absent.signal(Signal::STOP);
+    eventually("n1 is dead", || sender.status_of("n1") == "dead");
+    ask(sender, &["broadcast", "--app", "echo", "hi"]);
+    absent.signal(Signal::CONT);
+
+    absent.await_event("messages_missed", "n3", 1);
+    for node in nodes {
+        let count = nodes.len().to_string();
+        node.text(&[&["wait", "--members", &count][..], &LONG].concat());
+    }
+}
+
 fn members_that_go_are_noticed(nodes: &mut [Node<'_>]) {
     nodes[2].text(&["leave"]);
     nodes[3].kill();
@@ -166,6 +181,7 @@ fn members_that_go_are_noticed(nodes: &mut [Node<'_>]) {
 
 fn try_every_command(nodes: &mut [Node<'_>]) {
     every_member_is_listed(nodes);
+    a_member_that_missed_a_broadcast_is_told(nodes);
     every_member_is_reached(nodes);
     every_voter_counts(nodes);
     every_member_confirms_a_key(nodes);

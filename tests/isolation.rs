@@ -629,7 +629,7 @@ fn after_shutdown_every_call_answers_at_once_that_the_node_is_stopped() {
     assert_eq!(app.flush(peer, PATIENCE), Err(SendErrorKind::Stopped));
     let delivery = app.send_many(std::slice::from_ref(peer), b"", PATIENCE);
     assert_eq!(delivery.failed, [(peer.clone(), SendErrorKind::Stopped)]);
-    assert_eq!(app.broadcast(b"", PATIENCE), nodosum::Delivery::default());
+    assert_eq!(app.broadcast(b"", PATIENCE), delivery);
     assert_eq!(
         app.on_request(1, |_| Ok(Vec::new())),
         Err(RegisterError::Stopped)

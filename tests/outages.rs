@@ -16,7 +16,7 @@ use std::{thread, time::Duration};
 
 use cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id};
 use nodosum::{
-    App, Builder, EventKind, Events, MemberStatus, Node, NodeId, QueryFilter, Ready, SendErrorKind,
+    App, EventKind, Events, MemberStatus, Node, NodeId, QueryFilter, Ready, SendErrorKind,
     crossbeam_channel::bounded,
 };
 use path::Path;
@@ -32,15 +32,12 @@ struct Host {
 }
 
 fn start_host(lab: &Lab, name: &str, seed: Option<&Host>) -> Host {
-    start_host_with(lab.builder(name), seed)
-}
-
-fn start_host_with(builder: Builder, seed: Option<&Host>) -> Host {
     let quic_addr = free_addr();
     let gossip_addr = free_addr();
     let quic = Path::to(quic_addr);
     let gossip = Path::to(gossip_addr);
-    let builder = builder
+    let builder = lab
+        .builder(name)
         .bind(quic_addr)
         .advertise(quic.addr)
         .gossip_bind(gossip_addr)
@@ -187,50 +184,6 @@ fn a_node_that_was_given_up_is_told() {
     });
     set_cut(false);
     await_gap(&events, "n1", "considered this node dead");
-}
-
-#[test]
-fn members_without_a_connection_are_told_that_a_broadcast_left_them_out() {
-    const COUNT: usize = 8;
-    let lab = Lab::new("left-out");
-    let mut hosts = Vec::new();
-    for number in 1..=COUNT {
-        let builder = lab.builder(&format!("n{number}")).max_connections(3);
-        hosts.push(start_host_with(builder, hosts.first()));
-    }
-    for host in &hosts {
-        host.node
-            .wait_ready(Ready::Members(COUNT), PATIENCE)
-            .unwrap();
-    }
-    let (sender, others) = hosts.split_last().unwrap();
-    let events: Vec<Events> = others.iter().map(|host| host.node.events()).collect();
-    let set_cut = |is_cut| {
-        for host in &hosts {
-            host.quic.set_cut(is_cut);
-            host.gossip.set_cut(is_cut);
-        }
-    };
-
-    set_cut(true);
-    eventually("the sender gives up all others", || {
-        let members = sender.node.members();
-        members
-            .iter()
-            .filter(|it| it.status == MemberStatus::Dead)
-            .count()
-            == others.len()
-    });
-    assert!(sender.app.broadcast(b"x", SECOND).ok.is_empty());
-    set_cut(false);
-
-    for events in &events {
-        await_gap(
-            events,
-            sender.node.id().as_str(),
-            "considered this node dead",
-        );
-    }
 }
 
 #[test]
