@@ -365,6 +365,33 @@ fn sigterm_also_ends_what_a_shell_leaves_behind() {
 }
 
 #[test]
+fn a_job_that_a_signal_cuts_short_after_its_command_is_no_success() {
+    let lab = Lab::new("lock-late-signal");
+    let node = voting(lone_voter(&lab));
+    for send in [Running::signal, Running::signal_group] {
+        let mut running = Running::start(node.command(&lock("sleep 600 & echo $$")));
+        let command = running.pid_in_line();
+        eventually("the command is reaped", || stat(command).is_none());
+        send(&running, Signal::TERM);
+        assert_eq!(running.exit_code(), Some(143));
+    }
+
+    // A command may kill its own helpers.
+    assert_eq!(node.exit_code(&lock("sleep 600 & kill $!")), 0);
+}
+
+#[test]
+fn a_waiter_whose_node_stops_exits_with_3() {
+    let lab = Lab::new("lock-stopped");
+    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    node.start();
+    let mut waiter = Running::start(node.command(&lock("true")));
+    await_clients(&node, 1);
+    node.signal(Signal::TERM);
+    assert_eq!(waiter.exit_code(), Some(3));
+}
+
+#[test]
 fn a_signal_that_nohup_ignores_stays_ignored() {
     let lab = Lab::new("lock-nohup");
     let node = voting(lone_voter(&lab));

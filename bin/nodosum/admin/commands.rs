@@ -270,6 +270,7 @@ impl From<LeaseError> for Failure {
             LeaseError::Taken(_) => Exit::LEASE_HELD,
             LeaseError::NoMajority(_) => Exit::LEASE_UNAVAILABLE,
             LeaseError::NoVoters => Exit::Configuration,
+            LeaseError::Stopped => Exit::Unreachable,
             _ => Exit::Failed,
         };
         Self::new(exit, error)

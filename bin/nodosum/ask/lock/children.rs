@@ -39,6 +39,8 @@ pub(super) struct Children {
     are_gone: bool,
     /// The children that refuse our signals, and that the user has been warned about.
     reported: BTreeSet<i32>,
+    /// The signals that have killed children other than the main one.
+    fatal_signals: BTreeSet<i32>,
 }
 
 impl Children {
@@ -53,6 +55,7 @@ impl Children {
             main: Main::NotStarted,
             are_gone: false,
             reported: BTreeSet::new(),
+            fatal_signals: BTreeSet::new(),
         })
     }
 
@@ -74,6 +77,10 @@ impl Children {
         }
     }
 
+    pub(super) fn fatal_signals(&self) -> &BTreeSet<i32> {
+        &self.fatal_signals
+    }
+
     /// Returns true if the last call of [`reap`](Self::reap) found no child left.
     pub(super) fn are_gone(&self) -> bool {
         self.are_gone
@@ -87,6 +94,8 @@ impl Children {
                     self.reported.remove(&pid.as_raw_pid());
                     if self.running_main() == Some(pid) {
                         self.main = Main::Exited(status);
+                    } else {
+                        self.fatal_signals.extend(status.terminating_signal());
                     }
                 }
                 Ok(None) => return,

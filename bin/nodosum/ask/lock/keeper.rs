@@ -20,7 +20,7 @@ use rustix::{
 
 use super::{
     cannot_supervise,
-    children::{ADOPTION_INTERVAL, Children},
+    children::{ADOPTION_INTERVAL, Children, exit_by_signal},
     helper::{Job, Order, Parent},
     signals::Signals,
 };
@@ -56,6 +56,8 @@ struct Keeper {
     /// The signals that the keeper got itself, by number, with the time at which it forgets them.
     witnessed: BTreeMap<i32, Deadline>,
     termination: Option<Termination>,
+    /// The signals for the job that came after the command had exited. The command's exit code cannot report them.
+    late_signals: BTreeSet<i32>,
 }
 
 pub(super) fn run() -> Result<Exit, Failure> {
@@ -79,9 +81,10 @@ pub(super) fn run() -> Result<Exit, Failure> {
         signals,
         witnessed: BTreeMap::new(),
         termination: None,
+        late_signals: BTreeSet::new(),
     };
     keeper.supervise();
-    Ok(keeper.children.exit_of_main())
+    Ok(keeper.exit_of_job())
 }
 
 /// Returns a copy of the connection that the command inherits. With it, the job keeps its lease even if all
@@ -137,6 +140,7 @@ impl Keeper {
             for signal in self.signals.pending() {
                 self.witnessed
                     .insert(signal, Deadline::after(SIGNAL_MEMORY));
+                self.note_if_late(signal);
             }
             self.children.reap();
             if self.children.are_gone() {
@@ -153,11 +157,36 @@ impl Keeper {
         }
     }
 
+    fn note_if_late(&mut self, signal: i32) {
+        if self.children.running_main().is_none() {
+            self.late_signals.insert(signal);
+        }
+    }
+
+    /// Returns the exit code of the command. But if a signal has cut short what the command left running, such as a
+    /// process that still wrote its output, the job has not succeeded.
+    fn exit_of_job(&self) -> Exit {
+        let exit = self.children.exit_of_main();
+        let mut fatal = self
+            .late_signals
+            .intersection(self.children.fatal_signals());
+        match fatal.next() {
+            Some(signal) if matches!(exit, Exit::Done | Exit::Command(0)) => {
+                exit_by_signal(*signal)
+            }
+            Some(_) | None => exit,
+        }
+    }
+
     fn execute(&mut self, order: Order) {
         let (signal, recipients) = match order {
             Order::Terminate => (Signal::TERM, Recipients::All),
             Order::Deliver(signal) => (signal, self.recipients_of(signal)),
         };
+        // The keeper has noted a signal for the group when it got that itself.
+        if recipients == Recipients::All {
+            self.note_if_late(signal.as_raw());
+        }
 
         if signal == Signal::TERM {
             self.termination = Some(Termination {
