@@ -2,6 +2,10 @@
 //! cluster that is larger than `max_connections`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the support code waits by the real clock"
+)]
 
 #[path = "support/cluster.rs"]
 mod cluster;
@@ -156,7 +160,9 @@ fn a_member_that_missed_a_broadcast_is_told(nodes: &[Node<'_>]) {
     ask(sender, &["broadcast", "--app", "echo", "hi"]);
     absent.signal(Signal::CONT);
 
-    absent.await_event("messages_missed", "n3", 1);
+    eventually("n1 is told", || {
+        !absent.events_about("messages_missed", "n3").is_empty()
+    });
     for node in nodes {
         let count = nodes.len().to_string();
         node.text(&[&["wait", "--members", &count][..], &LONG].concat());

@@ -649,6 +649,11 @@ fn leases_prints_the_holder_and_follows_it() {
     holder.close_stdin();
     assert_eq!(follower.line(), "-");
 
+    n1.signal(Signal::STOP);
+    assert_eq!(follower.line(), "?");
+    n1.signal(Signal::CONT);
+    assert_eq!(follower.line(), "-");
+
     n2.kill();
     n3.kill();
     assert_eq!(follower.line(), "?");

@@ -243,6 +243,14 @@ fn a_changed_deny_list_applies_without_a_signal() {
         line(&n1, "deny-list before stays").is_some()
     });
     assert_eq!(n1.status_of("n2"), "unknown");
+
+    let doctor_warns = || {
+        let findings = String::from_utf8(n1.client(&["doctor"]).stdout).unwrap();
+        findings.contains("previous deny-list stays")
+    };
+    eventually("doctor warns", doctor_warns);
+    fs::write(lab.path("denied"), "").unwrap();
+    eventually("doctor is content", || !doctor_warns());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
 
 use nodosum::unversioned::json::Json;
 use rustix::{
-    event::{PollFd, PollFlags, poll},
+    event::{PollFd, PollFlags, Timespec, poll},
     io::retry_on_intr,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -30,6 +30,15 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A connection to a node. Each connection carries one request.
 pub(crate) struct Client {
     reader: BufReader<UnixStream>,
+}
+
+/// What has ended [`Client::await_more`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum More {
+    /// The next reply has arrived, or the node has closed the connection.
+    Reply,
+    OutputClosed,
+    Timeout,
 }
 
 impl Client {
@@ -138,21 +147,33 @@ impl Client {
         }
     }
 
-    /// Blocks until the node sends data or the reader of `output` goes away. Returns `false` in the second case.
+    /// Blocks until the node sends data, the reader of `output` goes away, or `timeout` has passed.
     ///
     /// For example, the user can pipe the events into `head`, which closes the pipe after ten lines. Without this
     /// function, the command would notice the closed pipe only at the next event, perhaps days later.
-    pub(crate) fn has_more_for(&self, output: impl AsFd) -> Result<bool, Failure> {
+    pub(crate) fn await_more(
+        &self,
+        output: impl AsFd,
+        timeout: Option<Duration>,
+    ) -> Result<More, Failure> {
         if !self.reader.buffer().is_empty() {
-            return Ok(true);
+            return Ok(More::Reply);
         }
         let mut fds = [
             PollFd::new(self.reader.get_ref(), PollFlags::IN),
             // `poll` always reports errors and closed pipes. Therefore this entry needs no flags.
             PollFd::new(&output, PollFlags::empty()),
         ];
-        retry_on_intr(|| poll(&mut fds, None)).map_err(cannot("wait"))?;
-        Ok(!fds[1].revents().intersects(PollFlags::ERR | PollFlags::HUP))
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+        let ready = retry_on_intr(|| poll(&mut fds, timeout.as_ref())).map_err(cannot("wait"))?;
+
+        if ready == 0 {
+            Ok(More::Timeout)
+        } else if fds[1].revents().intersects(PollFlags::ERR | PollFlags::HUP) {
+            Ok(More::OutputClosed)
+        } else {
+            Ok(More::Reply)
+        }
     }
 
     /// Reads a payload of `length` bytes. The caller knows the length from the previous reply.

@@ -7,23 +7,15 @@ use jiff::Timestamp;
 use nodosum::{LeaseState, LeaseWatch, unversioned::json::Json};
 
 use super::{
-    protocol::{Holder, HolderState},
-    server::{LOOK_AROUND, write_reply},
-    socket::is_gone,
+    protocol::{HOLDER_INTERVAL, Holder, HolderState},
+    server::write_reply,
 };
 
 /// How long the voters may take to tell who holds a lease. This includes a handshake with each of them.
 pub(super) const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn write_holder(client: &UnixStream, name: &str, state: &LeaseState) -> io::Result<()> {
-    let mut reply = Holder {
-        schema: 1,
-        lease: name.to_owned(),
-        state: HolderState::Unknown,
-        holder: None,
-        since: None,
-        fence: None,
-    };
+    let mut reply = Holder::unknown(name);
     match state {
         LeaseState::Held(holder) => {
             let since = Timestamp::try_from(holder.since).unwrap_or(Timestamp::UNIX_EPOCH);
@@ -38,14 +30,18 @@ pub(super) fn write_holder(client: &UnixStream, name: &str, state: &LeaseState) 
     write_reply(client, "holder", Json::of(&reply))
 }
 
-/// Writes the state of the lease and each change, until the node stops or the client disconnects.
+/// Writes the state of the lease and each change, until the node stops or the client disconnects. Repeats the state in
+/// between, so that the client notices if this process hangs.
 pub(super) fn follow(client: &UnixStream, name: &str, watch: &LeaseWatch) -> io::Result<()> {
+    let mut latest = None;
     loop {
-        match watch.changes().recv_timeout(LOOK_AROUND) {
-            Ok(state) => write_holder(client, name, &state)?,
-            Err(RecvTimeoutError::Timeout) if is_gone(client) => return Ok(()),
+        match watch.changes().recv_timeout(HOLDER_INTERVAL) {
+            Ok(state) => latest = Some(state),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
+        }
+        if let Some(state) = &latest {
+            write_holder(client, name, state)?;
         }
     }
 }

@@ -23,6 +23,6 @@ pub(crate) mod socket;
 mod wait;
 
 pub(crate) use self::{
-    client::{Client, call, unexpected},
+    client::{Client, More, call, unexpected},
     protocol::Command,
 };

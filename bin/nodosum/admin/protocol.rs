@@ -173,7 +173,7 @@ pub(crate) enum LockRequest {
 }
 
 /// The reply to [`Command::Holder`], and the JSON output of `nodosum leases NAME`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holder {
     pub(crate) schema: u32,
     pub(crate) lease: String,
@@ -182,6 +182,22 @@ pub(crate) struct Holder {
     pub(crate) since: Option<String>,
     pub(crate) fence: Option<u64>,
 }
+
+impl Holder {
+    pub(crate) fn unknown(lease: &str) -> Self {
+        Self {
+            schema: 1,
+            lease: lease.to_owned(),
+            state: HolderState::Unknown,
+            holder: None,
+            since: None,
+            fence: None,
+        }
+    }
+}
+
+/// How often a node repeats the [`Holder`] to a client that follows a lease.
+pub(crate) const HOLDER_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

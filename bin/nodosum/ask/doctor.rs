@@ -544,6 +544,18 @@ fn is_answer(bytes: &[u8], size: usize) -> bool {
 
 // ---- a running node
 
+/// Warns of changed files that the node has refused. A node of an earlier version reports none.
+fn reloads(admin: &Admin) -> Result<Vec<Finding>, Failure> {
+    let settings = call(admin, Command::Settings)?;
+    let errors = settings
+        .list("reload_errors")
+        .iter()
+        .filter_map(Json::as_str);
+    let advice =
+        "correct the file; the node then loads it by itself, but would not start with it as it is";
+    Ok(errors.map(|error| warn("reload", error, advice)).collect())
+}
+
 fn node(admin: &Admin, status: Result<Json, Failure>) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
@@ -582,6 +594,7 @@ fn node(admin: &Admin, status: Result<Json, Failure>) -> Vec<Finding> {
                     it failed, and 'the roster is saved again' when it is over";
         findings.push(warn("state directory", told, mend));
     }
+    findings.extend(reloads(admin).unwrap_or_else(|why| vec![unfit("reload", &why)]));
     findings.extend(connections(admin).unwrap_or_else(|why| vec![unfit("connections", &why)]));
     findings.extend(address(admin).unwrap_or_else(|why| Some(unfit(ADDRESS, &why))));
     findings.extend(leases::findings(admin));

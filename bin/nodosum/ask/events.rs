@@ -5,7 +5,7 @@ use std::{io, slice};
 use nodosum::unversioned::json::Json;
 
 use crate::{
-    admin::{Client, Command},
+    admin::{Client, Command, More},
     args::Events,
     print::{Column, Exit, Failure, Format, plain_cell, plural, print, render},
 };
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
         _ => {}
     }
     loop {
-        if args.follow && !client.has_more_for(io::stdout())? {
+        if args.follow && client.await_more(io::stdout(), None)? == More::OutputClosed {
             return Ok(Exit::Done);
         }
         let reply = client.reply()?;

@@ -1,20 +1,23 @@
 //! `nodosum leases`, and what `nodosum doctor` says about the voters.
 
-use std::{io, slice};
+use std::{io, slice, time::Duration};
 
 use nodosum::{NodeId, unversioned::json::Json};
 use serde::Deserialize;
 
 use crate::{
     admin::{
-        Client, Command, call,
-        protocol::{Holder, HolderState},
+        Client, Command, More, call,
+        protocol::{HOLDER_INTERVAL, Holder, HolderState},
         unexpected,
     },
     args::{Admin, Leases, Read},
     ask::doctor::{Finding, fail, warn},
     print::{Column, Exit, Failure, Format, Layout, clean, note, print, render, show},
 };
+
+/// If the node says nothing for this long, it hangs, and what it said last may no longer hold.
+const MAX_SILENCE: Duration = HOLDER_INTERVAL.saturating_mul(3);
 
 const LEASE_COLUMNS: [Column; 4] = [
     Column::text("LEASE", "lease"),
@@ -126,11 +129,19 @@ fn holder(read: &Read, name: &str) -> Result<Exit, Failure> {
 fn follow(read: &Read, name: &str) -> Result<Exit, Failure> {
     let mut client = ask_for_holder(read, name, true)?;
     let mut layout = read.layout;
-    while client.has_more_for(io::stdout())? {
-        print(&holder_text(layout, &client.typed_reply()?))?;
-        layout.no_header = true;
+    let mut printed = None;
+    loop {
+        let holder = match client.await_more(io::stdout(), Some(MAX_SILENCE))? {
+            More::Reply => client.typed_reply()?,
+            More::Timeout => Holder::unknown(name),
+            More::OutputClosed => return Ok(Exit::Done),
+        };
+        if printed.as_ref() != Some(&holder) {
+            print(&holder_text(layout, &holder))?;
+            layout.no_header = true;
+            printed = Some(holder);
+        }
     }
-    Ok(Exit::Done)
 }
 
 fn ask_for_holder(read: &Read, name: &str, follow: bool) -> Result<Client, Failure> {

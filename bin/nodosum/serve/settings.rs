@@ -263,13 +263,22 @@ pub(crate) fn publish(settings: &Settings) {
     IN_USE.lock().clone_from(&settings.rows);
 }
 
-/// Returns the settings of the running node, and the limits that the system sets for it.
+/// Why the node in this process has refused changed files.
+static RELOAD_ERRORS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+pub(crate) fn publish_reload_errors(errors: Vec<String>) {
+    *RELOAD_ERRORS.lock() = errors;
+}
+
+/// Returns the settings of the running node, the limits that the system sets for it, and the files that it has refused.
 pub(crate) fn in_use() -> Json {
     let settings = Json::of(&*IN_USE.lock());
-    Json::object().with("settings", settings).with(
-        "limits",
-        Json::of(&super::limits::Limits::of_this_process()),
-    )
+    let limits = Json::of(&super::limits::Limits::of_this_process());
+    let reload_errors = Json::of(&*RELOAD_ERRORS.lock());
+    Json::object()
+        .with("settings", settings)
+        .with("limits", limits)
+        .with("reload_errors", reload_errors)
 }
 
 #[cfg(test)]

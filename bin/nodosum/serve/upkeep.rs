@@ -115,6 +115,8 @@ impl Upkeep {
         }
         self.take_certificate(node);
         self.take_deny_list(node);
+        self.publish_reload_errors();
+
         let now = clock::now();
         if self.expiry_at <= now {
             self.expiry_at = now + warn_of_expiry(node);
@@ -185,6 +187,18 @@ impl Upkeep {
         if let Some(error) = self.watches.deny_list.note(stamps, &result) {
             log::error!(target: "node", error; "{DENY_LIST_KEPT}");
         }
+    }
+
+    /// Lets `nodosum doctor` see that the node does not use its files as they are now.
+    fn publish_reload_errors(&self) {
+        let mut errors = Vec::new();
+        if let Some(error) = self.watches.certificates.error() {
+            errors.push(format!("the previous certificates stay in use: {error}"));
+        }
+        if let Some(error) = self.watches.deny_list.error() {
+            errors.push(format!("the previous deny-list stays in use: {error}"));
+        }
+        settings::publish_reload_errors(errors);
     }
 
     /// Reads the seeds from the settings and from the seeds file. Passes the changes to the node.

@@ -75,6 +75,11 @@ impl Watch {
         *current != self.tried || self.error.is_some()
     }
 
+    /// Returns why the files are not loaded as they are now.
+    pub(crate) fn error(&self) -> Option<&str> {
+        self.error.as_deref()
+    }
+
     /// Notes the result of an attempt to load the versions `tried`. Returns the error, unless the previous attempt has
     /// failed in the same way with the same files.
     pub(crate) fn note<E: Display>(
