@@ -226,7 +226,7 @@ fn a_certificate_that_is_not_valid_yet_is_loaded_when_it_is() {
 
 #[test]
 fn a_changed_deny_list_applies_without_a_signal() {
-    let lab = Lab::new("watched");
+    let lab = Lab::new("watched-deny-list");
     fs::write(lab.path("denied"), "").unwrap();
     let mut n1 = lab.node("n1").flags(&["--denied-file", "denied"]);
     n1.start();

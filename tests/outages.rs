@@ -137,7 +137,7 @@ fn a_full_inbox_delays_a_broadcast_to_nobody_else() {
         let broadcast = scope.spawn(|| sender.broadcast(&news, PATIENCE));
         // Each node reads only after those behind it in the list have the message.
         hosts[1..].iter().rev().for_each(await_news);
-        assert_eq!(broadcast.join().unwrap().ok, ["n4", "n3", "n2"].map(id));
+        assert_eq!(broadcast.join().unwrap().ok, ["n2", "n3", "n4"].map(id));
     });
 }
 

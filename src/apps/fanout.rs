@@ -3,7 +3,10 @@
 //! Each pass offers the message to every node that does not have it yet, without waiting. So the nodes that have room
 //! get it at once, and the call waits for all others together.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use super::app::App;
 use crate::{
@@ -17,7 +20,7 @@ use crate::{
 /// about the time in which a fast network empties a full queue.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// The result of sending a message to several peers.
+/// The result of sending a message to several peers. Both lists keep the order in which the peers were given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delivery {
@@ -30,6 +33,8 @@ pub struct Delivery {
 /// A node that does not have the message yet.
 struct Target<'a> {
     node: &'a NodeId,
+    /// The node's position in the caller's list.
+    index: usize,
     /// When to ask the reactor for a connection again.
     ask_at: Instant,
     /// True if the node's queue was full in the last pass. Otherwise, the node waits for a connection.
@@ -43,7 +48,8 @@ struct Fanout<'a> {
     /// The payload in frames, which all connections share.
     unit: Unit<'a>,
     deadline: Instant,
-    delivery: Delivery,
+    /// The outcomes so far, by the index of the target.
+    outcomes: BTreeMap<usize, Result<(), SendErrorKind>>,
 }
 
 impl App {
@@ -63,10 +69,11 @@ impl App {
             payload,
             unit: Unit::new(&[], payload),
             deadline: deadline_after(start, timeout),
-            delivery: Delivery::default(),
+            outcomes: BTreeMap::new(),
         };
-        let targets = to.iter().map(|node| Target {
+        let targets = to.iter().enumerate().map(|(index, node)| Target {
             node,
+            index,
             ask_at: start,
             is_full: false,
         });
@@ -77,7 +84,7 @@ impl App {
             let seen = snapshot.changes();
             fanout.pass(&mut targets);
             if targets.is_empty() {
-                return fanout.delivery;
+                return fanout.into_delivery(to);
             }
             if !targets.iter().any(|target| target.is_full) {
                 snapshot.await_news(seen, fanout.deadline);
@@ -113,13 +120,24 @@ impl Fanout<'_> {
                 until = std::mem::replace(&mut wait_until, start);
             }
 
-            match self.offer(target, until, is_last) {
-                None => return true,
-                Some(Ok(())) => self.delivery.ok.push(target.node.clone()),
-                Some(Err(kind)) => self.delivery.failed.push((target.node.clone(), kind)),
-            }
+            let Some(outcome) = self.offer(target, until, is_last) else {
+                return true;
+            };
+            self.outcomes.insert(target.index, outcome);
             false
         });
+    }
+
+    fn into_delivery(self, to: &[NodeId]) -> Delivery {
+        let mut delivery = Delivery::default();
+        for (index, outcome) in self.outcomes {
+            let node = to[index].clone();
+            match outcome {
+                Ok(()) => delivery.ok.push(node),
+                Err(kind) => delivery.failed.push((node, kind)),
+            }
+        }
+        delivery
     }
 
     /// Returns the outcome for one target, or `None` if it is worth another try.
