@@ -101,6 +101,7 @@ impl Reactor {
                     let node = peer.clone();
                     self.emit(EventKind::Unacknowledged { node, messages });
                 }
+                self.confess_giving_up(now, &peer);
                 if may_have_missed && self.shutdown.is_none() {
                     self.on_broken(peer, &reason);
                 }
@@ -236,7 +237,8 @@ impl Reactor {
                 let ids: Vec<_> = ids.iter().copied().map(KeyId).collect();
                 self.keyring.confirm(&peer, &ids);
             }
-            Control::GaveUp(boot) => self.on_gave_up(peer, &boot),
+            Control::GaveUp(boot) => self.on_gave_up(connection, peer, &boot),
+            Control::GaveUpAck(_) => self.on_gave_up_ack(connection, &peer),
             Control::UserEvent(signed) => self.handle_event(now, signed),
             frame => self.cluster.handle_frame(now, connection, frame),
         }
@@ -301,7 +303,7 @@ impl Reactor {
                 let past = old.or_else(|| self.pasts.remove(&node));
                 link.inherit(past.unwrap_or_default());
                 self.shared.snapshot.set_peer(&node, Some(link));
-                self.confess_giving_up(&node);
+                self.confess_giving_up(now, &node);
             }
             mesh::Event::Disconnected { node, reason } => {
                 let level = match reason.kind() {

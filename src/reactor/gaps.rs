@@ -2,18 +2,24 @@
 //!
 //! There are two causes. A connection can end with messages in flight, which its session notices. Or a peer has
 //! considered this node dead, and has therefore sent it nothing. Only the peer knows that, so it says so with the frame
-//! `GaveUp` as soon as the two are in contact again. In a large cluster, it dials for that purpose, but only if a
-//! broadcast has left the node out. Otherwise, the end of a partition would make half the cluster dial the other half.
+//! `GaveUp` as soon as the two are in contact again. It repeats the frame on each new connection until it is
+//! acknowledged, because the first connection may be a leftover that the other end has closed.
+//!
+//! In a large cluster, a node dials for this purpose only if a broadcast has left the member out. Otherwise, the end of
+//! a partition would make half the cluster dial the other half.
 
 use std::time::{Duration, Instant};
 
 use crate::{
     apps::events::EventKind,
     membership,
-    names::{BootId, NodeId},
+    names::{BootId, ConnectionId, NodeId},
     reactor::Reactor,
     wire::{close::CloseReason, control::Control},
 };
+
+/// The first protocol version with the frame `GaveUp`.
+const FIRST_VERSION: u32 = 3;
 
 /// How long this node keeps dialling a member only to tell it of a gap. Any later connection brings the news too.
 const DIAL_FOR: Duration = Duration::from_secs(30);
@@ -23,28 +29,16 @@ pub(super) struct GivenUp {
     /// The process that seemed dead.
     boot: BootId,
     since: Instant,
+    /// The connection on which the member was told last.
+    told_on: Option<ConnectionId>,
 }
 
 impl Reactor {
     /// Keeps track of the members that this node has given up.
     pub(super) fn note_absence(&mut self, now: Instant, event: &membership::Event) {
         match event {
-            membership::Event::Dead { node, .. } => {
-                if let Some(member) = self.cluster.swim.member(node) {
-                    let boot = member.record.record.boot;
-                    let since = match self.given_up.get(node) {
-                        Some(earlier) if earlier.boot == boot => earlier.since,
-                        _ => now,
-                    };
-                    self.given_up.insert(node.clone(), GivenUp { boot, since });
-                }
-            }
-            membership::Event::Up { node } => {
-                self.confess_giving_up(node);
-                if self.was_left_out(node) {
-                    self.cluster.mesh.ask(now, node, now + DIAL_FOR);
-                }
-            }
+            membership::Event::Dead { node, .. } => self.note_giving_up(now, node),
+            membership::Event::Up { node } => self.confess_giving_up(now, node),
             membership::Event::Forgotten { node } => {
                 self.given_up.remove(node);
             }
@@ -52,31 +46,62 @@ impl Reactor {
         }
     }
 
-    /// Returns true if the present process of the member has missed a broadcast, and has not been told.
-    fn was_left_out(&self, node: &NodeId) -> bool {
-        let (Some(given_up), Some(member)) =
-            (self.given_up.get(node), self.cluster.swim.member(node))
-        else {
-            return false;
+    fn note_giving_up(&mut self, now: Instant, node: &NodeId) {
+        let Some(member) = self.cluster.swim.member(node) else {
+            return;
         };
-        let broadcast_at = *self.shared.snapshot.broadcast_at.lock();
-        member.record.record.boot == given_up.boot
-            && broadcast_at.is_some_and(|at| at >= given_up.since)
+        let record = &member.record.record;
+        if record.protocol.1 < FIRST_VERSION {
+            return;
+        }
+
+        let since = match self.given_up.get(node) {
+            Some(earlier) if earlier.boot == record.boot => earlier.since,
+            Some(_) | None => now,
+        };
+        let given_up = GivenUp {
+            boot: record.boot,
+            since,
+            told_on: None,
+        };
+        self.given_up.insert(node.clone(), given_up);
     }
 
-    /// If this node had given up the member, and is now connected to it, tells the member so.
-    pub(super) fn confess_giving_up(&mut self, node: &NodeId) {
-        if let Some(connection) = self.cluster.mesh.current(node)
-            && let Some(GivenUp { boot, .. }) = self.given_up.remove(node)
-        {
-            self.tell(connection, vec![Control::GaveUp(boot.0.to_vec())]);
+    /// If this node had given up the member, tells it so, or asks for the connection that this takes.
+    pub(super) fn confess_giving_up(&mut self, now: Instant, node: &NodeId) {
+        let Some(given_up) = self.given_up.get_mut(node) else {
+            return;
+        };
+
+        if let Some(connection) = self.cluster.mesh.current(node) {
+            if given_up.told_on != Some(connection) {
+                given_up.told_on = Some(connection);
+                let frame = Control::GaveUp(given_up.boot.0.to_vec());
+                self.tell(connection, vec![frame]);
+            }
+            return;
+        }
+
+        let member = self.cluster.swim.member(node);
+        let is_same_process = member.is_some_and(|it| it.record.record.boot == given_up.boot);
+        let broadcast_at = *self.shared.snapshot.broadcast_at.lock();
+        if is_same_process && broadcast_at.is_some_and(|at| at >= given_up.since) {
+            self.cluster.mesh.ask(now, node, now + DIAL_FOR);
         }
     }
 
     /// Handles the frame `GaveUp`. The death of an earlier process of this node is no news.
-    pub(super) fn on_gave_up(&self, peer: NodeId, boot: &[u8]) {
+    pub(super) fn on_gave_up(&self, connection: ConnectionId, peer: NodeId, boot: &[u8]) {
+        self.tell(connection, vec![Control::GaveUpAck(true)]);
         if BootId::from_slice(boot) == Some(self.shared.context.boot) {
             self.report_gap(peer, "it had considered this node dead".to_owned());
+        }
+    }
+
+    pub(super) fn on_gave_up_ack(&mut self, connection: ConnectionId, peer: &NodeId) {
+        let told_on = self.given_up.get(peer).and_then(|it| it.told_on);
+        if told_on == Some(connection) {
+            self.given_up.remove(peer);
         }
     }
 

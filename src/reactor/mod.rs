@@ -139,7 +139,7 @@ pub(crate) struct Reactor {
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
-    /// The members that this node has considered dead, and has not told so yet.
+    /// The members that this node has considered dead, and that have not acknowledged this news yet.
     given_up: BTreeMap<NodeId, gaps::GivenUp>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level
     /// INFO. Further such lines, except "dead", have level DEBUG, until the member comes back.

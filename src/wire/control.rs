@@ -200,6 +200,9 @@ pub enum Control {
     /// process that seemed dead.
     #[prost(bytes = "vec", tag = "33")]
     GaveUp(Vec<u8>),
+    /// The answer to `GaveUp`.
+    #[prost(bool, tag = "34")]
+    GaveUpAck(bool),
 }
 
 /// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
@@ -271,7 +274,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34"
     )]
     body: Option<Control>,
 }
