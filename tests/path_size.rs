@@ -108,6 +108,13 @@ impl Narrow {
 
 #[test]
 fn a_black_hole_is_noticed_while_small_packets_keep_flowing() {
+    // A node that relies on QUIC's timers loses a packet for each small request, until the host happens to stall. A
+    // busy host can add losses to any one attempt, because the search for the new size goes on meanwhile.
+    assert!((0..5).any(|_| losses_until_a_request_passes_chatter() <= 20));
+}
+
+/// Returns how many packets a new black hole takes before a large request is answered.
+fn losses_until_a_request_passes_chatter() -> u64 {
     let narrow = Narrow::new("chatter", 9_000, false);
     narrow.await_large();
     let to = narrow.nodes[1].id();
@@ -115,27 +122,29 @@ fn a_black_hole_is_noticed_while_small_packets_keep_flowing() {
         .nodes
         .each_ref()
         .map(|it| it.register("small").unwrap());
-    // With this delay, QUIC's timeout is so long that no pause of the small packets lets it fire.
-    narrow.path.set_delay(Duration::from_millis(50));
-    for _ in 0..10 {
-        narrow.apps[0].request(to, "x", PATIENCE).unwrap();
-    }
+    chatter[1].on_request_inline(|_| Ok(Vec::new()));
 
+    // No timer of QUIC may fire. So the pause between the small requests is longer than the delay of its loss detection,
+    // and shorter than its probe timeout.
     let is_over = AtomicBool::new(false);
     let reply = thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Relaxed) {
-                let _ = chatter[0].send_datagram(to, b"x");
-                thread::sleep(Duration::from_millis(5));
+                let _ = chatter[0].request(to, "x", PATIENCE);
+                thread::sleep(Duration::from_millis(8));
             }
         });
+        // The request is just too large. A larger one would fill the congestion window, and so pause the small packets.
         narrow.path.set_max_bytes(HOLE);
-        let reply = narrow.apps[0].request(to, [0; 3_000], 10 * SECOND);
+        let reply = narrow.apps[0].request(to, [0; HOLE + 100], 10 * SECOND);
         is_over.store(true, Relaxed);
         reply
     });
-    assert_eq!(reply, Ok(vec![0; 3_000]));
+    assert_eq!(reply, Ok(vec![0; HOLE + 100]));
+
+    let lost = narrow.path.lost();
     narrow.shut_down();
+    lost
 }
 
 #[test]

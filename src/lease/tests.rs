@@ -427,15 +427,15 @@ fn the_holder_and_the_order_of_waiters_survive_a_rolling_restart() {
 
 #[test]
 fn a_step_of_the_wall_clocks_does_not_reorder_the_waiters() {
-    // Right after the start, fences are just above the floor that the voters derive from their wall clocks.
     let mut cluster = Cluster::new();
     let holder = cluster.claim(3, "report");
-    let first = cluster.claim(4, "report");
-    cluster.pass(LEASE);
-    let second = cluster.claim(5, "report");
+    let first = cluster.claim(5, "report");
+    cluster.pass(SECOND);
+    let second = cluster.claim(4, "report");
 
+    // This lifts the floor that the voters derive from their wall clocks above both waiting fences.
     for host in &mut cluster.hosts {
-        host.epoch += SECOND;
+        host.epoch += HOUR;
     }
     cluster.pass(LEASE);
 
