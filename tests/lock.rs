@@ -663,6 +663,29 @@ fn leases_prints_the_holder_and_follows_it() {
 }
 
 #[test]
+fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
+    let lab = Lab::new("lock-log");
+    let [n1, mut n2, mut n3] = lab.three("local");
+
+    // `nodosum lock` would end its job and release the lease before that expires. This client keeps it.
+    let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
+    stream.write_all(format!("{request}\n").as_bytes()).unwrap();
+    read_json(&mut BufReader::new(&stream));
+    n2.kill();
+    n3.kill();
+
+    let find = |message: &str| n1.log().into_iter().find(|line| line["msg"] == message);
+    eventually("the loss is logged", || find("lease lost").is_some());
+    let gain = find("lease gained").unwrap();
+    let loss = find("lease lost").unwrap();
+    assert_eq!(gain["lease"], "job");
+    assert_eq!(loss["fence"], gain["fence"]);
+    assert!(loss["reason"].as_str().unwrap().contains("n2"), "{loss}");
+}
+
+#[test]
 fn wait_voting_returns_when_a_voter_votes_and_at_once_on_other_nodes() {
     let lab = Lab::new("lock-voting");
     let mut starting = lone_voter(&lab).flags(&["--lease-time", "10m"]);
