@@ -6,6 +6,10 @@ use std::io;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 pub(crate) mod address;
+#[allow(dead_code, unreachable_pub)]
+pub(crate) mod clock;
+#[allow(dead_code, unused_imports)]
+pub(crate) mod files;
 pub mod group;
 pub(crate) mod interfaces;
 #[cfg(feature = "http")]
@@ -17,6 +21,10 @@ pub mod text_file;
 pub(crate) mod threads;
 pub(crate) mod udp;
 pub(crate) mod waker;
+
+/// A socket or a waker that a thread can wait for. On Unix, this is the trait of the standard library.
+#[allow(unused_imports)]
+pub(crate) use rustix::fd::AsFd;
 
 /// Returns cryptographically secure random bytes.
 pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {

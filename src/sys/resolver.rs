@@ -111,6 +111,26 @@ pub(crate) fn is_srv(_seed: &str) -> bool {
     false
 }
 
+/// Makes a statically linked glibc resolve host names only through `/etc/hosts` and DNS, which are built into it. For
+/// other sources in `/etc/nsswitch.conf`, it would load modules of the host's glibc, and those can crash it. Does
+/// nothing in other builds.
+///
+/// This affects the whole process, so only the program calls it, before its first lookup.
+#[allow(dead_code, unreachable_pub)]
+pub fn avoid_nss_modules() {
+    #[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+    #[expect(unsafe_code, reason = "this function of glibc has no safe wrapper")]
+    {
+        use std::ffi::{c_char, c_int};
+
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+        }
+        // SAFETY: The declaration is that of nss.h, and both arguments are C strings that live forever.
+        unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+    }
+}
+
 fn look_up(seed: &str) -> Result<Vec<SocketAddr>, String> {
     #[cfg(feature = "srv")]
     if is_srv(seed) {

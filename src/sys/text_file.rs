@@ -1,32 +1,8 @@
-//! Reads text files in the encodings that editors use: UTF-8 and UTF-16. Also checks that the permissions of a key file
-//! keep the key secret.
+//! Reads text files in the encodings that editors use: UTF-8 and UTF-16.
 
-use std::{
-    fs::Metadata,
-    io::{self, Read},
-    os::unix::fs::MetadataExt as _,
-};
+use std::io::{self, Read};
 
-use rustix::process::{Gid, getegid, getgroups};
-
-/// Returns true if the permissions of a file keep it secret. Normally, only the owner may have access.
-///
-/// The file's group may also have read access, if both of these conditions hold:
-///
-/// - Root owns the file.
-/// - The group is root's group or a group of this process.
-///
-/// systemd and Kubernetes use such permissions to give keys to a service.
-pub fn is_secret(file: &Metadata) -> bool {
-    let group = Gid::from_raw(file.gid());
-    let is_own = || getegid() == group || getgroups().is_ok_and(|own| own.contains(&group));
-    let is_shown = file.uid() == 0 && (group.is_root() || is_own());
-    file.mode() & of_strangers(is_shown) == 0
-}
-
-fn of_strangers(is_shown_to_group: bool) -> u32 {
-    if is_shown_to_group { 0o037 } else { 0o077 }
-}
+pub use super::files::is_secret;
 
 /// Reads a text file of at most `most` bytes, and returns the text in UTF-8 without a byte order mark.
 ///
@@ -75,14 +51,6 @@ fn to_utf8(mut bytes: Vec<u8>) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_group_may_read_a_key_of_root_and_nobody_else_may() {
-        let secret =
-            |shown| [0o600, 0o440, 0o640, 0o660, 0o644].map(|mode| mode & of_strangers(shown) == 0);
-        assert_eq!(secret(true), [true, true, true, false, false]);
-        assert_eq!(secret(false), [true, false, false, false, false]);
-    }
 
     #[test]
     fn a_text_is_the_same_however_an_editor_saved_it() {

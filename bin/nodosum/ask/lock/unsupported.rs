@@ -1,0 +1,24 @@
+//! Takes the place of `nodosum lock` on other systems than Linux. There, nothing could find and end all processes of a
+//! job before its lease expires.
+
+use crate::{
+    args::Lock,
+    print::{Exit, Failure},
+};
+
+/// There are no helper processes.
+pub(crate) enum Role {}
+
+impl Role {
+    pub(crate) fn of_this_process() -> Option<Self> {
+        None
+    }
+}
+
+pub(crate) fn run(_args: &Lock) -> Result<Exit, Failure> {
+    Err(Failure::failed("'nodosum lock' needs Linux"))
+}
+
+pub(crate) fn run_helper(role: Role) -> Result<Exit, Failure> {
+    match role {}
+}

@@ -1,0 +1,129 @@
+//! Private files on Unix.
+
+use std::{
+    fs::{DirBuilder, File, Metadata, OpenOptions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    path::Path,
+};
+
+use rustix::{
+    fs::{FlockOperation, OFlags, flock},
+    io::Errno,
+    process::{Gid, getegid, geteuid, getgroups},
+};
+
+use super::LockError;
+
+/// `O_NOFOLLOW`: with this flag, `open` fails if the file is a symbolic link.
+const NO_LINKS: i32 = OFlags::NOFOLLOW.bits().cast_signed();
+
+const SETGID: u32 = 0o2000;
+const GROUP_MAY_WRITE: u32 = 0o020;
+const OTHERS_MAY_WRITE: u32 = 0o002;
+
+/// Creates a directory and its missing parents, for this user alone.
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Checks that no other user can replace the files in a directory. The error gives the reason why one can.
+pub(crate) fn check_private_dir(dir: &Metadata) -> Result<(), &'static str> {
+    // Volumes often belong to root. This is no additional risk, because root can write to every directory.
+    if dir.uid() != 0 && dir.uid() != geteuid().as_raw() {
+        return Err("it belongs to another user");
+    }
+
+    // The `setgid` bit shows that somebody gave the directory to the group on purpose.
+    let forbidden = if dir.mode() & SETGID == 0 {
+        GROUP_MAY_WRITE | OTHERS_MAY_WRITE
+    } else {
+        OTHERS_MAY_WRITE
+    };
+    if dir.mode() & forbidden != 0 {
+        return Err("it can be written by others");
+    }
+    Ok(())
+}
+
+/// Creates a file for this user alone. Fails if the file exists.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Opens a file for reading. Fails if it is a symbolic link.
+pub(crate) fn open_without_links(path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .read(true)
+        .custom_flags(NO_LINKS)
+        .open(path)
+}
+
+/// Locks a file without waiting, and creates it if necessary. The lock lasts until the file is closed.
+pub(crate) fn lock(path: &Path) -> Result<File, LockError> {
+    let file = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(0o600)
+        .custom_flags(NO_LINKS)
+        .open(path)
+        .map_err(LockError::Open)?;
+
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(file),
+        Err(Errno::WOULDBLOCK) => Err(LockError::Held),
+        Err(error) => Err(LockError::Lock(error.into())),
+    }
+}
+
+/// Makes the renames in a directory survive a crash.
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Returns the permission bits of a file, as `chmod` takes them.
+pub(crate) fn mode(file: &Metadata) -> u32 {
+    file.mode() & 0o7777
+}
+
+/// Returns true if the permissions of a file keep it secret. Normally, only the owner may have access.
+///
+/// The file's group may also have read access, if both of these conditions hold:
+///
+/// - Root owns the file.
+/// - The group is root's group or a group of this process.
+///
+/// systemd and Kubernetes use such permissions to give keys to a service.
+pub fn is_secret(file: &Metadata) -> bool {
+    let group = Gid::from_raw(file.gid());
+    let group_may_read = file.uid() == 0 && (group.is_root() || is_own(group));
+    file.mode() & forbidden_for_secrets(group_may_read) == 0
+}
+
+fn is_own(group: Gid) -> bool {
+    getegid() == group || getgroups().is_ok_and(|own| own.contains(&group))
+}
+
+fn forbidden_for_secrets(group_may_read: bool) -> u32 {
+    if group_may_read { 0o037 } else { 0o077 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_group_may_read_a_key_of_root_and_nobody_else_may() {
+        let secret = |group_may_read| {
+            [0o600, 0o440, 0o640, 0o660, 0o644]
+                .map(|mode| mode & forbidden_for_secrets(group_may_read) == 0)
+        };
+        assert_eq!(secret(true), [true, true, true, false, false]);
+        assert_eq!(secret(false), [true, false, false, false, false]);
+    }
+}
