@@ -12,6 +12,8 @@
 
 #[path = "../tests/support/chaos/mod.rs"]
 mod chaos;
+#[path = "../tests/support/mod.rs"]
+mod support;
 
 use std::{
     process::ExitCode,

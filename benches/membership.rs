@@ -16,13 +16,8 @@ mod queue;
 #[expect(dead_code, reason = "forced leaves have no part in any experiment")]
 mod registry;
 
-#[path = "../tests/support/raw_quic.rs"]
-#[expect(
-    unreachable_pub,
-    clippy::disallowed_methods,
-    reason = "tests share it, and run against the real clock"
-)]
-mod raw_quic;
+#[path = "../tests/support/mod.rs"]
+mod support;
 
 #[path = "membership/arena.rs"]
 mod arena;

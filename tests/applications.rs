@@ -6,7 +6,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -25,7 +24,7 @@ use nodosum::{
     App, EventKind, MemberInfo, Node, NodeId, NotReady, Ready, RegisterError, Request,
     RequestError, SendErrorKind, crossbeam_channel::bounded,
 };
-use support::{Lab, PATIENCE, bystanders, eventually, id};
+use support::cluster::{Lab, PATIENCE, bystanders, eventually, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 

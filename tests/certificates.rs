@@ -8,9 +8,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/certificates.rs"]
-mod certificates;
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -24,7 +21,7 @@ use nodosum::{
     CommandError, EventKind, Events, Fingerprint, Identity, IdentityError, KeyId, Node, NodeId,
     Ready, RenewError, StartError, ca::Authority,
 };
-use support::{Chatter, Lab, PATIENCE, await_event, eventually, full_mesh, id};
+use support::cluster::{Chatter, Lab, PATIENCE, await_event, eventually, full_mesh, id};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -212,7 +209,7 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
     );
     let issue = |authority: &Authority, node: &Node, step: u32| {
         let begins = SystemTime::now() - HOUR + Duration::from_secs(60) * step;
-        certificates::issue(authority, node.id().as_str(), |params| {
+        support::certificates::issue(authority, node.id().as_str(), |params| {
             params.not_before = begins.into();
         })
     };
@@ -502,7 +499,7 @@ fn no_event_is_lost_when_a_certificate_is_renewed_or_rolled_back_in_a_large_clus
     // The later certificates are older than all that the members know.
     for (step, age) in [2, 1, 30, 40].into_iter().enumerate() {
         let begins = SystemTime::now() - Duration::from_secs(60) * age;
-        let issued = certificates::issue(&lab.authority, "n4", |params| {
+        let issued = support::certificates::issue(&lab.authority, "n4", |params| {
             params.not_before = begins.into();
         });
         renewed

@@ -10,6 +10,7 @@
 
 #[path = "support/chaos/mod.rs"]
 mod chaos;
+mod support;
 
 use std::{process::ExitCode, thread, time::Duration};
 

@@ -8,15 +8,9 @@
     reason = "real nodes run against the real clock"
 )]
 #![expect(clippy::unwrap_used, reason = "a test may panic, in its helpers too")]
-#![expect(unreachable_pub, reason = "modules that several tests share")]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/raw_quic.rs"]
-mod raw_quic;
-#[path = "support/relay.rs"]
-mod relay;
+mod support;
 
 use std::{
     collections::BTreeMap,
@@ -30,13 +24,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id};
 use log::{Level, LevelFilter};
 use nodosum::{
     ConnectionState, EventKind, Events, Node, Ready, SendErrorKind, transport,
     wire::{control::Control, framing::StreamKind},
 };
-use raw_quic::{ALPN, CONTROL, Raw, config, control, hello, preamble, unit};
+use support::{
+    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id},
+    raw_quic::{ALPN, CONTROL, Raw, config, control, hello, preamble, unit},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -702,8 +698,8 @@ fn a_peer_that_restarts_with_a_renewed_key_resets_the_connection() {
 }
 
 /// Starts two nodes. `n1` has dialled `n2` through the relay.
-fn through_a_relay(lab: &Lab) -> ([Node; 2], relay::Relay) {
-    let relay = relay::Relay::to(free_addr());
+fn through_a_relay(lab: &Lab) -> ([Node; 2], support::relay::Relay) {
+    let relay = support::relay::Relay::to(free_addr());
     let second = lab.builder("n2").bind(relay.target).advertise(relay.addr);
     let second = second.start().unwrap();
     let first = lab.builder("n1").seed(relay.addr.to_string());

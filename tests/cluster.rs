@@ -5,13 +5,12 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{fs, thread, time::Duration};
 
 use nodosum::{EventKind, MemberStatus, Ready, SendErrorKind};
-use support::{Lab, PATIENCE, await_event, eventually, full_mesh, id};
+use support::cluster::{Lab, PATIENCE, await_event, eventually, full_mesh, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -2,20 +2,15 @@
 //! cluster that is larger than `max_connections`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the support code waits by the real clock"
-)]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
-use cluster::{SMALLEST_LIMIT, bystanders_between};
-use process::{Lab, Node, PATIENCE, eventually};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use support::{
+    cluster::{SMALLEST_LIMIT, bystanders_between},
+    process::{Lab, Node, PATIENCE, eventually},
+};
 
 /// The timeout of commands that must succeed.
 const LONG: [&str; 2] = ["--timeout", "60s"];
@@ -198,7 +193,7 @@ fn try_every_command(nodes: &mut [Node<'_>]) {
 fn the_commands_are_right_in_a_full_mesh() {
     let lab = Lab::new("commands-small");
     let mut nodes = start(&lab, 256);
-    process::meshed(&nodes, PATIENCE);
+    support::process::meshed(&nodes, PATIENCE);
     try_every_command(&mut nodes);
 }
 

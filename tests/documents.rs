@@ -3,8 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,8 +12,8 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use process::{Lab, eventually, free_addr};
 use serde_json::Value;
+use support::process::{Lab, eventually, free_addr};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -231,7 +230,7 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
             // These commands run until the user stops them, so one line of output is enough.
             if words[0] == "top" || words.contains(&"-f") {
                 let mut following = nodes[0].follow(&words);
-                let line = process::first_line(&mut following);
+                let line = support::process::first_line(&mut following);
                 following.kill().unwrap();
                 following.wait().unwrap();
                 assert!(!line.is_empty(), "{words:?}");

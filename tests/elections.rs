@@ -5,16 +5,15 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
-mod cluster;
+mod support;
 
 use std::time::{Duration, Instant};
 
-use cluster::{Lab, PATIENCE, eventually, full_mesh, id};
 use nodosum::{
     Builder, Campaign, CampaignEvent, Lease, LeaseError, LeaseLoss, LeaseState, LeaseWarning,
     LeaseWatch, Node, NotReady, Ready, VoterState,
 };
+use support::cluster::{Lab, PATIENCE, eventually, full_mesh, id};
 
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 

@@ -14,12 +14,7 @@
 )]
 #![cfg(target_os = "linux")]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/process.rs"]
-mod process;
-#[path = "support/relay.rs"]
-mod relay;
+mod support;
 
 use std::{
     fs,
@@ -32,11 +27,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh};
 use nodosum::{
     App, ConnectionState, EventKind, Events, Fingerprint, Identity, Node, NodeId, Profile, Ready,
     RequestError, SendErrorKind, Stream, transport::Config,
 };
+use support::cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -601,7 +596,7 @@ struct Ended {
 #[test]
 fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
     let turn = Turn::take();
-    let lab = process::Lab::new("endurance-kill");
+    let lab = support::process::Lab::new("endurance-kill");
     lab.certify("n1");
     let mut victim = lab.node("n2").flags(&["--profile", "local"]);
     victim.start();
@@ -609,7 +604,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
     let builder = Node::builder(identity).profile(Profile::Local);
     let node = builder.seed(&victim.quic).start().unwrap();
     node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
-    let to = &cluster::id("n2");
+    let to = &support::cluster::id("n2");
     let events = node.events();
     let app = node.register("echo").unwrap();
     let answered = AtomicU64::new(0);

@@ -6,19 +6,18 @@
 )]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
-#[path = "support/cluster.rs"]
-mod cluster;
+mod support;
 
 use std::{
     io::{Read as _, Write as _},
     time::Duration,
 };
 
-use cluster::{Lab, PATIENCE, await_event, eventually, raise_descriptor_limit};
 use nodosum::{
     App, EventKind, Node, NodeId, Profile, Ready, RequestError, SendErrorKind, Stream,
     crossbeam_channel::bounded, transport::Config,
 };
+use support::cluster::{Lab, PATIENCE, await_event, eventually, raise_descriptor_limit};
 
 const SECOND: Duration = Duration::from_secs(1);
 

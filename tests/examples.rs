@@ -3,8 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
 
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     collections::BTreeSet,
@@ -16,8 +15,8 @@ use std::{
 };
 
 use nodosum::crossbeam_channel::{Receiver, bounded};
-use process::{Lab, PATIENCE, eventually, free_addr};
 use rustix::process::{Pid, Signal, kill_process};
+use support::process::{Lab, PATIENCE, eventually, free_addr};
 
 struct Program {
     child: Child,
@@ -157,7 +156,7 @@ fn a_timetable_goes_on_without_the_node_that_was_responsible() {
         programs
             .iter()
             .for_each(|it| it.lines.try_iter().for_each(drop));
-        process::for_a_while(Duration::from_secs(3));
+        support::process::for_a_while(Duration::from_secs(3));
         let all: Vec<usize> = (0..3).filter(|i| runs(&programs[*i])).collect();
         responsible = all.first().copied().unwrap_or(3);
         all.len() == 1

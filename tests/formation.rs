@@ -11,7 +11,6 @@
 )]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -26,7 +25,7 @@ use nodosum::{
     App, BootId, ConnectionState, MemberStatus, Node, NodeId, NotReady, Profile, Ready, Side,
     transport::Config,
 };
-use support::{Lab, PATIENCE, eventually, free_addr, full_mesh, id};
+use support::cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -8,9 +8,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/raw_quic.rs"]
-mod raw_quic;
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -24,8 +21,10 @@ use std::{
 
 use log::{LevelFilter, Log, Metadata, Record};
 use nodosum::{App, Node, RequestError, wire::control::Control, wire::framing::StreamKind};
-use raw_quic::{ALPN, CONTROL, End, Raw};
-use support::{Lab, PATIENCE, eventually, id};
+use support::{
+    cluster::{Lab, PATIENCE, eventually, id},
+    raw_quic::{ALPN, CONTROL, End, Raw},
+};
 
 /// The logger forwards this many records of each line of code. Otherwise, each forwarded record would cause more
 /// records than the nodes can send.
@@ -123,13 +122,13 @@ fn live(lab: &Lab, nodes: &[Node]) {
 
     // This peer breaks the protocol.
     let issued = lab.authority.issue(&id("n0"), PATIENCE).unwrap();
-    let mut config = raw_quic::config(Some(&issued.into()), &[ALPN]);
+    let mut config = support::raw_quic::config(Some(&issued.into()), &[ALPN]);
     let mut raw = Raw::dial(nodes[0].quic_addr(), None, &mut config);
-    let mut opening = raw_quic::preamble(StreamKind::Control, "");
-    let hello = raw_quic::hello("n0", lab.cluster());
-    opening.extend(raw_quic::control(Control::Hello(hello.into())));
-    opening.extend(raw_quic::control(Control::Ready(true)));
-    opening.extend(raw_quic::unit(&[0xff; 32]));
+    let mut opening = support::raw_quic::preamble(StreamKind::Control, "");
+    let hello = support::raw_quic::hello("n0", lab.cluster());
+    opening.extend(support::raw_quic::control(Control::Hello(hello.into())));
+    opening.extend(support::raw_quic::control(Control::Ready(true)));
+    opening.extend(support::raw_quic::unit(&[0xff; 32]));
     raw.push(CONTROL, opening);
     assert_eq!(raw.end(), End::Code(3));
 

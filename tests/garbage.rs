@@ -12,9 +12,6 @@
 )]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
-#[path = "support/relay.rs"]
-mod relay;
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -31,8 +28,10 @@ use nodosum::{
     App, BootId, CommandError, ConnectionState, Events, MemberStatus, Node, NodeId, Profile, Side,
     unversioned::{Rng, trust::Header},
 };
-use relay::Relay;
-use support::{Lab, PATIENCE, eventually, free_addr, full_mesh, id};
+use support::{
+    cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh, id},
+    relay::Relay,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

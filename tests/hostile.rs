@@ -15,15 +15,9 @@
     clippy::unwrap_used,
     reason = "real nodes run against the real clock; tests panic, in their helpers too"
 )]
-#![expect(unreachable_pub, reason = "modules that several tests share")]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/raw_quic.rs"]
-mod raw_quic;
-#[path = "support/relay.rs"]
-mod relay;
+mod support;
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +27,6 @@ use std::{
 };
 
 use boring::{hash::MessageDigest, pkey::PKey, sign::Signer};
-use cluster::{Chatter, Lab, PATIENCE, eventually, free_addr, full_mesh, id};
 use nodosum::{
     BootId, ClusterName, CommandError, ConnectionState, EventKind, Events, Identity, MemberInfo,
     MemberStatus, Node, NodeId, Ready, RefusedCounts, transport,
@@ -48,11 +41,14 @@ use nodosum::{
     },
 };
 use prost::Message as _;
-use raw_quic::{
-    ALPN, CONTROL, Certificate, End, Raw, config, control, hello, preamble, request, unit,
-};
-use relay::Relay;
 use ring::rand::SystemRandom;
+use support::{
+    cluster::{Chatter, Lab, PATIENCE, eventually, free_addr, full_mesh, id},
+    raw_quic::{
+        ALPN, CONTROL, Certificate, End, Raw, config, control, hello, preamble, request, unit,
+    },
+    relay::Relay,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -417,7 +413,7 @@ fn as_frame(event: &SignedEvent) -> Control {
 
 /// Returns the names of the user events up to the event `until`.
 fn names_heard(events: &Events, until: &str) -> Vec<String> {
-    let seen = cluster::await_event(
+    let seen = support::cluster::await_event(
         events,
         until,
         |kind| matches!(kind, EventKind::UserEvent { name, .. } if name == until),
@@ -837,7 +833,7 @@ fn events_are_neither_forged_in_the_name_of_others_nor_played_again() {
     assert_eq!(names_heard(&listeners[0], "far"), ["far"]);
     nodes[0].emit_event("near", "").unwrap();
     for events in &listeners {
-        let seen = cluster::await_event(
+        let seen = support::cluster::await_event(
             events,
             "near",
             |kind| matches!(kind, EventKind::UserEvent { name, .. } if name == "near"),

@@ -4,11 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
-mod support {
-    pub mod cluster;
-    pub mod process;
-    pub mod web;
-}
+mod support;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

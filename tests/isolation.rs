@@ -8,7 +8,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -24,7 +23,7 @@ use nodosum::{
     CommandError, EventKind, MemberStatus, Node, NotReady, Ready, RegisterError, RequestError,
     SendErrorKind,
 };
-use support::{Lab, PATIENCE, await_event, eventually, id};
+use support::cluster::{Lab, PATIENCE, await_event, eventually, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -8,13 +8,12 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::thread;
 
 use nodosum::{CommandError, KeyId, MemberStatus, Node, Profile, Ready};
-use support::{Chatter, Lab, PATIENCE, eventually, full_mesh};
+use support::cluster::{Chatter, Lab, PATIENCE, eventually, full_mesh};
 
 fn keys_of(node: &Node) -> Vec<KeyId> {
     let keys = node.keys().unwrap().keys;

@@ -7,8 +7,7 @@
 )]
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
-#[path = "support/cluster.rs"]
-mod cluster;
+mod support;
 
 use std::{
     collections::BTreeSet,
@@ -21,8 +20,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Lab, PATIENCE, eventually, id};
 use nodosum::{App, Builder, MemberStatus, Node, NodeId, Profile, Ready, RequestError};
+use support::cluster::{Lab, PATIENCE, eventually, id};
 
 const MEMBERS: usize = 10;
 

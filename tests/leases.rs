@@ -1,13 +1,9 @@
 //! Tests leases on real nodes, and the command `nodosum lock`. `src/lease/tests.rs` and the simulator test the rules.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -15,15 +11,17 @@ use std::{
     time::Duration,
 };
 
-use cluster::{PATIENCE, full_mesh, id};
 use nodosum::{LeaseError, Node};
-use process::meshed;
 use rustix::process::{Pid, Signal, kill_process};
+use support::{
+    cluster::{PATIENCE, full_mesh, id},
+    process::meshed,
+};
 
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 /// Starts the voters and `n4`.
-fn four(lab: &cluster::Lab) -> Vec<Node> {
+fn four(lab: &support::cluster::Lab) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for name in ["n1", "n2", "n3", "n4"] {
         let seeds = nodes.first().map(|first| first.quic_addr().to_string());
@@ -36,7 +34,7 @@ fn four(lab: &cluster::Lab) -> Vec<Node> {
 
 #[test]
 fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
-    let lab = cluster::Lab::new("leases");
+    let lab = support::cluster::Lab::new("leases");
     let mut nodes = four(&lab);
     let first = nodes[3].lease("job", PATIENCE).unwrap();
     assert!(first.is_held());
@@ -82,7 +80,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
 
 #[test]
 fn nodes_without_the_right_settings_say_what_is_missing() {
-    let lab = cluster::Lab::new("no-leases");
+    let lab = support::cluster::Lab::new("no-leases");
     let old = lab.builder("n1").start().unwrap();
     let missing = old.lease("job", PATIENCE).err();
     assert_eq!(missing, Some(LeaseError::NoVoters));
@@ -104,7 +102,7 @@ fn nodes_without_the_right_settings_say_what_is_missing() {
 
 #[test]
 fn lock_runs_a_command_on_one_node_and_returns_its_exit_code() {
-    let lab = process::Lab::new("lock");
+    let lab = support::process::Lab::new("lock");
     let [n1, n2, _n3] = lab.three("local");
     let script = "test $NODOSUM_FENCE -gt 1000000; exit $((7 + $?))";
     assert_eq!(n1.exit_code(&["lock", "job", "--", "sh", "-c", script]), 7);
@@ -123,7 +121,7 @@ fn lock_runs_a_command_on_one_node_and_returns_its_exit_code() {
 
 #[test]
 fn no_process_of_a_command_outlives_its_lease() {
-    let lab = process::Lab::new("outlive");
+    let lab = support::process::Lab::new("outlive");
     let mut nodes = lab.three("local");
     // All processes ignore TERM. One has its own session, and one loses its parent.
     let script = "trap '' TERM; echo $PPID; echo $$; setsid sleep 1000 & echo $!; \

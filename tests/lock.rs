@@ -2,8 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     fs,
@@ -19,12 +18,12 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, bounded};
-use process::{Lab, Node, PATIENCE, eventually, for_a_while, meshed};
 use rustix::{
     process::{Pid, Signal, geteuid, kill_process, kill_process_group},
     time::{ClockId, clock_gettime},
 };
 use serde_json::{Value, json};
+use support::process::{Lab, Node, PATIENCE, eventually, for_a_while, meshed};
 
 /// Prints its process id, and runs until its standard input closes.
 const WAITS: &str = "echo $$; exec cat";

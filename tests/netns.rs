@@ -8,10 +8,7 @@
 #![expect(clippy::print_stderr, reason = "how long it took is worth reading")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
-#[path = "support/namespaces.rs"]
-mod namespaces;
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     fs,
@@ -20,14 +17,16 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use namespaces::{has, ip, name_of, remove_stale, system};
 use nodosum::unversioned::{record::Record, roster::Image};
-use process::{
-    Lab, Node, PATIENCE, eventually, for_a_while, meshed, nothing_alarming,
-    one_connection_per_pair, since, time, within,
-};
 use rustix::process::Signal;
 use serde_json::Value;
+use support::{
+    namespaces::{has, ip, name_of, remove_stale, system},
+    process::{
+        Lab, Node, PATIENCE, eventually, for_a_while, meshed, nothing_alarming,
+        one_connection_per_pair, since, time, within,
+    },
+};
 
 /// All nodes use this port for QUIC and the next one for gossip.
 const PORT: u16 = 7_946;

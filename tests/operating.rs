@@ -7,10 +7,7 @@
     reason = "a certificate ends by the real clock"
 )]
 
-#[path = "support/certificates.rs"]
-mod certificates;
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     fs,
@@ -22,9 +19,9 @@ use std::{
 };
 
 use nodosum::ca::Authority;
-use process::{Lab, Node, PATIENCE, eventually};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
+use support::process::{Lab, Node, PATIENCE, eventually};
 
 /// Returns the last line of the log with this message.
 fn line(node: &Node<'_>, msg: &str) -> Option<Value> {
@@ -170,7 +167,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     // When the old certificate has expired, new connections need the new one.
     let over = before["certificate_ends"].clone();
     eventually("the old certificate has ended", || {
-        SystemTime::now() >= process::time(&over)
+        SystemTime::now() >= support::process::time(&over)
     });
     let mut n3 = lab.node("n3").flags(&["--seed", &n1.quic]);
     n3.start();
@@ -210,7 +207,7 @@ fn a_certificate_that_is_not_valid_yet_is_loaded_when_it_is() {
     let read = |name| fs::read_to_string(lab.path(name)).unwrap();
     let authority = Authority::from_pem(&read("ca/ca.pem"), &read("ca/ca.key")).unwrap();
     let begins = SystemTime::now() + Duration::from_secs(5);
-    let (certificate, key) = certificates::issue(&authority, "n1", |params| {
+    let (certificate, key) = support::certificates::issue(&authority, "n1", |params| {
         params.not_before = begins.into();
     });
     fs::write(lab.path("n1/node.key"), key).unwrap();
@@ -395,7 +392,7 @@ fn level<'view>(view: &'view Value, subject: &str) -> Vec<&'view str> {
 #[test]
 fn the_doctor_tells_what_answers_and_what_does_not() {
     let lab = Lab::new("doctor");
-    let gone = process::free_addr().to_string();
+    let gone = support::process::free_addr().to_string();
     let mut n1 = lab.node("n1").flags(&["--seed", &gone]);
     n1.start();
     let examined = || -> Value {

@@ -7,19 +7,18 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/path.rs"]
-mod path;
+mod support;
 
 use std::{thread, time::Duration};
 
-use cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id};
 use nodosum::{
     App, EventKind, Events, MemberStatus, Node, NodeId, QueryFilter, Ready, SendErrorKind,
     crossbeam_channel::bounded,
 };
-use path::Path;
+use support::{
+    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id},
+    path::Path,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

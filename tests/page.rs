@@ -6,10 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
-mod support {
-    pub mod cluster;
-    pub mod web;
-}
+mod support;
 
 use std::{
     fs,

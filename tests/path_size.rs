@@ -6,12 +6,7 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/path.rs"]
-mod path;
-#[path = "support/relay.rs"]
-mod relay;
+mod support;
 
 use std::{
     io::{Read, Write},
@@ -20,9 +15,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh};
 use nodosum::{App, Builder, DatagramError, EventKind, Node, transport::Config};
-use path::Path;
+use support::{
+    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh},
+    path::Path,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -4,8 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
 
-#[path = "support/process.rs"]
-mod process;
+mod support;
 
 use std::{
     fs,
@@ -21,12 +20,12 @@ use std::{
 };
 
 use nodosum::{App, Identity, NodeId, Ready, RequestError};
-use process::{
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use support::process::{
     Lab, Node, PATIENCE, eventually, for_a_while, meshed, nothing_alarming,
     one_connection_per_pair, since, within,
 };
-use rustix::process::Signal;
-use serde_json::{Value, json};
 
 /// If one of three members dies, the two others must know it within this time. A probe of the dead
 /// member fails within 4 s. The member is then a suspect for 3 s. The news of its death needs up to
@@ -378,7 +377,7 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
     let mut following = follow();
     let (mut killed, mut unread) = (follow(), follow());
     for reader in [&mut killed, &mut unread] {
-        assert!(process::first_line(reader).contains("\"seq\":1,"));
+        assert!(support::process::first_line(reader).contains("\"seq\":1,"));
     }
     killed.kill().unwrap();
     killed.wait().unwrap();

@@ -10,15 +10,9 @@
     reason = "real nodes run against the real clock"
 )]
 #![expect(clippy::unwrap_used, reason = "a test may panic, in its helpers too")]
-#![expect(unreachable_pub, reason = "modules that several tests share")]
 #![cfg(feature = "ca")]
 
-#[path = "support/certificates.rs"]
-mod certificates;
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/raw_quic.rs"]
-mod raw_quic;
+mod support;
 
 use std::{
     fs,
@@ -32,8 +26,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use certificates::names;
-use cluster::{Lab, PATIENCE, await_event, eventually, free_addr, id};
 use nodosum::{
     App, ClusterName, ConnectionState, EventKind, Events, Identity, IdentityError, Node, Profile,
     Ready, StartError,
@@ -44,9 +36,13 @@ use nodosum::{
         framing::StreamKind,
     },
 };
-use raw_quic::{
-    ALPN, CONTROL, Certificate, End, Raw, RawServer, config, control, hello, preamble, request,
-    unit,
+use support::{
+    certificates::names,
+    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, id},
+    raw_quic::{
+        ALPN, CONTROL, Certificate, End, Raw, RawServer, config, control, hello, preamble, request,
+        unit,
+    },
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -117,7 +113,7 @@ fn issue(
     node: &str,
     change: impl FnOnce(&mut rcgen::CertificateParams),
 ) -> Certificate {
-    let (certificate_pem, key_pem) = certificates::issue(authority, node, change);
+    let (certificate_pem, key_pem) = support::certificates::issue(authority, node, change);
     Certificate {
         certificate_pem,
         key_pem,

@@ -7,11 +7,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/path.rs"]
-mod path;
-#[path = "support/relay.rs"]
-mod relay;
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -28,8 +23,10 @@ use nodosum::{
     App, ConnectionState, Node, NodeId, RegisterError, Request, RequestError, TransportCounts,
     transport::Config,
 };
-use path::Path;
-use support::{Chatter, Lab, PATIENCE, eventually, free_addr, full_mesh};
+use support::{
+    cluster::{Chatter, Lab, PATIENCE, eventually, free_addr, full_mesh},
+    path::Path,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

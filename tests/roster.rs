@@ -8,7 +8,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -18,7 +17,7 @@ use std::{
 };
 
 use nodosum::{Builder, EventKind, MemberStatus, Node, StartError};
-use support::{Lab, PATIENCE, await_event, eventually, full_mesh, id};
+use support::cluster::{Lab, PATIENCE, await_event, eventually, full_mesh, id};
 
 /// The state directories of all nodes, which are removed at the end.
 struct States(PathBuf);

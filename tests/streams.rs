@@ -7,7 +7,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -20,7 +19,7 @@ use std::{
 use nodosum::{
     App, Bytes, DatagramError, Node, NodeId, RequestError, SendErrorKind, Stream, transport::Config,
 };
-use support::{Lab, PATIENCE, eventually, full_mesh};
+use support::cluster::{Lab, PATIENCE, eventually, full_mesh};
 
 const SECOND: Duration = Duration::from_secs(1);
 

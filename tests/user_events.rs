@@ -5,7 +5,6 @@
 )]
 #![cfg(feature = "ca")]
 
-#[path = "support/cluster.rs"]
 mod support;
 
 use std::{
@@ -17,7 +16,7 @@ use std::{
 use nodosum::{
     CommandError, EventError, EventKind, Events, MAX_EVENT_BYTES, Node, QueryFilter, RegisterError,
 };
-use support::{Lab, PATIENCE, await_event, eventually, id};
+use support::cluster::{Lab, PATIENCE, await_event, eventually, id};
 
 /// Returns the user events up to and including the event `until`.
 fn heard(events: &Events, until: &str) -> Vec<(String, String, Vec<u8>, u64)> {
@@ -99,7 +98,7 @@ fn a_query_brings_the_answers_of_those_it_asks() {
         builder.start().unwrap()
     };
     let nodes = [first, start("n2", "web"), start("n3", "db")];
-    support::full_mesh(&nodes, PATIENCE);
+    support::cluster::full_mesh(&nodes, PATIENCE);
     for node in &nodes {
         let me = node.id().to_string();
         node.on_query("load", move |query| {

@@ -29,8 +29,8 @@ use nodosum::{
 
 use super::{
     experiments::{Context, Experiment},
-    raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit},
     report::{Findings, Row},
+    support::raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit},
 };
 
 const PATIENCE: Duration = Duration::from_secs(120);

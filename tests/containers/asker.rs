@@ -10,7 +10,7 @@ use std::{
 
 use nodosum::{Identity, Node, NodeId, Ready};
 
-use crate::process::PATIENCE;
+use crate::support::process::PATIENCE;
 
 pub(crate) const FLAG: &str = "--ask";
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{
     Length, asker,
     engine::{Cluster, Image, Outcome, docker, eventually, must, run, user},
-    process::{Lab, PATIENCE, free_addr},
+    support::process::{Lab, PATIENCE, free_addr},
 };
 
 pub(crate) struct Case {

@@ -14,7 +14,7 @@ use std::{
 use rustix::process::geteuid;
 use serde_json::Value;
 
-use crate::process::{Lab, PATIENCE, time};
+use crate::support::process::{Lab, PATIENCE, time};
 
 /// The user in the image.
 const USER: u32 = 10_001;

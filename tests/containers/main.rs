@@ -10,8 +10,8 @@
 mod asker;
 mod cases;
 mod engine;
-#[path = "../support/process.rs"]
-mod process;
+#[path = "../support/mod.rs"]
+mod support;
 
 use std::{
     process::ExitCode,

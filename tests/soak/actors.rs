@@ -10,8 +10,8 @@ use std::{
 use nodosum::{App, Builder, Events, Node, NodeId, Stream, unversioned::Rng};
 
 use crate::{
-    cluster::PATIENCE,
     ledger::{Accepted, Ledger, ReadEnd, WriteEnd},
+    support::cluster::PATIENCE,
 };
 
 /// The longest time for which a reader or a handler pauses.

@@ -17,7 +17,7 @@ use std::{
 use nodosum::{EventKind, NodeId, RequestError};
 use parking_lot::Mutex;
 
-use crate::{actors::Member, cluster::PATIENCE};
+use crate::{actors::Member, support::cluster::PATIENCE};
 
 /// What the sender of a message was told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

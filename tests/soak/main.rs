@@ -16,11 +16,9 @@
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
 mod actors;
-#[path = "../support/cluster.rs"]
-mod cluster;
 mod ledger;
-#[path = "../support/path.rs"]
-mod path;
+#[path = "../support/mod.rs"]
+mod support;
 
 use std::{
     alloc::System,
@@ -31,11 +29,13 @@ use std::{
 };
 
 use actors::Member;
-use cluster::{Lab, PATIENCE, eventually, free_addr, raise_descriptor_limit};
 use ledger::Ledger;
 use nodosum::{Profile, Ready, transport::Config, unversioned::Rng};
-use path::Path;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use support::{
+    cluster::{Lab, PATIENCE, eventually, free_addr, raise_descriptor_limit},
+    path::Path,
+};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

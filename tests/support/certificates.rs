@@ -1,15 +1,5 @@
 //! Issues certificates that the library itself would not issue.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test without its certificate has failed"
-)]
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test file uses a part of this"
-)]
-
 use nodosum::ca::Authority;
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType,

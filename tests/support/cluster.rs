@@ -1,16 +1,5 @@
 //! Starts several real nodes in one process, on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test file uses a part of this"
-)]
-
-#[path = "ports.rs"]
-#[allow(clippy::duplicate_mod, reason = "some tests have nodes of both kinds")]
-mod ports;
-
 use std::{
     cell::RefCell,
     sync::{
@@ -29,7 +18,7 @@ use nodosum::{
 };
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-pub use ports::free_addr;
+pub use super::ports::free_addr;
 
 /// The limit for every wait. It is long enough for a busy machine with two processors.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,6 +1,5 @@
 //! Creates and removes network namespaces with the program `ip`. Each name contains the id of the process that created
 //! the namespace. So if a process is killed, the next run can find and remove its namespaces.
-#![allow(dead_code, unreachable_pub, reason = "each target takes what it needs")]
 
 use std::{
     fs,

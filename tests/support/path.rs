@@ -1,12 +1,5 @@
 //! Simulates a bad network in front of one node. It forwards UDP datagrams, delays them, loses some, and can silently
 //! drop large ones.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "each test takes what it needs, fails by panicking, and runs against the real clock"
-)]
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -8,11 +8,11 @@ use std::{
 
 /// Returns an address with a free port. The next port is also free, so that the node can use it for gossip. The system
 /// never assigns these ports by itself. So a node can stop, and use the same ports again when it restarts. Each process
-/// and each test file begins its search at a different port, to avoid conflicts.
+/// begins its search at a different port, to avoid conflicts.
 pub fn free_addr() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let mut place = DefaultHasher::new();
-    (std::process::id(), module_path!()).hash(&mut place);
+    std::process::id().hash(&mut place);
     loop {
         let port = (place.finish() as u16).wrapping_add(NEXT.fetch_add(7, Relaxed));
         let port = 10_000 + port % 20_000;

@@ -4,18 +4,6 @@
 //! Systems limit the length of a socket's path. So all processes run in the test's directory and
 //! use short, relative paths.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
-#![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test file uses a part of this"
-)]
-
-#[path = "ports.rs"]
-#[allow(clippy::duplicate_mod, reason = "some tests have nodes of both kinds")]
-mod ports;
-
 use std::{
     fs,
     io::{BufRead as _, BufReader},
@@ -29,7 +17,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-pub use ports::free_addr;
+pub use super::ports::free_addr;
 
 /// The limit for every wait. It is long enough for a busy machine with two processors.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,10 +1,5 @@
 //! A QUIC connection that does not follow nodosum's rules. It can use any certificate and send any
 //! bytes at any time.
-#![allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "each test takes what it needs, and fails by panicking"
-)]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

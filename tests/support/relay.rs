@@ -1,12 +1,5 @@
 //! A UDP relay in front of a node's port. The node advertises the relay's address instead of its
 //! own.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "each test takes what it needs, fails by panicking, and runs against the real clock"
-)]
 
 use std::{
     fs,

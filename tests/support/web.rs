@@ -1,12 +1,5 @@
 //! A simple HTTP client that can also send invalid requests.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot connect has failed")]
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test file uses a part of this"
-)]
-
 use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},

@@ -21,15 +21,10 @@ pub(crate) mod ledger;
 pub(crate) mod limits;
 pub(crate) mod matrix;
 pub(crate) mod member;
-#[path = "../namespaces.rs"]
-mod namespaces;
 pub(crate) mod nemesis;
 pub(crate) mod network;
-#[path = "../process.rs"]
-mod process;
-#[allow(unreachable_pub, reason = "a module that others share")]
-#[path = "../raw_quic.rs"]
-mod raw_quic;
 pub(crate) mod report;
 mod strangers;
 pub(crate) mod switch;
+
+use crate::support::{namespaces, process, raw_quic};
