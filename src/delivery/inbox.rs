@@ -55,7 +55,7 @@ const ITEM_OVERHEAD_BYTES: usize = 256;
 /// Connections wait in a queue for room in an inbox. After the inbox has woken the first one this
 /// many times, it removes that connection from the queue. Otherwise, a connection that no longer
 /// needs room would stay first and block the others.
-const MAX_TURNS: u32 = 8;
+const MAX_WAKE_UPS: u32 = 8;
 
 /// The error code with which this node resets a stream that no application accepts.
 pub(crate) const NOBODY_TAKES_IT: u64 = 1;
@@ -72,7 +72,7 @@ const MAX_WAITING_DATAGRAMS: usize = 1_024;
 pub(crate) const MAX_APPS: usize = 32;
 
 /// A thread that waits for room in an inbox checks at this interval whether the inbox is closed.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Counts the bytes that messages or requests use in an inbox, and lists the connections that wait
 /// for room. Each inbox has one budget for messages and another budget for requests.
@@ -95,7 +95,7 @@ struct Waiter {
     /// The size in bytes of the largest message or request that the connection waits to deliver.
     bytes: usize,
     /// How often the inbox has woken this connection while it was first in the `waiting` queue.
-    turns: u32,
+    wake_ups: u32,
 }
 
 impl Waiter {
@@ -109,11 +109,11 @@ impl BudgetState {
         self.held == 0 || self.held + bytes <= MAX_INBOX_BYTES
     }
 
-    /// Removes the connections that have ended from `waiting`, and returns the first remaining one.
-    fn first(&mut self) -> Option<&Waiter> {
+    /// Removes the closed connections from `waiting`. Returns the bytes that the first remaining one needs.
+    fn first_needs(&mut self) -> Option<usize> {
         self.waiting
             .retain(|waiter| waiter.waker.strong_count() > 0);
-        self.waiting.front()
+        self.waiting.front().map(|waiter| waiter.bytes)
     }
 }
 
@@ -126,10 +126,11 @@ impl Budget {
     pub(crate) fn take(self: &Arc<Self>, payload: usize, waker: &Arc<Waker>) -> Option<Permit> {
         let bytes = payload + ITEM_OVERHEAD_BYTES;
         let mut state = self.state.lock();
-        let first = state.first().map(|first| first.bytes);
+        let first_is_blocked = state.first_needs().is_some_and(|first| !state.fits(first));
         let place = state.waiting.iter().position(|other| other.is(waker));
-        let is_kept_out = place != Some(0) && first.is_some_and(|first| !state.fits(first));
-        if is_kept_out || !state.fits(bytes) {
+
+        let must_queue = first_is_blocked && place != Some(0);
+        if must_queue || !state.fits(bytes) {
             match place {
                 Some(place) => {
                     let waiter = &mut state.waiting[place];
@@ -138,11 +139,12 @@ impl Budget {
                 None => state.waiting.push_back(Waiter {
                     waker: Arc::downgrade(waker),
                     bytes,
-                    turns: 0,
+                    wake_ups: 0,
                 }),
             }
             return None;
         }
+
         if let Some(place) = place {
             state.waiting.remove(place);
             // The connection is no longer in `waiting`, but some of its other streams may still need room in
@@ -154,8 +156,10 @@ impl Budget {
 
     fn reserve(self: &Arc<Self>, state: &mut BudgetState, bytes: usize) -> Permit {
         state.held += bytes;
-        let budget = Arc::clone(self);
-        Permit { budget, bytes }
+        Permit {
+            budget: Arc::clone(self),
+            bytes,
+        }
     }
 
     /// Reserves room for an item that this node sends to itself. If there is not enough room, waits for
@@ -168,47 +172,60 @@ impl Budget {
     ) -> Option<Permit> {
         let bytes = payload + ITEM_OVERHEAD_BYTES;
         let mut state = self.state.lock();
-        if state.first().is_none() && state.fits(bytes) {
+        if state.first_needs().is_none() && state.fits(bytes) {
             // Usually, there is room at once. This path avoids the cost of creating a waker.
             return Some(self.reserve(&mut state, bytes));
         }
         drop(state);
+
         let waker = Arc::new(Waker::new().ok()?);
         loop {
             if let Some(permit) = self.take(payload, &waker) {
                 return Some(permit);
             }
+
             let now = now();
             if now >= deadline || is_gone() {
                 return None;
             }
+
             // Nobody wakes this thread when the inbox closes, so the thread checks `is_gone`
             // regularly.
-            let until = deadline.min(now + LOOK_AGAIN);
+            let until = deadline.min(now + CLOSED_CHECK_INTERVAL);
             waker::sleep(&[(waker.as_fd(), Interest::IN)], now, Some(until)).ok()?;
             waker.clear();
         }
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.held -= bytes;
+
         // The waiting connections are woken only once the first one's item fits. This check runs each time
         // the application drops an item from the inbox.
-        let first = state.first().map(|first| first.bytes);
-        if first.is_none_or(|first| !state.fits(first)) {
+        let Some(first) = state.first_needs() else {
+            return;
+        };
+        if !state.fits(first) {
             return;
         }
-        let waiting = state.waiting.iter();
-        let wakers: Vec<_> = waiting.filter_map(|it| it.waker.upgrade()).collect();
+
+        let wakers: Vec<_> = state
+            .waiting
+            .iter()
+            .filter_map(|waiter| waiter.waker.upgrade())
+            .collect();
         if let Some(waiter) = state.waiting.front_mut() {
-            waiter.turns += 1;
-            if waiter.turns >= MAX_TURNS {
+            waiter.wake_ups += 1;
+            if waiter.wake_ups >= MAX_WAKE_UPS {
                 state.waiting.pop_front();
             }
         }
         drop(state);
-        wakers.iter().for_each(|waker| waker.wake());
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Returns the number of bytes that are in use now.
@@ -226,7 +243,7 @@ pub(crate) struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.give_back(self.bytes);
+        self.budget.release(self.bytes);
     }
 }
 
@@ -346,11 +363,16 @@ impl Inbox {
         self.takes_requests.store(false, Relaxed);
         let senders = self.senders.write().take();
         drop(senders);
+
         // Each waiting stream and request refers to its connection, and the connection refers to this inbox. This
         // reference cycle would leak memory. Removing the streams and requests breaks the cycle.
-        let streams = self.streams.try_iter();
-        streams.for_each(|stream| stream.reset(NOBODY_TAKES_IT));
-        self.requests.try_iter().for_each(PendingRequest::refuse);
+        for stream in self.streams.try_iter() {
+            stream.reset(NOBODY_TAKES_IT);
+        }
+        for request in self.requests.try_iter() {
+            request.refuse();
+        }
+
         // An inline handler is a closure of the application, and can hold a reference to this inbox. This reference
         // cycle would leak memory. Removing the handlers breaks the cycle.
         let messages = self.inline_messages.write().take();
@@ -362,11 +384,12 @@ impl Inbox {
     /// drops and counts the datagram.
     pub(crate) fn deliver_datagram(&self, from: NodeId, payload: Vec<u8>) {
         let datagram = Datagram { from, payload };
-        let senders = self.senders.read();
-        let is_taken = senders
-            .as_ref()
-            .is_some_and(|senders| senders.datagrams.try_send(datagram).is_ok());
-        if is_taken {
+        let is_queued = match &*self.senders.read() {
+            Some(senders) => senders.datagrams.try_send(datagram).is_ok(),
+            None => false,
+        };
+
+        if is_queued {
             self.figures.received.fetch_add(1, Relaxed);
         } else {
             self.dropped_datagrams.fetch_add(1, Relaxed);
@@ -396,16 +419,17 @@ impl Inbox {
 
     /// Stores an inline handler. If [`close`](Self::close) has already run, drops the handler instead, because nothing
     /// would remove it later.
-    fn set_inline<T>(&self, place: &RwLock<Option<T>>, handler: T, is_taken: &AtomicBool) {
+    fn set_inline<T>(&self, slot: &RwLock<Option<T>>, handler: T, has_handler: &AtomicBool) {
         let senders = self.senders.read();
-        let before = if senders.is_some() {
-            place.write().replace(handler)
+        let unused = if senders.is_some() {
+            slot.write().replace(handler)
         } else {
             Some(handler)
         };
         drop(senders);
-        drop(before);
-        is_taken.store(true, Relaxed);
+
+        drop(unused);
+        has_handler.store(true, Relaxed);
     }
 
     pub(crate) fn deliver_request(&self, pending: PendingRequest) {
@@ -414,6 +438,7 @@ impl Inbox {
             let _ = senders.requests.send(pending);
             return;
         }
+
         // Another thread has just closed this inbox, so the request must be refused. Sending the
         // refusal needs locks that the caller holds, so a new thread sends it. If that thread
         // cannot start, the requester gets no answer and times out.
@@ -443,8 +468,10 @@ impl Registry {
     /// Starts to measure how long a request of an application takes. Returns `None` if the node
     /// does not measure requests.
     pub(crate) fn flight(&self, app: &Inbox, started: Instant) -> Option<Flight> {
-        let is_measured = self.is_measured.load(Relaxed);
-        is_measured.then(|| Flight::begin(&app.figures, started))
+        if !self.is_measured.load(Relaxed) {
+            return None;
+        }
+        Some(Flight::begin(&app.figures, started))
     }
 
     /// Returns the counters of the application with this name. If no such application is
@@ -487,6 +514,7 @@ impl Registry {
             streams: stream_sender,
             datagrams: datagram_sender,
         };
+
         Arc::new(Inbox {
             name: Arc::from(name),
             is_internal,
@@ -514,10 +542,10 @@ impl Registry {
         if apps.contains_key(name) {
             return Err(RegisterError::Taken(name.to_owned()));
         }
-        let users = apps.values().filter(|inbox| !inbox.is_internal);
-        if users.count() >= MAX_APPS {
+        if apps.values().filter(|inbox| !inbox.is_internal).count() >= MAX_APPS {
             return Err(RegisterError::TooMany(MAX_APPS));
         }
+
         let inbox = self.inbox(name, false);
         apps.insert(name.to_owned(), Arc::clone(&inbox));
         self.version.fetch_add(1, Relaxed);
@@ -528,8 +556,11 @@ impl Registry {
     /// returns the version of this list. The version increases with each change, and is never 0.
     pub(crate) fn names(&self) -> (u64, Vec<String>) {
         let apps = self.apps.read();
-        let users = apps.iter().filter(|(_, inbox)| !inbox.is_internal);
-        let names = users.map(|(name, _)| name.clone()).collect();
+        let names = apps
+            .iter()
+            .filter(|(_, inbox)| !inbox.is_internal)
+            .map(|(name, _)| name.clone())
+            .collect();
         (self.version(), names)
     }
 
@@ -556,8 +587,11 @@ impl Registry {
         let before = apps.len();
         apps.retain(|_, it| !Arc::ptr_eq(it, inbox));
         let was_registered = apps.len() < before;
-        self.version.fetch_add(was_registered.into(), Relaxed);
+        if was_registered {
+            self.version.fetch_add(1, Relaxed);
+        }
         drop(apps);
+
         // `close` takes other locks. To prevent a deadlock, call it only after `apps` is unlocked.
         inbox.close();
         was_registered
@@ -566,7 +600,9 @@ impl Registry {
     /// Closes all inboxes, because the node has stopped.
     pub(crate) fn close(&self) {
         let inboxes: Vec<Arc<Inbox>> = self.apps.read().values().cloned().collect();
-        inboxes.iter().for_each(|inbox| inbox.close());
+        for inbox in inboxes {
+            inbox.close();
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Inbox>> {
@@ -628,7 +664,7 @@ mod tests {
         drop(budget.take(10, &small).expect("the other ended"));
         assert!(budget.take(2 * MAX_INBOX_BYTES, &silent).is_none());
         drop(held);
-        for _ in 1..MAX_TURNS {
+        for _ in 1..MAX_WAKE_UPS {
             drop(budget.take(10, &small).expect("the other may never ask"));
         }
         let kept = budget.take(10, &small);

@@ -44,6 +44,10 @@ fn aborted() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "node is shut down")
 }
 
+fn broken_pipe(why: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, why)
+}
+
 impl Flow {
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
@@ -120,6 +124,7 @@ impl Pipe for Half {
                 flow.changed.notify_all();
                 return Ok(count);
             }
+
             match state.end {
                 Some(End::Finished) => return Ok(0),
                 Some(End::Reset(code)) => {
@@ -137,13 +142,15 @@ impl Pipe for Half {
         let flow = self.outgoing();
         let mut state = flow.state.lock();
         loop {
-            let broken = |why| Err(io::Error::new(io::ErrorKind::BrokenPipe, why));
             match state.end {
                 Some(End::Aborted) => return Err(aborted()),
-                Some(_) => return broken("this end of the stream is finished"),
-                None if state.is_stopped => return broken("the peer wants no more of the stream"),
+                Some(_) => return Err(broken_pipe("this end of the stream is finished")),
+                None if state.is_stopped => {
+                    return Err(broken_pipe("the peer wants no more of the stream"));
+                }
                 None => {}
             }
+
             let room = MAX_UNREAD_BYTES - state.bytes.len();
             let count = room.min(bytes.as_ref().len());
             if count > 0 {
@@ -171,8 +178,8 @@ impl Pipe for Half {
 
     fn reset(&self, code: u64) {
         self.outgoing().change(|state| {
-            let is_read = state.end.is_some() && state.bytes.is_empty();
-            if !is_read {
+            let is_read_to_end = state.end.is_some() && state.bytes.is_empty();
+            if !is_read_to_end {
                 state.bytes.clear();
                 state.end = Some(End::Reset(code));
             }

@@ -15,39 +15,39 @@ pub struct Request {
     expires_at: Instant,
     /// Where to send the reply. `None` if an inline handler gets the request straight from the connection, because the
     /// connection then sends the handler's return value itself.
-    way_back: Option<Arc<WayBack>>,
+    reply_path: Option<Arc<ReplyPath>>,
 }
 
 /// Everything that is needed to send an answer to the requester.
-struct WayBack {
+struct ReplyPath {
     replier: Arc<dyn Replier>,
     id: u64,
     app: Arc<str>,
     expires_at: Instant,
 }
 
-impl WayBack {
+impl ReplyPath {
     fn answer(&self, answer: Answer) {
         self.replier
             .reply(&self.app, self.id, answer, self.expires_at);
     }
 }
 
-impl fmt::Debug for WayBack {
+impl fmt::Debug for ReplyPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WayBack").field(&self.id).finish()
+        f.debug_tuple("ReplyPath").field(&self.id).finish()
     }
 }
 
 impl Request {
-    /// Creates a request that has no reply path (`way_back`). An inline handler needs none, because its
+    /// Creates a request that has no reply path. An inline handler needs none, because its
     /// caller sends the reply. For other handlers, [`PendingRequest::new`] adds the path later.
     pub(crate) fn inline(from: NodeId, payload: Vec<u8>, expires_at: Instant) -> Self {
         Self {
             from,
             payload,
             expires_at,
-            way_back: None,
+            reply_path: None,
         }
     }
 
@@ -61,10 +61,13 @@ impl Request {
     /// In a handler from [`on_request_inline`](crate::App::on_request_inline), the result is false until the
     /// [`deadline`](Self::deadline), even if the requester gives up earlier.
     pub fn is_given_up(&self) -> bool {
-        let is_awaited = |way_back: &WayBack| {
-            way_back.replier.is_awaited(way_back.id) && !way_back.replier.is_over()
-        };
-        now() >= self.expires_at || !self.way_back.as_deref().is_none_or(is_awaited)
+        if now() >= self.expires_at {
+            return true;
+        }
+        match &self.reply_path {
+            Some(path) => !path.replier.is_awaited(path.id) || path.replier.is_over(),
+            None => false,
+        }
     }
 }
 
@@ -95,7 +98,7 @@ pub(crate) trait Replier: Send + Sync {
 /// A request that waits for a handler.
 pub(crate) struct PendingRequest {
     request: Request,
-    way_back: Arc<WayBack>,
+    reply_path: Arc<ReplyPath>,
     permit: Permit,
 }
 
@@ -109,16 +112,16 @@ impl PendingRequest {
         id: u64,
         permit: Permit,
     ) -> Self {
-        let way_back = Arc::new(WayBack {
+        let reply_path = Arc::new(ReplyPath {
             replier,
             id,
             app: Arc::clone(app),
             expires_at: request.expires_at,
         });
-        request.way_back = Some(Arc::clone(&way_back));
+        request.reply_path = Some(Arc::clone(&reply_path));
         Self {
             request,
-            way_back,
+            reply_path,
             permit,
         }
     }
@@ -126,20 +129,24 @@ impl PendingRequest {
     /// Returns the request for a handler, and the responder for its reply. Returns `None` if the requester has stopped
     /// waiting.
     pub(crate) fn begin(self) -> Option<(Request, Responder)> {
-        if !self.way_back.replier.is_awaited(self.way_back.id) {
+        if !self.reply_path.replier.is_awaited(self.reply_path.id) {
             return None;
         }
-        if now() >= self.way_back.expires_at {
-            self.way_back.answer(Answer::Expired);
+        if now() >= self.reply_path.expires_at {
+            self.reply_path.answer(Answer::Expired);
             return None;
         }
-        let (way_back, permit) = (self.way_back, Some(self.permit));
-        Some((self.request, Responder { way_back, permit }))
+
+        let responder = Responder {
+            reply_path: self.reply_path,
+            permit: Some(self.permit),
+        };
+        Some((self.request, responder))
     }
 
     /// Tells the requester that no handler has seen the request, because the application is closed.
     pub(crate) fn refuse(self) {
-        self.way_back.answer(Answer::NoHandler);
+        self.reply_path.answer(Answer::NoHandler);
     }
 }
 
@@ -148,7 +155,7 @@ impl PendingRequest {
 ///
 /// If you drop this value without a reply, the requester gets an error at once.
 pub struct Responder {
-    way_back: Arc<WayBack>,
+    reply_path: Arc<ReplyPath>,
     /// The room that the request takes up in the inbox. `None` after the reply.
     permit: Option<Permit>,
 }
@@ -156,7 +163,7 @@ pub struct Responder {
 impl fmt::Debug for Responder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Responder")
-            .field(&self.way_back.app)
+            .field(&self.reply_path.app)
             .finish()
     }
 }
@@ -174,7 +181,7 @@ impl Responder {
         if let Some(permit) = self.permit.take() {
             // Frees the room in the inbox first, so that another request can use it while this reply waits to be sent.
             drop(permit);
-            self.way_back.answer(answer);
+            self.reply_path.answer(answer);
         }
     }
 }

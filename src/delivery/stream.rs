@@ -144,13 +144,13 @@ impl Stream {
         self.shared.pipe.peer()
     }
 
-    /// Sets the time-out of reads, for all clones of this stream. With `None`, a read can wait
+    /// Sets the timeout of reads, for all clones of this stream. With `None`, a read can wait
     /// forever. Default: `None`.
     pub fn set_read_timeout(&self, timeout: Option<Duration>) {
         *self.shared.read_timeout.lock() = timeout;
     }
 
-    /// Sets the time-out of writes and flushes, for all clones of this stream. With `None`, they
+    /// Sets the timeout of writes and flushes, for all clones of this stream. With `None`, they
     /// can wait forever. Default: `None`.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) {
         *self.shared.write_timeout.lock() = timeout;
@@ -159,7 +159,7 @@ impl Stream {
     /// Writes all of `bytes`, usually without copying them.
     ///
     /// Use this function for large payloads, or to send the same bytes to many peers. The function
-    /// writes the bytes in parts, and the write time-out applies to each part. If a part has at
+    /// writes the bytes in parts, and the write timeout applies to each part. If a part has at
     /// most 4 KiB, the function copies it, because this is faster.
     ///
     /// **Memory.** The stream keeps the bytes in memory until the peer has acknowledged them. If the connection ends
