@@ -15,7 +15,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    os::fd::AsFd as _,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -38,7 +37,7 @@ use crate::{
         AppFigures, AppTable, DropReason, Flight, InboxFigures, OTHERS, SharedAppFigures,
     },
     sys::{
-        threads,
+        AsFd as _, threads,
         waker::{self, Interest, Waker, now},
     },
 };
