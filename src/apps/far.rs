@@ -298,8 +298,7 @@ impl Home {
     pub(crate) fn await_far(&self, deadline: Instant) {
         // The caller may be the thread that sends the requests.
         if !must_not_wait() {
-            let is_empty = || (self.far.lock().bytes == 0).then_some(());
-            self.snapshot.await_change(deadline, is_empty);
+            self.snapshot.await_condition(deadline, || self.far.lock().bytes == 0);
         }
     }
 }

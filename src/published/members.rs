@@ -1,0 +1,214 @@
+//! The published table of members.
+//!
+//! The table has one [`Row`] for each known node. When the state of one node changes, the reactor replaces only that
+//! row. The reactor copies the whole table only if another thread is reading it at that moment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{Snapshot, Stage};
+use crate::{
+    mesh::PeerView,
+    names::NodeId,
+    observe::rows::{MemberCounts, MemberInfo, MemberStatus},
+};
+
+/// What this node publishes about one known node. `member` is set if that node is a member. `peer` is set if the mesh
+/// knows that node, whether it is connected or not.
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub(crate) member: Option<MemberInfo>,
+    pub(crate) peer: Option<PeerView>,
+}
+
+impl Row {
+    /// Returns true if this row describes a member, and the predicate `holds` is true for it.
+    pub(super) fn is_member(&self, holds: impl Fn(&MemberInfo) -> bool) -> bool {
+        self.member.as_ref().is_some_and(holds)
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        self.is_member(|member| member.status == MemberStatus::Alive)
+    }
+
+    /// Returns true if this node connects to the member only when an application needs that.
+    pub(super) fn is_on_demand(&self) -> bool {
+        self.is_member(|member| !member.is_self && member.status.is_here())
+            && self.peer.as_ref().is_some_and(|it| !it.is_kept)
+    }
+
+    /// Returns true if the member is alive, and this node always wants a connection to it.
+    fn is_wanted(&self) -> bool {
+        self.is_alive() && !self.is_member(|member| member.is_self) && !self.is_on_demand()
+    }
+}
+
+/// All nodes that this node knows.
+type Rows = BTreeMap<NodeId, Arc<Row>>;
+
+#[derive(Default)]
+pub(super) struct MemberTable {
+    rows: Arc<Rows>,
+    /// The number of members that are alive, including this node. A thread that waits for `Ready::Members` needs this
+    /// number after every change, and should not have to count the rows each time.
+    alive: usize,
+}
+
+impl MemberTable {
+    fn replace(&mut self, node: &NodeId, row: Row) {
+        if row.is_alive() {
+            self.alive += 1;
+        }
+
+        let rows = Arc::make_mut(&mut self.rows);
+        let previous = if row.member.is_some() || row.peer.is_some() {
+            rows.insert(node.clone(), Arc::new(row))
+        } else {
+            rows.remove(node)
+        };
+
+        if previous.is_some_and(|row| row.is_alive()) {
+            self.alive -= 1;
+        }
+        debug_assert!(self.alive <= rows.len());
+    }
+}
+
+impl Snapshot {
+    /// Replaces the row of a node. Removes the row if the node is neither a member nor a peer.
+    pub(crate) fn show(&self, node: &NodeId, row: Row) {
+        self.members.write().replace(node, row);
+        self.wake();
+    }
+
+    pub(super) fn row(&self, node: &NodeId) -> Option<Arc<Row>> {
+        self.members.read().rows.get(node).cloned()
+    }
+
+    pub(super) fn rows(&self) -> Arc<Rows> {
+        Arc::clone(&self.members.read().rows)
+    }
+
+    /// Returns the number of members that are alive, including this node.
+    pub(super) fn alive_count(&self) -> usize {
+        self.members.read().alive
+    }
+
+    /// Returns true if this node connects to the member only when an application needs that.
+    pub(crate) fn is_on_demand(&self, node: &NodeId) -> bool {
+        self.row(node).is_some_and(|row| row.is_on_demand())
+    }
+
+    /// Returns the other members that are alive or suspect, and all connected peers.
+    pub(crate) fn others(&self) -> BTreeSet<NodeId> {
+        let mut others: BTreeSet<NodeId> = self.peers().into_keys().collect();
+        for (node, row) in self.rows().iter() {
+            if row.is_member(|member| !member.is_self && member.status.is_here()) {
+                others.insert(node.clone());
+            }
+        }
+        others
+    }
+
+    /// Returns all members.
+    pub(crate) fn members(&self) -> Vec<MemberInfo> {
+        let peers = self.peers();
+        let rows = self.rows();
+
+        let mut members = Vec::with_capacity(rows.len());
+        for row in rows.values() {
+            let Some(mut member) = row.member.clone() else {
+                continue;
+            };
+            let connection = peers.get(&member.node);
+
+            member.connected = connection.is_some();
+            member.on_demand = row.is_on_demand();
+            member.rtt = connection.and_then(|connection| connection.info().rtt);
+            if member.is_self {
+                let (_, apps) = self.registry.names();
+                member.apps = Some(apps.into());
+            } else if let Some(apps) = connection.and_then(|connection| connection.apps()) {
+                member.apps = Some(apps);
+            }
+            members.push(member);
+        }
+        members
+    }
+
+    pub(crate) fn member_counts(&self) -> MemberCounts {
+        let mut counts = MemberCounts::default();
+        for member in self.rows().values().filter_map(|row| row.member.as_ref()) {
+            match member.status {
+                MemberStatus::Alive => counts.alive += 1,
+                MemberStatus::Suspect => counts.suspect += 1,
+                MemberStatus::Dead => counts.dead += 1,
+                MemberStatus::Left => counts.left += 1,
+            }
+        }
+        counts
+    }
+
+    /// Returns true if more than half of all nodes are alive and in contact with this node. Always false while this node
+    /// is joining. Nodes that have left do not count at all. Nodes that this node knows only from its state directory
+    /// count towards the total, but not as alive.
+    ///
+    /// A node that is cut off needs long to declare the others dead, because it doubts its own probes. Its connections
+    /// show the truth much sooner. Members that have none yet, or only on demand, count in the same proportion as those
+    /// that have one.
+    pub(crate) fn has_majority(&self) -> bool {
+        if self.stage() == Stage::Joining {
+            return false;
+        }
+
+        let peers = self.peers();
+        let mut all = 0;
+        let mut own = 0;
+        let mut others_alive = 0;
+        let mut heard = 0;
+        let mut silent = 0;
+        for (node, row) in self.rows().iter() {
+            if row.is_member(|member| member.status == MemberStatus::Left) {
+                continue;
+            }
+            all += 1;
+            if !row.is_alive() {
+                continue;
+            }
+            if row.is_member(|member| member.is_self) {
+                own = 1;
+                continue;
+            }
+
+            others_alive += 1;
+            let is_failing = row
+                .peer
+                .as_ref()
+                .is_some_and(|it| it.is_kept && it.is_failing);
+            match peers.get(node) {
+                Some(connection) if connection.is_in_contact() => heard += 1,
+                Some(_) => silent += 1,
+                None if is_failing => silent += 1,
+                None => {}
+            }
+        }
+
+        let others_in_contact = others_alive * heard / usize::max(heard + silent, 1);
+        2 * (own + others_in_contact) > all
+    }
+
+    /// Returns the members to which this node wants a connection but has none. Stops after the first `limit`.
+    pub(super) fn unconnected(&self, limit: usize) -> Vec<NodeId> {
+        let peers = self.peers();
+        let members = self.members.read();
+        members
+            .rows
+            .iter()
+            .filter(|(node, row)| row.is_wanted() && !peers.contains_key(*node))
+            .take(limit)
+            .map(|(node, _)| node.clone())
+            .collect()
+    }
+}

@@ -1,0 +1,156 @@
+//! Stores what a node publishes about itself: members, connections, and whether the node is ready.
+//!
+//! The reactor writes copies of its state into a [`Snapshot`]. Other threads read these copies. So neither side has to
+//! wait for the other. This file has the fields, and wakes the threads that wait for a change. Each of the other files
+//! has the methods for one topic.
+
+mod closed;
+mod connections;
+mod members;
+mod ready;
+mod routing;
+mod traffic;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Condvar, Mutex, RwLock};
+
+pub use self::ready::Ready;
+#[cfg(feature = "http")]
+pub(crate) use self::ready::seeds_in_words;
+use self::{closed::ClosedLog, members::MemberTable, traffic::Totals};
+pub(crate) use self::{connections::add_dials, members::Row, routing::ConnectionLimits};
+use crate::{
+    delivery::inbox::Registry,
+    names::{ConnectionId, NodeId},
+    observe::rows::SeedInfo,
+    sys::waker::{Waker, now},
+    transport::{Connection, Past},
+};
+
+/// A waiting thread checks the published state at least this often, because some changes do not wake it. For example,
+/// no thread is woken when a member registers an application.
+///
+/// A thread that waits for a connection also repeats its request to the reactor at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The current stage of a node, from its start to its end.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The node is starting.
+    #[default]
+    Joining,
+    /// The node has started.
+    Started,
+    /// The node is leaving the cluster.
+    Leaving,
+    /// The reactor has panicked. The node cannot recover.
+    Failed(String),
+    /// The node has shut down.
+    Stopped,
+}
+
+/// All published state of this node.
+#[derive(Default)]
+pub(crate) struct Snapshot {
+    /// The applications of this node.
+    pub(crate) registry: Arc<Registry>,
+    stage: Mutex<Stage>,
+    /// Wakes waiting threads when the stage, a row or a connection in `peers` changes.
+    changed: Condvar,
+    /// The number of notifications of `changed`. A waiting thread detects a change by comparing this
+    /// number with the value that it saw earlier.
+    changes: AtomicU64,
+    members: RwLock<MemberTable>,
+    seeds: Mutex<Vec<SeedInfo>>,
+    links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
+    /// The connection on which this node sends to each peer.
+    peers: RwLock<BTreeMap<NodeId, Arc<Connection>>>,
+    /// The members whose last connection was evicted, each with what `flush` must know about it.
+    evicted: Mutex<BTreeMap<NodeId, Past>>,
+    limits: Mutex<ConnectionLimits>,
+    /// When an application last chose the receivers of a broadcast.
+    pub(crate) broadcast_at: Mutex<Option<Instant>>,
+    totals: Mutex<Totals>,
+    closed: Mutex<ClosedLog>,
+    /// The members that applications have asked to connect to, each with the time until which the
+    /// connection is wanted. The reactor takes the entries and dials the members.
+    asked: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Wakes the reactor, so that it dials the members in `asked`. The reference is weak, because an application can
+    /// outlive the reactor, and must not keep the waker's file descriptor open.
+    pub(crate) reactor: OnceLock<Weak<Waker>>,
+}
+
+impl Snapshot {
+    pub(crate) fn set_stage(&self, stage: Stage) {
+        let mut current = self.stage.lock();
+        // `Failed` and `Stopped` are final. Otherwise, a late event could make a stopped node look started.
+        if !matches!(*current, Stage::Failed(_) | Stage::Stopped) {
+            *current = stage;
+        }
+        drop(current);
+        self.wake();
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        self.stage.lock().clone()
+    }
+
+    /// Returns true if the node has shut down or failed.
+    pub(crate) fn is_stopped(&self) -> bool {
+        matches!(*self.stage.lock(), Stage::Stopped | Stage::Failed(_))
+    }
+
+    /// Wakes all waiting threads. Locks `stage` while it increments `changes`, to prevent a lost
+    /// wake-up: a waiter holds the same lock from its check of `changes` until it sleeps.
+    pub(crate) fn wake(&self) {
+        let stage = self.stage.lock();
+        self.changes.fetch_add(1, Relaxed);
+        drop(stage);
+        self.changed.notify_all();
+    }
+
+    /// Returns how often the published state has changed so far.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Relaxed)
+    }
+
+    /// Checks `condition` now and after each change of the published state. Returns true as soon as it holds, and false
+    /// if it does not hold at `deadline`. Holds no lock while `condition` runs, which may take the locks of this module.
+    pub(crate) fn await_condition(
+        &self,
+        deadline: Instant,
+        mut condition: impl FnMut() -> bool,
+    ) -> bool {
+        loop {
+            let seen = self.changes();
+            let is_late = now() >= deadline;
+            if condition() {
+                return true;
+            }
+            if is_late {
+                return false;
+            }
+            self.await_news(seen, deadline);
+        }
+    }
+
+    /// Waits until the published state changes, or until `deadline`. `seen` is the value of `changes` that the caller
+    /// last read. Can return early, so the caller must check its condition again.
+    pub(crate) fn await_news(&self, seen: u64, deadline: Instant) {
+        // The caller may be waiting for a member to register an application. Such a change does not notify `changed`,
+        // so this thread sleeps for at most `POLL_INTERVAL`.
+        let until = deadline.min(now() + POLL_INTERVAL);
+        let mut stage = self.stage.lock();
+        if self.changes() == seen {
+            self.changed.wait_until(&mut stage, until);
+        }
+    }
+}
