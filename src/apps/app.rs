@@ -1,40 +1,30 @@
-//! Applications send and receive messages, requests, datagrams and streams. Their handlers normally run on threads of
-//! the node.
+//! The handle with which a program sends and receives messages, requests, datagrams and streams.
 
 use std::{
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use crossbeam_channel::Receiver;
 
+use super::{
+    context::AppContext,
+    deferred::{Caller, DeferredReply},
+    internal, loopback,
+    workers::catch_panic,
+};
 use crate::{
-    apps::{
-        far::{Caller, FarReply},
-        home::Home,
-        loopback,
-    },
     delivery::{
         inbox::{Datagram, Inbox, Message},
-        request::{Answer, PendingRequest, Request, Responder},
         stream::Stream,
     },
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
-    observe::rows::MemberInfo,
-    sys::{
-        threads::catch,
-        waker::{deadline_after, now},
-    },
+    sys::waker::{deadline_after, now},
     transport::{self, Connection, Terms, Then, Untaken, must_not_wait},
+    wire::framing::is_app_name,
 };
-
-/// The maximum number of threads that run one handler of an application.
-const MAX_WORKERS: usize = 256;
 
 /// An application on a node. [`Node::register`](crate::Node::register) returns it.
 ///
@@ -53,19 +43,19 @@ const MAX_WORKERS: usize = 256;
 /// once. Waiting could block the thread that reads from the peer. To try again, pass the work to another thread.
 #[derive(Clone)]
 #[must_use = "the application and its handlers end when the last `App` is dropped"]
-pub struct App(pub(super) Arc<Registration>);
+pub struct App(Arc<Registration>);
 
 /// Unregisters the application when the last clone of the [`App`] is dropped.
-pub(super) struct Registration {
-    pub(super) inbox: Arc<Inbox>,
-    pub(super) home: Arc<Home>,
+struct Registration {
+    inbox: Arc<Inbox>,
+    context: Arc<AppContext>,
 }
 
 impl Registration {
     /// Ends the application. Its handler threads notice that their inbox is closed.
     fn end(&self) {
-        if self.home.snapshot.registry.unregister(&self.inbox) {
-            self.home.tell_peers();
+        if self.context.snapshot.registry.unregister(&self.inbox) {
+            self.context.advertise_apps();
         }
     }
 }
@@ -84,15 +74,61 @@ impl fmt::Debug for App {
     }
 }
 
+/// When a request goes on to the next candidate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failover {
+    /// Only if the previous candidate has certainly not run it.
+    IfNotRun,
+    /// After every error.
+    Always,
+}
+
 impl App {
-    pub(super) fn new(inbox: Arc<Inbox>, home: &Arc<Home>) -> Self {
-        let home = Arc::clone(home);
-        Self(Arc::new(Registration { inbox, home }))
+    fn new(context: &Arc<AppContext>, inbox: Arc<Inbox>) -> Self {
+        let context = Arc::clone(context);
+        Self(Arc::new(Registration { inbox, context }))
+    }
+
+    /// Registers an application of the user.
+    pub(crate) fn register(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
+        check_name(context, name)?;
+        let app = Self::new(context, context.snapshot.registry.register(name)?);
+        if context.snapshot.is_stopped() {
+            // The node has stopped since `check_name` saw it running. It may have closed all inboxes before
+            // `register` added this one. Dropping `app` closes the new inbox.
+            return Err(RegisterError::Stopped);
+        }
+
+        context.advertise_apps();
+        Ok(app)
+    }
+
+    /// Registers an application that is a part of this library.
+    pub(super) fn register_internal(context: &Arc<AppContext>, name: &str) -> Self {
+        debug_assert!(internal::is_reserved(name));
+        Self::new(context, context.snapshot.registry.register_internal(name))
+    }
+
+    /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
+    pub(crate) fn sender(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
+        check_name(context, name)?;
+        Ok(Self::new(
+            context,
+            context.snapshot.registry.inbox(name, false),
+        ))
+    }
+
+    pub(super) fn context(&self) -> &AppContext {
+        &self.0.context
+    }
+
+    pub(super) fn inbox(&self) -> &Arc<Inbox> {
+        &self.0.inbox
     }
 
     /// Returns the application's name.
     pub fn name(&self) -> &str {
-        &self.0.inbox.name
+        &self.inbox().name
     }
 
     /// Unregisters the application and stops its handlers. Clones of this `App` can still send messages afterwards.
@@ -122,15 +158,16 @@ impl App {
     /// never announces them. If a listed peer does not have the application, a request to it returns
     /// [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
-        let name = self.name();
-        let runs =
-            |apps: Option<&[String]>| apps.is_none_or(|apps| apps.iter().any(|it| it == name));
-        let members = self.0.home.snapshot.members().into_iter();
-        let is_reachable =
-            |member: &MemberInfo| member.is_self || member.connected || member.on_demand;
-        members
-            .filter(is_reachable)
-            .filter(|member| runs(member.apps()))
+        self.context()
+            .snapshot
+            .members()
+            .into_iter()
+            .filter(|member| member.is_self || member.connected || member.on_demand)
+            .filter(|member| {
+                member
+                    .apps()
+                    .is_none_or(|apps| apps.iter().any(|app| app == self.name()))
+            })
             .map(|member| member.node)
             .collect()
     }
@@ -157,7 +194,8 @@ impl App {
         payload: impl Into<Vec<u8>>,
         timeout: Duration,
     ) -> Result<(), SendError> {
-        let (payload, deadline) = (payload.into(), deadline_after(now(), timeout));
+        let payload = payload.into();
+        let deadline = deadline_after(now(), timeout);
         self.send_bytes(to, &payload, Some(deadline), deadline, Connection::send)
             .map_err(|kind| SendError { kind, payload })
     }
@@ -172,18 +210,17 @@ impl App {
         deadline: Instant,
         send: impl Fn(&Connection, &Arc<str>, &[u8], Instant) -> Result<(), Untaken<SendErrorKind>>,
     ) -> Result<(), SendErrorKind> {
-        let name = &self.0.inbox.name;
-        if *to == self.0.home.node {
-            self.0.home.send_to_self(name, payload, deadline)?;
+        let name = &self.inbox().name;
+        if *to == self.context().node {
+            self.context().loopback.send(name, payload, deadline)?;
         } else {
-            self.0
-                .home
+            self.context()
                 .snapshot
                 .on_current(to, connect_by, deadline, |connection| {
                     send(connection, name, payload, deadline)
                 })?;
         }
-        self.0.inbox.figures.sent.fetch_add(1, Relaxed);
+        self.inbox().figures.sent.fetch_add(1, Relaxed);
         Ok(())
     }
 
@@ -213,10 +250,16 @@ impl App {
         payload: impl Into<Vec<u8>>,
         timeout: Duration,
     ) -> Result<(), SendError> {
-        let (payload, deadline) = (payload.into(), deadline_after(now(), timeout));
-        let send = Connection::send_confirmed;
-        self.send_bytes(to, &payload, Some(deadline), deadline, send)
-            .map_err(|kind| SendError { kind, payload })
+        let payload = payload.into();
+        let deadline = deadline_after(now(), timeout);
+        self.send_bytes(
+            to,
+            &payload,
+            Some(deadline),
+            deadline,
+            Connection::send_confirmed,
+        )
+        .map_err(|kind| SendError { kind, payload })
     }
 
     /// Waits until the node `to` has received all messages that this application has sent to it before this call. A
@@ -237,14 +280,14 @@ impl App {
     /// The local node may remove the peer from its list of members before the peer reconnects. Then `flush` does not
     /// report the loss. Only the event [`Disconnected`](crate::EventKind::Disconnected) reports it.
     pub fn flush(&self, to: &NodeId, timeout: Duration) -> Result<(), SendErrorKind> {
-        if *to == self.0.home.node {
+        if *to == self.context().node {
             // Messages to this node itself are in the inbox at once.
             return Ok(());
         }
 
         let deadline = deadline_after(now(), timeout);
-        let snapshot = &self.0.home.snapshot;
-        let name = &self.0.inbox.name;
+        let snapshot = &self.context().snapshot;
+        let name = &self.inbox().name;
         // Only idle connections are evicted, so there is rarely a reason to dial again.
         if snapshot
             .evicted(to)
@@ -272,7 +315,7 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<Vec<u8>, RequestError> {
-        let terms = Terms::new(&self.0.inbox, timeout);
+        let terms = Terms::new(self.inbox(), timeout);
         self.ask(to, payload.as_ref(), &terms, terms.deadline)
     }
 
@@ -285,18 +328,19 @@ impl App {
         terms: &Terms<'_>,
         connect_by: Instant,
     ) -> Result<Vec<u8>, RequestError> {
-        if *to != self.0.home.node {
-            self.0
-                .home
-                .snapshot
-                .on_current(to, Some(connect_by), terms.deadline, |it| {
-                    it.request(payload, terms)
-                })?
-        } else if must_not_wait() {
-            Err(RequestError::WouldDeadlock(to.clone()))
-        } else {
-            self.0.home.request_of_self(payload, terms)?.wait()
+        let context = self.context();
+        if *to == context.node {
+            if must_not_wait() {
+                return Err(RequestError::WouldDeadlock(to.clone()));
+            }
+            return context.loopback.request(payload, terms)?.wait();
         }
+
+        context
+            .snapshot
+            .on_current(to, Some(connect_by), terms.deadline, |connection| {
+                connection.request(payload, terms)
+            })?
     }
 
     /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
@@ -334,7 +378,7 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        self.try_each(candidates, payload.as_ref(), timeout, false)
+        self.try_each(candidates, payload.as_ref(), timeout, Failover::IfNotRun)
     }
 
     /// Does the same as [`request_any`](Self::request_any), but goes on to the next candidate after every error. So
@@ -352,7 +396,7 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        self.try_each(candidates, payload.as_ref(), timeout, true)
+        self.try_each(candidates, payload.as_ref(), timeout, Failover::Always)
     }
 
     fn try_each(
@@ -360,24 +404,29 @@ impl App {
         candidates: &[NodeId],
         payload: &[u8],
         timeout: Duration,
-        is_idempotent: bool,
+        failover: Failover,
     ) -> Result<(NodeId, Vec<u8>), RequestError> {
         let deadline = deadline_after(now(), timeout);
-        let mut outcome = Err(RequestError::NoCandidate);
+        let mut last_error = RequestError::NoCandidate;
         for (tried, candidate) in candidates.iter().enumerate() {
-            let left = deadline.saturating_duration_since(now());
-            let others = u32::try_from(candidates.len() - tried).unwrap_or(u32::MAX);
-            let share = left / others;
-            let terms = Terms::new(&self.0.inbox, if is_idempotent { share } else { left });
-            outcome = self
-                .ask(candidate, payload, &terms, terms.started_at + share)
-                .map(|reply| (candidate.clone(), reply));
-            let is_final = |error: &RequestError| error.may_have_run() && !is_idempotent;
-            if outcome.as_ref().err().is_none_or(is_final) {
-                break;
+            let remaining = deadline.saturating_duration_since(now());
+            let untried = u32::try_from(candidates.len() - tried).unwrap_or(u32::MAX);
+            let share = remaining / untried;
+            let reply_timeout = match failover {
+                Failover::IfNotRun => remaining,
+                Failover::Always => share,
+            };
+
+            let terms = Terms::new(self.inbox(), reply_timeout);
+            match self.ask(candidate, payload, &terms, terms.started_at + share) {
+                Ok(reply) => return Ok((candidate.clone(), reply)),
+                Err(error) if failover == Failover::IfNotRun && error.may_have_run() => {
+                    return Err(error);
+                }
+                Err(error) => last_error = error,
             }
         }
-        outcome
+        Err(last_error)
     }
 
     /// Sends a request, but does not wait for the reply. To get the reply, call [`PendingReply::wait`] on the returned
@@ -393,31 +442,27 @@ impl App {
         timeout: Duration,
     ) -> Result<PendingReply, RequestError> {
         let payload = payload.as_ref();
-        if self.is_far(to, timeout) {
-            let (reply, caller) = FarReply::new(to);
-            self.request_far(to, payload, timeout, caller)?;
-            return Ok(PendingReply(Pending::Far(Box::new(reply))));
-        }
-        let terms = &Terms::new(&self.0.inbox, timeout);
-        if *to == self.0.home.node {
-            let pending = self.0.home.request_of_self(payload, terms)?;
-            return Ok(PendingReply(Pending::OfSelf(pending)));
-        }
-        let pending = self.request_async_on(to, payload, terms)?;
-        Ok(PendingReply(Pending::OfPeer(pending)))
-    }
+        let context = self.context();
+        let terms = Terms::new(self.inbox(), timeout);
 
-    /// Sends a request to a peer from the calling thread.
-    pub(super) fn request_async_on(
-        &self,
-        to: &NodeId,
-        payload: &[u8],
-        terms: &Terms<'_>,
-    ) -> Result<transport::SentRequest, RequestError> {
-        let snapshot = &self.0.home.snapshot;
-        snapshot.on_current(to, Some(terms.deadline), terms.deadline, |connection| {
-            connection.request_async(payload, terms)
-        })
+        let pending = if *to == context.node {
+            Pending::OfSelf(context.loopback.request(payload, &terms)?)
+        } else if context.deferred.should_defer(to, timeout) {
+            let (reply, caller) = DeferredReply::new(to);
+            context
+                .deferred
+                .push(self.inbox(), to, payload, timeout, caller)?;
+            Pending::Deferred(Box::new(reply))
+        } else {
+            let sent = context.snapshot.on_current(
+                to,
+                Some(terms.deadline),
+                terms.deadline,
+                |connection| connection.request_async(payload, &terms),
+            )?;
+            Pending::OfPeer(sent)
+        };
+        Ok(PendingReply(pending))
     }
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `then`
@@ -444,39 +489,29 @@ impl App {
         then: impl FnOnce(Result<Vec<u8>, RequestError>) + Send + 'static,
     ) -> Result<(), RequestError> {
         let payload = payload.as_ref();
-        let inbox = Arc::clone(&self.0.inbox);
+        let context = self.context();
+        let terms = Terms::new(self.inbox(), timeout);
+        let inbox = Arc::clone(self.inbox());
         let then: Then = Box::new(move |outcome| {
-            contain(&inbox, || then(outcome));
+            catch_panic(&inbox, || then(outcome));
         });
-        if self.is_far(to, timeout) {
-            return self.request_far(to, payload, timeout, Caller::Then(Some(then)));
-        }
-        let terms = Terms::new(&self.0.inbox, timeout);
-        self.request_then_on(to, payload, &terms, &mut Some(then))
-    }
 
-    /// Sends a request from the calling thread. Unlike `request_far`, this function blocks while the
-    /// node dials a far member.
-    ///
-    /// Takes the callback out of `then`. If sending to a peer fails, the callback stays in `then`, so
-    /// the caller can try again.
-    pub(super) fn request_then_on(
-        &self,
-        to: &NodeId,
-        payload: &[u8],
-        terms: &Terms<'_>,
-        then: &mut Option<Then>,
-    ) -> Result<(), RequestError> {
-        if *to == self.0.home.node {
-            let then = then.take().unwrap_or_else(|| Box::new(drop));
-            let home = &self.0.home;
-            return home.request_of_self_then(payload, terms, then);
+        if *to == context.node {
+            return context.loopback.request_then(payload, &terms, then);
         }
-        self.0
-            .home
+        if context.deferred.should_defer(to, timeout) {
+            let caller = Caller::Callback(Some(then));
+            return context
+                .deferred
+                .push(self.inbox(), to, payload, timeout, caller);
+        }
+
+        // The connection that accepts the request takes the callback.
+        let mut then = Some(then);
+        context
             .snapshot
-            .on_current(to, Some(terms.deadline), terms.deadline, |it| {
-                it.request_then(payload, terms, then)
+            .on_current(to, Some(terms.deadline), terms.deadline, |connection| {
+                connection.request_then(payload, &terms, &mut then)
             })
     }
 
@@ -494,17 +529,17 @@ impl App {
     /// The peer can also refuse the stream later. Reads and writes then return an error. The peer refuses the stream if
     /// it has no such application, or if 64 streams are already waiting for the application.
     pub fn open_stream(&self, to: &NodeId, timeout: Duration) -> Result<Stream, SendErrorKind> {
-        if *to == self.0.home.node {
-            return self.0.home.open_stream_to_self(&self.0.inbox.name);
+        if *to == self.context().node {
+            return self.context().loopback.open_stream(&self.inbox().name);
         }
+
         let deadline = deadline_after(now(), timeout);
-        let pipe = self
-            .0
-            .home
-            .snapshot
-            .on_current(to, Some(deadline), deadline, |connection| {
-                connection.open_stream(&self.0.inbox.name, deadline)
-            })?;
+        let pipe =
+            self.context()
+                .snapshot
+                .on_current(to, Some(deadline), deadline, |connection| {
+                    connection.open_stream(&self.inbox().name, deadline)
+                })?;
         Ok(Stream::new(Arc::new(pipe)))
     }
 
@@ -512,7 +547,7 @@ impl App {
     /// use it in `crossbeam_channel::select!`. The channel has room for 64 streams. If it is full, the node refuses new
     /// streams. If a peer opens several streams at once, they can arrive in any order.
     pub fn streams(&self) -> &Receiver<Stream> {
-        &self.0.inbox.streams
+        &self.inbox().streams
     }
 
     /// Sends a datagram to the application with the same name on the node `to`. This call does not
@@ -525,14 +560,14 @@ impl App {
     /// [`DatagramError`] if the node could not send the datagram. `Ok` does not guarantee delivery: the
     /// network can lose the datagram, and the peer drops it if its application reads too slowly.
     pub fn send_datagram(&self, to: &NodeId, payload: &[u8]) -> Result<(), DatagramError> {
-        let name = &self.0.inbox.name;
-        if *to == self.0.home.node {
-            self.0.home.send_datagram_to_self(name, payload)?;
+        let name = &self.inbox().name;
+        if *to == self.context().node {
+            self.context().loopback.send_datagram(name, payload)?;
         } else {
             let connection = self.datagram_connection(to)?;
             connection.send_datagram(name, payload)?;
         }
-        self.0.inbox.figures.sent.fetch_add(1, Relaxed);
+        self.inbox().figures.sent.fetch_add(1, Relaxed);
         Ok(())
     }
 
@@ -544,31 +579,33 @@ impl App {
     ///
     /// [`DatagramError::NotConnected`] or [`DatagramError::Stopped`].
     pub fn max_datagram_bytes(&self, to: &NodeId) -> Result<usize, DatagramError> {
-        if *to == self.0.home.node {
+        if *to == self.context().node {
             return Ok(loopback::MAX_DATAGRAM_BYTES);
         }
         let connection = self.datagram_connection(to)?;
-        Ok(connection.max_datagram_bytes(&self.0.inbox.name))
+        Ok(connection.max_datagram_bytes(&self.inbox().name))
     }
 
     fn datagram_connection(&self, to: &NodeId) -> Result<Arc<Connection>, DatagramError> {
-        let connection = self.0.home.snapshot.connection(to);
-        connection.map_err(|kind| match kind {
-            SendErrorKind::Stopped => DatagramError::Stopped,
-            _ => DatagramError::NotConnected(to.clone()),
-        })
+        self.context()
+            .snapshot
+            .connection(to)
+            .map_err(|kind| match kind {
+                SendErrorKind::Stopped => DatagramError::Stopped,
+                _ => DatagramError::NotConnected(to.clone()),
+            })
     }
 
     /// Returns the channel with the received datagrams. Call `recv` on the channel, or use it in
     /// `crossbeam_channel::select!`. The channel has room for 1,024 datagrams. If it is full, the node drops new
     /// datagrams; see [`dropped_datagrams`](Self::dropped_datagrams).
     pub fn datagrams(&self) -> &Receiver<Datagram> {
-        &self.0.inbox.datagrams
+        &self.inbox().datagrams
     }
 
     /// Returns how many received datagrams the node has dropped because this application reads too slowly.
     pub fn dropped_datagrams(&self) -> u64 {
-        self.0.inbox.dropped_datagrams.load(Relaxed)
+        self.inbox().dropped_datagrams.load(Relaxed)
     }
 
     /// Returns the channel with the received messages. Call `recv` on the channel, or use it in
@@ -577,183 +614,12 @@ impl App {
     /// If you clone the receiver, each message goes to only one of the clones. A message takes up room in the inbox
     /// until you drop it. The channel ends when the node stops or when you close the application.
     pub fn messages(&self) -> &Receiver<Message> {
-        &self.0.inbox.messages
-    }
-
-    /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
-    /// the same peer can be handled at the same time.
-    ///
-    /// If the handler panics, the node logs and counts the panic, and the thread continues with the next message. If
-    /// the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
-    /// [`close`](Self::close) when you no longer need the application.
-    ///
-    /// # Errors
-    ///
-    /// - [`RegisterError::HasHandler`] if the application already has a handler for messages.
-    /// - [`RegisterError::Thread`] if the system cannot start a thread.
-    /// - [`RegisterError::Stopped`] if the node has stopped.
-    pub fn on_message(
-        &self,
-        workers: usize,
-        handler: impl Fn(Message) + Send + Sync + 'static,
-    ) -> Result<(), RegisterError> {
-        let handle = move |inbox: &Inbox, message| {
-            contain(inbox, || handler(message));
-        };
-        self.serve(workers, handle, |it| (&it.takes_messages, &it.messages))
-    }
-
-    /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
-    /// `workers` requests at the same time. The handler may block, for example to ask another node.
-    ///
-    /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
-    /// and must assume that the request may have been carried out. So if your handler refuses a request before it does
-    /// anything, return an `Ok` reply that says so. The node logs and counts each panic.
-    ///
-    /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
-    /// [`close`](Self::close) when you no longer need the application.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as for [`on_message`](Self::on_message).
-    pub fn on_request(
-        &self,
-        workers: usize,
-        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
-    ) -> Result<(), RegisterError> {
-        let handle = move |inbox: &Inbox, pending: PendingRequest| {
-            if let Some((request, responder)) = pending.begin() {
-                // `contain` catches a panic of the handler and counts it. This happens before the reply, so the
-                // panic is already counted when the requester gets the error.
-                let outcome = contain(inbox, || handler(&request));
-                // Frees the request's memory first, because `reply` can block if the requester reads slowly.
-                drop(request);
-                responder.reply(reply_of(outcome));
-            }
-        };
-        self.serve(workers, handle, |it| (&it.takes_requests, &it.requests))
-    }
-
-    /// Starts `workers` threads that call `handler` for each received request. The handler can give the reply later,
-    /// from any thread, with the [`Responder`]. So a handler does not have to wait for other nodes, and two
-    /// applications can ask each other without using up all threads.
-    ///
-    /// Each request takes up room in the inbox until its reply. The inbox has room for 1 MiB, and each request counts
-    /// as its payload plus 256 bytes. If the inbox is full, the requesters must wait.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
-    /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
-    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
-    /// let app = node.register("slow")?;
-    /// app.on_request_later(1, |request, responder| {
-    ///     std::thread::spawn(move || responder.reply(Ok(request.payload)));
-    /// })?;
-    /// let reply = app.request(node.id(), "hello", Duration::from_secs(5))?;
-    /// assert_eq!(reply, b"hello");
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// The same errors as for [`on_message`](Self::on_message).
-    pub fn on_request_later(
-        &self,
-        workers: usize,
-        handler: impl Fn(Request, Responder) + Send + Sync + 'static,
-    ) -> Result<(), RegisterError> {
-        let handle = move |inbox: &Inbox, pending: PendingRequest| {
-            if let Some((request, responder)) = pending.begin() {
-                contain(inbox, || handler(request, responder));
-            }
-        };
-        self.serve(workers, handle, |it| (&it.takes_requests, &it.requests))
-    }
-
-    /// Sets a handler for requests. The handler must **never block**, because it runs on the thread that has read the
-    /// request. If there is also a handler from [`on_request`](Self::on_request), that handler gets no more requests.
-    ///
-    /// Such an inline handler is fast, because the request and the reply do not have to pass through another thread.
-    /// But while the handler is running, the node reads nothing else from the peer. The library cannot check that the
-    /// handler never blocks. It prevents only one mistake: a handler that waits for a reply gets the error
-    /// [`WouldDeadlock`](RequestError::WouldDeadlock).
-    ///
-    /// The handler can also run on a thread of your application. While such a thread waits for a reply or uses a
-    /// [`Stream`], it also reads other data from the peer. If this data contains a request, the same thread calls the
-    /// handler. So the handler must not take a lock that your thread holds at that time. On threads of the node, the
-    /// handler has a stack of only 512 KiB.
-    pub fn on_request_inline(
-        &self,
-        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
-    ) {
-        let inbox = Arc::downgrade(&self.0.inbox);
-        self.0.inbox.set_inline_requests(Arc::new(move |request| {
-            let inbox = inbox.upgrade();
-            let outcome = inbox.and_then(|inbox| contain(&inbox, || handler(request)));
-            Answer::Reply(reply_of(outcome))
-        }));
-    }
-
-    /// Sets a handler for messages. The handler must **never block**, because it runs on the thread that has read the
-    /// message; see [`on_request_inline`](Self::on_request_inline). The handler gets the messages of each peer in
-    /// order.
-    pub fn on_message_inline(&self, handler: impl Fn(Message) + Send + Sync + 'static) {
-        let inbox = Arc::downgrade(&self.0.inbox);
-        self.0.inbox.set_inline_messages(Arc::new(move |message| {
-            if let Some(inbox) = inbox.upgrade() {
-                contain(&inbox, || handler(message));
-            }
-        }));
-    }
-
-    /// Starts the threads that handle messages or requests. If one thread cannot start, this function stops the others.
-    ///
-    /// `kind` picks two fields of the inbox, either for messages or for requests: the flag that says whether a handler
-    /// is already set, and the channel that the threads read.
-    fn serve<T: 'static>(
-        &self,
-        workers: usize,
-        handle: impl Fn(&Inbox, T) + Send + Sync + 'static,
-        kind: fn(&Inbox) -> (&AtomicBool, &Receiver<T>),
-    ) -> Result<(), RegisterError> {
-        let (is_served, _) = kind(&self.0.inbox);
-        if is_served.swap(true, Relaxed) {
-            return Err(RegisterError::HasHandler(self.name().to_owned()));
-        }
-        let (workers, handle) = (workers.clamp(1, MAX_WORKERS), Arc::new(handle));
-        // Either all threads run or none does. Each thread first waits for a signal from `begin`. If one
-        // thread cannot start, this function returns and drops `begin`, which ends the others.
-        let (begin, begun) = crossbeam_channel::bounded(workers);
-        for _ in 0..workers {
-            let (inbox, handle) = (Arc::clone(&self.0.inbox), Arc::clone(&handle));
-            let begun = begun.clone();
-            let body = move || {
-                let Ok(()) = begun.recv() else { return };
-                while !inbox.is_gone()
-                    && let Ok(item) = kind(&inbox).1.recv()
-                {
-                    handle(&inbox, item);
-                }
-            };
-            let started = self.0.home.workers.start(body);
-            started.inspect_err(|_| is_served.store(false, Relaxed))?;
-        }
-        for _ in 0..workers {
-            let _ = begin.send(());
-        }
-        Ok(())
-    }
-
-    /// Returns how many times a handler of this application has panicked.
-    pub fn handler_panics(&self) -> u64 {
-        self.0.inbox.handler_panics.load(Relaxed)
+        &self.inbox().messages
     }
 
     /// Returns the number of bytes that messages take up in the inbox. A message counts until the application drops it.
     pub fn inbox_bytes(&self) -> usize {
-        self.0.inbox.message_budget.held()
+        self.inbox().message_budget.held()
     }
 }
 
@@ -766,7 +632,7 @@ enum Pending {
     OfPeer(transport::SentRequest),
     OfSelf(loopback::OwnRequest),
     /// A request that was queued to wait for an on-demand connection.
-    Far(Box<FarReply>),
+    Deferred(Box<DeferredReply>),
 }
 
 impl fmt::Debug for PendingReply {
@@ -787,7 +653,7 @@ impl PendingReply {
         match self.0 {
             Pending::OfPeer(pending) => pending.wait(),
             Pending::OfSelf(pending) => pending.wait(),
-            Pending::Far(pending) => pending.wait(),
+            Pending::Deferred(pending) => pending.wait(),
         }
     }
 
@@ -796,25 +662,21 @@ impl PendingReply {
         match &self.0 {
             Pending::OfPeer(pending) => pending.is_ready(),
             Pending::OfSelf(pending) => pending.is_ready(),
-            Pending::Far(pending) => pending.is_ready(),
+            Pending::Deferred(pending) => pending.is_ready(),
         }
     }
 }
 
-/// Converts the result of [`contain`] to a reply. `None` means that the handler has panicked.
-fn reply_of(outcome: Option<Result<Vec<u8>, String>>) -> Result<Vec<u8>, String> {
-    outcome.unwrap_or_else(|| Err("the handler panicked".to_owned()))
-}
-
-/// Runs code of the application. If that code panics, this function logs and counts the panic, and returns `None`.
-fn contain<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<T> {
-    match catch(body) {
-        Ok(value) => Some(value),
-        Err(why) => {
-            inbox.handler_panics.fetch_add(1, Relaxed);
-            inbox.figures.handler_panics.fetch_add(1, Relaxed);
-            log::error!(target: "node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
-            None
-        }
+/// Returns an error if the name is invalid or reserved for this library, or if the node has stopped.
+fn check_name(context: &AppContext, name: &str) -> Result<(), RegisterError> {
+    if !is_app_name(name) {
+        return Err(RegisterError::Invalid(name.chars().take(80).collect()));
     }
+    if context.snapshot.is_stopped() {
+        return Err(RegisterError::Stopped);
+    }
+    if internal::is_reserved(name) {
+        return Err(RegisterError::Taken(name.to_owned()));
+    }
+    Ok(())
 }

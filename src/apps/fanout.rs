@@ -18,7 +18,7 @@ use crate::{
 
 /// A thread can wait for room on only one connection at a time. It looks at the others at this interval, which is
 /// about the time in which a fast network empties a full queue.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The result of sending a message to several peers. Both lists keep the order in which the peers were given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -71,15 +71,18 @@ impl App {
             deadline: deadline_after(start, timeout),
             outcomes: BTreeMap::new(),
         };
-        let targets = to.iter().enumerate().map(|(index, node)| Target {
-            node,
-            index,
-            ask_at: start,
-            is_full: false,
-        });
-        let mut targets: Vec<Target<'_>> = targets.collect();
+        let mut targets: Vec<Target<'_>> = to
+            .iter()
+            .enumerate()
+            .map(|(index, node)| Target {
+                node,
+                index,
+                ask_at: start,
+                is_full: false,
+            })
+            .collect();
 
-        let snapshot = &self.0.home.snapshot;
+        let snapshot = &self.context().snapshot;
         loop {
             let seen = snapshot.changes();
             fanout.pass(&mut targets);
@@ -96,7 +99,7 @@ impl App {
     /// one of the two lists of the result. See [`send_many`](Self::send_many) for how long the call waits.
     pub fn broadcast(&self, payload: &[u8], timeout: Duration) -> Delivery {
         // The lock lets the reactor see every broadcast that has left out a member which then comes back.
-        let snapshot = &self.0.home.snapshot;
+        let snapshot = &self.context().snapshot;
         let mut broadcast_at = snapshot.broadcast_at.lock();
         let others: Vec<NodeId> = snapshot.others().into_iter().collect();
         *broadcast_at = Some(now());
@@ -112,7 +115,7 @@ impl Fanout<'_> {
     fn pass(&mut self, targets: &mut Vec<Target<'_>>) {
         let start = now();
         let is_last = start >= self.deadline || must_not_wait();
-        let mut wait_until = self.deadline.min(start + LOOK_AGAIN);
+        let mut wait_until = self.deadline.min(start + POLL_INTERVAL);
 
         targets.retain_mut(|target| {
             let mut until = start;
@@ -147,31 +150,38 @@ impl Fanout<'_> {
         until: Instant,
         is_last: bool,
     ) -> Option<Result<(), SendErrorKind>> {
-        let snapshot = &self.app.0.home.snapshot;
         let node = target.node;
-        let mut may_connect = || {
-            !is_last
-                && snapshot.expects_connection(node)
-                && snapshot.may_come(node, self.deadline, &mut target.ask_at)
-        };
-
         target.is_full = false;
-        if snapshot.peer(node).is_none() && may_connect() {
+        let is_connected = self.app.context().snapshot.peer(node).is_some();
+        if !is_connected && !is_last && self.may_connect(target) {
             return None;
         }
 
-        let outcome = self
-            .app
-            .send_bytes(node, self.payload, None, until, |it, app, _, until| {
-                it.send_unit(app, &self.unit, self.payload.len(), until)
-            });
+        let outcome = self.app.send_bytes(
+            node,
+            self.payload,
+            None,
+            until,
+            |connection, app, _, until| {
+                connection.send_unit(app, &self.unit, self.payload.len(), until)
+            },
+        );
         match outcome {
             Err(SendErrorKind::Timeout(_)) if !is_last => {
                 target.is_full = true;
                 None
             }
-            Err(kind) if kind.is_missing_connection() && may_connect() => None,
+            Err(kind) if kind.is_missing_connection() && !is_last && self.may_connect(target) => {
+                None
+            }
             outcome => Some(outcome),
         }
+    }
+
+    /// Returns true if a connection to the target may come before the deadline. Has it dialled if it is on demand.
+    fn may_connect(&self, target: &mut Target<'_>) -> bool {
+        let snapshot = &self.app.context().snapshot;
+        snapshot.expects_connection(target.node)
+            && snapshot.may_come(target.node, self.deadline, &mut target.ask_at)
     }
 }

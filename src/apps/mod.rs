@@ -1,13 +1,29 @@
 //! The interface for applications: messages, requests, queries and events.
+//!
+//! The files build on each other in this order:
+//!
+//! 1. `workers` has the threads for handlers. `loopback` delivers what a node sends to itself, and `deferred` holds
+//!    requests until their connection is up.
+//! 2. `context` bundles these for all applications of a node.
+//! 3. `app` is the handle that programs use. `handlers` and `fanout` add methods to it.
+//! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their names.
+//!
+//! `events` and `subscribers` stand apart: they carry what the node reports to the program.
 
 pub(crate) mod app;
+pub(crate) mod context;
+mod deferred;
 pub(crate) mod events;
 pub(crate) mod fanout;
-mod far;
-pub(crate) mod home;
+mod handlers;
+mod internal;
 pub(crate) mod leases;
 mod loopback;
 pub(crate) mod queries;
 pub(crate) mod rtts;
 pub(crate) mod subscribers;
 mod workers;
+
+pub(crate) mod home {
+    pub(crate) use super::context::AppContext as Home;
+}

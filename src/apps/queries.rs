@@ -7,7 +7,7 @@
 //!
 //! **Answering.** Each handler has its own thread and its own channel for questions. So a slow
 //! handler does not delay other work. The thread sends the answer as a request to the internal
-//! application [`APP`] on the asking node, and does not wait for it. A node without a handler for the question sends a
+//! application [`internal::QUERIES`] on the asking node, and does not wait for it. A node without a handler for the question sends a
 //! refusal, so that the asking node does not wait for it.
 //!
 //! **Limits.** The constants below limit the number of queries, the number of waiting questions,
@@ -28,16 +28,15 @@ use parking_lot::{Condvar, Mutex};
 use prost::Message as _;
 
 use crate::{
-    apps::{app::App, home::Home},
+    apps::{app::App, context::AppContext, internal},
     delivery::request::Request,
     error::{RegisterError, RequestError},
     names::{BootId, NodeId},
-    sys::{threads::catch, waker::now},
+    sys::{
+        threads::catch,
+        waker::{deadline_after, now},
+    },
 };
-
-/// The name of the internal application that receives the answers. Other applications cannot use
-/// this name.
-pub(crate) const APP: &str = "nodosum.query";
 
 /// The maximum size in bytes of an answer to a query. If your data is larger, answer only with the
 /// place where the asking node can fetch it.
@@ -155,6 +154,7 @@ impl Slot {
         if state.answered.contains(from) || state.refused.contains_key(from) {
             return Err("answered before");
         }
+
         match outcome {
             Outcome::Answer(answer) => {
                 let bytes = answer.len() + ANSWER_OVERHEAD_BYTES;
@@ -170,6 +170,7 @@ impl Slot {
                 state.refused.insert(from.clone(), reason);
             }
         }
+
         state.waiting.remove(from);
         drop(state);
         self.changed.notify_all();
@@ -195,13 +196,13 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Waits for an answer, but not longer than `wait`. Returns `Continue(None)` if no answer has
+    /// Waits for an answer, but not longer than `timeout`. Returns `Continue(None)` if no answer has
     /// arrived in this time. Returns `Break` if no more answers will arrive.
     ///
     /// Use this function if your thread must also do other work.
-    pub fn next_within(&mut self, wait: Duration) -> ControlFlow<(), Option<(NodeId, Vec<u8>)>> {
-        let until = now().checked_add(wait);
-        self.next_before(until.map_or(self.deadline, |until| until.min(self.deadline)))
+    pub fn next_within(&mut self, timeout: Duration) -> ControlFlow<(), Option<(NodeId, Vec<u8>)>> {
+        let until = deadline_after(now(), timeout).min(self.deadline);
+        self.next_before(until)
     }
 
     fn next_before(&self, until: Instant) -> ControlFlow<(), Option<(NodeId, Vec<u8>)>> {
@@ -214,6 +215,7 @@ impl Answers {
             if state.waiting.is_empty() || state.closed {
                 return ControlFlow::Break(());
             }
+
             let waited = self.slot.changed.wait_until(&mut state, until);
             if waited.timed_out() && state.ready.is_empty() {
                 return if until < self.deadline {
@@ -261,7 +263,7 @@ type Handler = dyn Fn(&Query) -> Option<Vec<u8>> + Send + Sync;
 
 /// The queries that this node has started, and the handlers that answer queries from all nodes.
 pub(crate) struct Queries {
-    home: Arc<Home>,
+    context: Arc<AppContext>,
     boot: BootId,
     /// The open queries. A query ends when its [`Answers`] are dropped.
     asked: Mutex<BTreeMap<u64, Weak<Slot>>>,
@@ -283,9 +285,9 @@ struct Handlers {
 }
 
 impl Queries {
-    pub(crate) fn new(home: Arc<Home>, boot: BootId) -> Self {
+    pub(crate) fn new(context: Arc<AppContext>, boot: BootId) -> Self {
         Self {
-            home,
+            context,
             boot,
             asked: Mutex::default(),
             handlers: Mutex::new(Some(Handlers::default())),
@@ -298,7 +300,7 @@ impl Queries {
     /// must exist before the node sends a question, because it receives the answers.
     pub(crate) fn app(self: &Arc<Self>) -> &App {
         self.app.get_or_init(|| {
-            let app = self.home.register_internal(APP);
+            let app = App::register_internal(&self.context, internal::QUERIES);
             let queries = Arc::downgrade(self);
             app.on_request_inline(move |request| {
                 let queries = queries.upgrade().ok_or("node is shut down")?;
@@ -335,6 +337,7 @@ impl Queries {
         if by_name.len() >= MAX_HANDLERS {
             return Err(RegisterError::TooMany(MAX_HANDLERS));
         }
+
         let sender = self.start(move |query| run_handler(&*handler, query))?;
         by_name.insert(name.to_owned(), sender);
         Ok(())
@@ -351,6 +354,7 @@ impl Queries {
                 return;
             }
         };
+
         if let Err(refused) = sender.try_send(question) {
             let query = refused.into_inner().query;
             self.counters.unanswered.fetch_add(1, Relaxed);
@@ -375,8 +379,8 @@ impl Queries {
     ) -> Result<Sender<Question>, RegisterError> {
         let (sender, questions) = crossbeam_channel::bounded::<Question>(QUESTION_CAPACITY);
         let queries = Arc::clone(self);
-        self.home.workers.start(move || {
-            while !queries.home.is_stopped()
+        self.context.workers.start(move || {
+            while !queries.context.snapshot.is_stopped()
                 && let Ok(question) = questions.recv()
             {
                 if now() >= question.deadline {
@@ -402,7 +406,8 @@ impl Queries {
         let to = &question.query.from;
 
         let queries = Arc::downgrade(self);
-        let (name, asker) = (question.query.name.clone(), to.clone());
+        let name = question.query.name.clone();
+        let asker = to.clone();
         let count_loss = move |outcome: Result<Vec<u8>, RequestError>| {
             if let Err(error) = outcome
                 && let Some(queries) = queries.upgrade()
@@ -412,11 +417,16 @@ impl Queries {
             }
         };
 
-        if *to == self.home.node {
+        if *to == self.context.node {
             count_loss(self.app().request(to, answer, timeout));
         } else {
-            self.app()
-                .request_detached(to, &answer, timeout, count_loss);
+            self.context.deferred.request_detached(
+                self.app().inbox(),
+                to,
+                &answer,
+                timeout,
+                count_loss,
+            );
         }
     }
 
@@ -430,12 +440,13 @@ impl Queries {
             return Err("an earlier life asked".to_owned());
         }
         let outcome = answer.outcome.ok_or("malformed answer")?;
+
         let slot = self
             .asked
             .lock()
             .get(&answer.number)
-            .and_then(Weak::upgrade);
-        let slot = slot.ok_or("no such query any more")?;
+            .and_then(Weak::upgrade)
+            .ok_or("no such query any more")?;
         slot.take(&request.from, outcome)?;
         Ok(Vec::new())
     }
@@ -444,8 +455,9 @@ impl Queries {
     pub(crate) fn close(&self) {
         self.handlers.lock().take();
         let asked = std::mem::take(&mut *self.asked.lock());
-        let open = asked.values().filter_map(Weak::upgrade);
-        open.for_each(|slot| slot.close());
+        for slot in asked.values().filter_map(Weak::upgrade) {
+            slot.close();
+        }
     }
 }
 
@@ -476,7 +488,7 @@ mod tests {
     }
 
     fn queries() -> Arc<Queries> {
-        Arc::new(Queries::new(Home::new(id("me")), BootId([1; 16])))
+        Arc::new(Queries::new(AppContext::new(id("me")), BootId([1; 16])))
     }
 
     fn ask(queries: &Arc<Queries>, number: u64, expected: &[&str], patience: Duration) -> Answers {

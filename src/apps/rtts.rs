@@ -1,21 +1,18 @@
 //! Collects the round-trip times between all nodes. Each node measures only the times to its own
 //! peers. So a node that needs all times must ask the other nodes.
 //!
-//! On every node, the internal application [`APP`] answers these requests.
+//! On every node, the internal application [`internal::RTTS`] answers these requests.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prost::Message as _;
 
 use crate::{
-    apps::{app::App, home::Home},
+    apps::{app::App, context::AppContext, internal},
     names::NodeId,
     published::Snapshot,
     sys::waker::{deadline_after, now},
 };
-
-/// The name of the internal application that answers requests for round-trip times.
-pub(crate) const APP: &str = "nodosum.rtts";
 
 /// The maximum number of peers in one answer. This is more than the web page needs: it shows at most 64 nodes.
 const MAX_ROWS: usize = 256;
@@ -36,63 +33,76 @@ pub(crate) struct Rtts(App);
 impl Rtts {
     /// Registers a handler that answers other nodes' requests for this node's round-trip times. The
     /// handler stays registered until the returned value is dropped.
-    pub(crate) fn serve(home: &Arc<Home>) -> Self {
-        let app = home.register_internal(APP);
+    pub(crate) fn serve(context: &Arc<AppContext>) -> Self {
+        let app = App::register_internal(context, internal::RTTS);
         // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak,
         // because the node drops the handler when it stops.
-        let snapshot = Arc::clone(&home.snapshot);
+        let snapshot = Arc::clone(&context.snapshot);
         app.on_request_inline(move |_| Ok(encode(&own_row(&snapshot))));
         Self(app)
     }
 
     /// Returns the round-trip times that this node and its `peers` have measured. Asks all peers at once.
-    /// Peers that do not answer within `budget` are missing from the result.
-    pub(crate) fn ask(&self, peers: &[NodeId], budget: Duration) -> BTreeMap<NodeId, Row> {
-        let (home, deadline) = (&self.0.0.home, deadline_after(now(), budget));
-        let ask = |peer: &NodeId| {
-            let left = deadline.saturating_duration_since(now());
-            let reply = self.0.request_async(peer, [], left).ok()?;
-            Some((peer.clone(), reply))
-        };
-        // Skips peers that cannot be reached now. A request to such a peer would wait for a
-        // connection, and leave no time to ask the other peers.
-        let snapshot = &home.snapshot;
-        let is_reachable =
-            |peer: &&NodeId| snapshot.peer(peer).is_some() || snapshot.is_on_demand(peer);
-        let asked: Vec<_> = peers.iter().filter(is_reachable).filter_map(ask).collect();
-        let rows = asked.into_iter().filter_map(|(peer, reply)| {
-            let row = decode(&reply.wait().ok()?)?;
-            Some((peer, row))
-        });
-        let own = (home.node.clone(), own_row(&home.snapshot));
-        rows.chain([own]).collect()
+    /// Peers that do not answer within `timeout` are missing from the result.
+    pub(crate) fn ask(&self, peers: &[NodeId], timeout: Duration) -> BTreeMap<NodeId, Row> {
+        let context = self.0.context();
+        let snapshot = &context.snapshot;
+        let deadline = deadline_after(now(), timeout);
+
+        let mut pending = Vec::new();
+        for peer in peers {
+            // Skips peers that cannot be reached now. A request to such a peer would wait for a
+            // connection, and leave no time to ask the other peers.
+            if snapshot.peer(peer).is_none() && !snapshot.is_on_demand(peer) {
+                continue;
+            }
+            let remaining = deadline.saturating_duration_since(now());
+            if let Ok(reply) = self.0.request_async(peer, [], remaining) {
+                pending.push((peer, reply));
+            }
+        }
+
+        let mut rows = BTreeMap::new();
+        rows.insert(context.node.clone(), own_row(snapshot));
+        for (peer, reply) in pending {
+            if let Ok(bytes) = reply.wait()
+                && let Some(row) = decode(&bytes)
+            {
+                rows.insert(peer.clone(), row);
+            }
+        }
+        rows
     }
 }
 
 fn own_row(snapshot: &Snapshot) -> Row {
-    let peers = snapshot.peers().into_iter().take(MAX_ROWS);
-    peers
+    snapshot
+        .peers()
+        .into_iter()
+        .take(MAX_ROWS)
         .filter_map(|(node, connection)| Some((node, connection.info().rtt?)))
         .collect()
 }
 
 fn encode(row: &Row) -> Vec<u8> {
-    let micros = |rtt: &Duration| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX);
-    let peers = row
-        .iter()
-        .map(|(node, rtt)| (node.to_string(), micros(rtt)));
-    let peers = peers.collect();
+    let mut peers = BTreeMap::new();
+    for (node, rtt) in row {
+        let micros = u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX);
+        peers.insert(node.to_string(), micros);
+    }
     AnswerWire { peers }.encode_to_vec()
 }
 
 /// Decodes the answer of a peer. Skips nodes with an invalid name.
 fn decode(bytes: &[u8]) -> Option<Row> {
     let answer = AnswerWire::decode(bytes).ok()?;
-    let rows = answer.peers.into_iter().take(MAX_ROWS);
-    let rows = rows.filter_map(|(node, micros)| {
-        Some((NodeId::new(&node).ok()?, Duration::from_micros(micros)))
-    });
-    Some(rows.collect())
+    let mut row = Row::new();
+    for (node, micros) in answer.peers.into_iter().take(MAX_ROWS) {
+        if let Ok(node) = NodeId::new(&node) {
+            row.insert(node, Duration::from_micros(micros));
+        }
+    }
+    Some(row)
 }
 
 #[cfg(test)]

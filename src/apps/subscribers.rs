@@ -33,9 +33,17 @@ struct Subscriber {
     /// `Events` was dropped, while the channel `events` would show it only at the next send.
     subscription: Weak<()>,
     seq: u64,
-    /// The number of dropped events that no `EventKind::Lagged` has reported to the subscriber yet.
-    /// `None` while the subscriber keeps up.
-    missed: Option<u64>,
+    lag: Lag,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Lag {
+    /// The subscriber keeps up.
+    None,
+    /// The last event in the channel is a `Lagged`.
+    Reported,
+    /// This many more events were dropped after that `Lagged`.
+    Unreported(u64),
 }
 
 impl Subscriber {
@@ -44,22 +52,25 @@ impl Subscriber {
     }
 
     fn deliver(&mut self, at: SystemTime, kind: &EventKind) {
-        let untold = self.missed.filter(|missed| *missed > 0);
-        let needed = 1 + usize::from(untold.is_some());
-        if self.events.len() + needed > EVENT_CAPACITY {
-            if let Some(missed) = &mut self.missed {
-                *missed += 1;
-            } else {
-                self.missed = Some(0);
+        let room = EVENT_CAPACITY.saturating_sub(self.events.len());
+        match self.lag {
+            Lag::None if room == 0 => {
                 self.push(at, EventKind::Lagged { missed: 1 });
+                self.lag = Lag::Reported;
             }
-            return;
+            Lag::Reported if room == 0 => self.lag = Lag::Unreported(1),
+            Lag::None | Lag::Reported => {
+                self.push(at, kind.clone());
+                self.lag = Lag::None;
+            }
+            // The event must come after the report of the gap, so both need room.
+            Lag::Unreported(missed) if room < 2 => self.lag = Lag::Unreported(missed + 1),
+            Lag::Unreported(missed) => {
+                self.push(at, EventKind::Lagged { missed });
+                self.push(at, kind.clone());
+                self.lag = Lag::None;
+            }
         }
-        if let Some(missed) = untold {
-            self.push(at, EventKind::Lagged { missed });
-        }
-        self.missed = None;
-        self.push(at, kind.clone());
     }
 
     fn push(&mut self, at: SystemTime, kind: EventKind) {
@@ -99,8 +110,9 @@ impl Subscribers {
     pub(crate) fn replay(&self) -> (VecDeque<Arc<Event>>, Events) {
         let (sender, receiver) = crossbeam_channel::bounded(EVENT_CAPACITY + 1);
         let subscription = Arc::new(());
+
         let recent = self.recent.lock();
-        let told = recent.clone();
+        let history = recent.clone();
         let mut has_room = true;
         if let Some(list) = &mut *self.list.lock() {
             // Removes the subscribers that have dropped their [`Events`], so that they do not count
@@ -110,7 +122,7 @@ impl Subscribers {
                 events: sender,
                 subscription: Arc::downgrade(&subscription),
                 seq: 0,
-                missed: None,
+                lag: Lag::None,
             };
             has_room = list.len() < MAX_SUBSCRIBERS;
             if has_room {
@@ -120,14 +132,16 @@ impl Subscribers {
             }
         }
         drop(recent);
+
         if !has_room {
             log::warn!(target: "node", "more than {MAX_SUBSCRIBERS} event subscribers; refused");
         }
+
         let events = Events {
             receiver,
             _subscription: subscription,
         };
-        (told, events)
+        (history, events)
     }
 
     #[cfg(feature = "http")]
@@ -139,8 +153,11 @@ impl Subscribers {
         let mut recent = self.recent.lock();
         if let Some(list) = &mut *self.list.lock() {
             list.retain(Subscriber::is_alive);
-            list.iter_mut().for_each(|it| it.deliver(at, &kind));
+            for subscriber in list {
+                subscriber.deliver(at, &kind);
+            }
         }
+
         let seq = recent.back().map_or(1, |last| last.seq + 1);
         if recent.len() == EVENT_CAPACITY {
             recent.pop_front();
@@ -172,7 +189,7 @@ impl Events {
         self.receiver.recv().ok()
     }
 
-    /// Waits for the next event, but not longer than `wait`. Returns `Continue(None)` if there was no
+    /// Waits for the next event, but not longer than `timeout`. Returns `Continue(None)` if there was no
     /// event in this time. Returns `Break` if the node has stopped and there are no more events.
     ///
     /// ```
@@ -189,8 +206,8 @@ impl Events {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn next_within(&self, wait: Duration) -> ControlFlow<(), Option<Event>> {
-        match self.receiver.recv_timeout(wait) {
+    pub fn next_within(&self, timeout: Duration) -> ControlFlow<(), Option<Event>> {
+        match self.receiver.recv_timeout(timeout) {
             Ok(event) => ControlFlow::Continue(Some(event)),
             Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(None),
             Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),

@@ -1,18 +1,19 @@
 //! The threads on which a node runs the handlers of applications. This module also manages the
 //! thread that sends the requests that wait for an on-demand connection.
 
-use std::{cell::Cell, time::Instant};
+use std::{cell::Cell, sync::atomic::Ordering::Relaxed, time::Instant};
 
 use parking_lot::Mutex;
 
 use crate::{
+    delivery::inbox::Inbox,
     error::RegisterError,
     sys::threads::{self, Handle},
 };
 
 thread_local! {
-    /// The memory address of the [`Workers`] that started this thread. 0 on all other threads.
-    static OWNER: Cell<usize> = const { Cell::new(0) };
+    /// The memory address of the [`Workers`] that started this thread. `None` on all other threads.
+    static OWNER: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
 /// The `nd-work-N` threads of a node. They end by themselves when the node stops, because the node then closes the
@@ -26,7 +27,7 @@ struct Running {
     /// The number of threads that this node has started so far. Each thread gets a name that contains this number.
     started: usize,
     /// True after the node has stopped. No thread can start after that, because nobody would wait for its end.
-    is_over: bool,
+    is_stopped: bool,
 }
 
 impl Workers {
@@ -36,46 +37,64 @@ impl Workers {
 
     pub(crate) fn start(&self, body: impl FnOnce() + Send + 'static) -> Result<(), RegisterError> {
         let mut running = self.0.lock();
-        if running.is_over {
+        if running.is_stopped {
             return Err(RegisterError::Stopped);
         }
+
         // Removes the threads that have already ended, for example because their application was closed.
         running.threads.retain(|thread| !thread.is_finished());
         running.started += 1;
+
         let name = format!("nd-work-{}", running.started % 10_000_000);
         let owner = self.address();
-        let body = move || {
-            OWNER.set(owner);
+        let thread = threads::spawn_for_app(&name, move || {
+            OWNER.set(Some(owner));
             body();
-        };
-        let thread = threads::spawn_for_app(&name, body)
-            .map_err(|error| RegisterError::Thread(error.to_string()))?;
+        })
+        .map_err(|error| RegisterError::Thread(error.to_string()))?;
         running.threads.push(thread);
         Ok(())
     }
 
     pub(crate) fn count(&self) -> usize {
         let running = self.0.lock();
-        let threads = running.threads.iter();
-        threads.filter(|thread| !thread.is_finished()).count()
+        running
+            .threads
+            .iter()
+            .filter(|thread| !thread.is_finished())
+            .count()
     }
 
     /// Returns true if the calling thread is one of this node's `nd-work-N` threads.
     pub(crate) fn is_here(&self) -> bool {
-        OWNER.get() == self.address()
+        OWNER.get() == Some(self.address())
     }
 
     /// Waits until `deadline` for the end of all threads. Returns the names of the threads that are still busy then.
     /// These threads end when they have finished their current work.
     pub(crate) fn await_end(&self, deadline: Instant) -> Vec<String> {
         let mut running = self.0.lock();
-        running.is_over = true;
+        running.is_stopped = true;
         let threads = std::mem::take(&mut running.threads);
         // Releases the lock before the wait, because a handler may need this lock before it can end.
         drop(running);
-        let threads = threads.into_iter();
+
         threads
+            .into_iter()
             .filter_map(|thread| threads::join_by(thread, deadline))
             .collect()
+    }
+}
+
+/// Runs code of the application. If that code panics, this function logs and counts the panic, and returns `None`.
+pub(super) fn catch_panic<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<T> {
+    match threads::catch(body) {
+        Ok(value) => Some(value),
+        Err(why) => {
+            inbox.handler_panics.fetch_add(1, Relaxed);
+            inbox.figures.handler_panics.fetch_add(1, Relaxed);
+            log::error!(target: "node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
+            None
+        }
     }
 }

@@ -1,71 +1,30 @@
-//! The settings of a node, and the function that starts the node.
+//! The settings of a node. `checks.rs` validates them, and `start.rs` builds the node from them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
-    net::{IpAddr, SocketAddr, TcpListener},
+    net::SocketAddr,
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64},
-    },
-    time::{Duration, Instant, SystemTime},
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
-
-#[cfg(feature = "http")]
-use crate::http;
+use super::{Node, checks::ExpectedNames, sockets::AddressSettings};
 use crate::{
     apps::{
         app::App,
-        home::Home,
-        leases::Leases,
-        queries::Queries,
-        rtts::Rtts,
+        context::AppContext,
         subscribers::{Events, Subscribers},
     },
-    cluster::Cluster,
-    error::{CommandError, IdentityError, RegisterError, StartError},
-    lease, membership, mesh,
-    names::{BootId, Fingerprint, NodeId, canonical},
-    node::{Handle, Node},
-    reactor::{
-        self, Reactor,
-        address::{Advertised, Source},
-        shared::Shared,
-    },
-    roster::disk::{StateDir, Writer},
-    sys::{address, random_bytes, resolver, threads, udp, waker::Waker},
-    transport::{self, Context, Endpoint, millis, quic_config, timer},
-    trust::{self, Identity},
-    wire::record::{MAX_TAG_BYTES, PROTOCOL_VERSIONS, Record, fitting_apps, tag_bytes},
+    error::{RegisterError, StartError},
+    mesh,
+    names::{Fingerprint, NodeId},
+    transport,
+    trust::Identity,
 };
-
-/// The maximum number of calls that other threads can queue for the reactor. A small number is enough, because each
-/// thread sends one call and then waits for the result.
-const COMMAND_CAPACITY: usize = 64;
-
-/// The maximum number of notices from connections that can be queued for the reactor. While the queue is full, each
-/// connection holds its notices back, and reads less from its peer (backpressure).
-///
-/// The channel allocates memory for all its slots at the start. To keep the slots small, each notice is boxed.
-const NOTICE_CAPACITY: usize = 4_096;
-
-/// The maximum size of a gossip datagram in bytes, without the IP and UDP headers. Every path that QUIC can use carries
-/// datagrams of this size (RFC 9000 §14).
-const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
 
 /// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
 /// serves applications.
 const MIN_CONNECTIONS: usize = 3;
-
-/// The shortest lease time. A busy host could not renew a shorter lease before it expires.
-const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
-
-/// The longest lease time. If the holder of a lease crashes, the other nodes must wait for the
-/// lease time before they can take over. A longer wait would make the lease useless.
-const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
 /// probe in time, other members probe it too. The times are the defaults of HashiCorp's memberlist.
@@ -85,45 +44,38 @@ pub enum Profile {
 #[derive(Debug)]
 #[must_use = "a builder does nothing until `start`"]
 pub struct Builder {
-    identity: Identity,
-    bind: SocketAddr,
-    gossip_bind: Option<SocketAddr>,
-    advertise: Option<SocketAddr>,
-    advertise_name: Option<String>,
-    gossip_advertise: Option<SocketAddr>,
-    seeds: Vec<String>,
-    tags: BTreeMap<String, String>,
-    profile: Profile,
-    state_dir: Option<PathBuf>,
-    mesh: mesh::Config,
-    /// The node name and the cluster name that the certificate must contain. `None` accepts any name.
-    expected: [Option<String>; 2],
-    denied: BTreeSet<Fingerprint>,
+    pub(super) identity: Identity,
+    pub(super) addresses: AddressSettings,
+    pub(super) seeds: Vec<String>,
+    pub(super) tags: BTreeMap<String, String>,
+    pub(super) profile: Profile,
+    pub(super) state_dir: Option<PathBuf>,
+    pub(super) mesh: mesh::Config,
+    pub(super) expected: ExpectedNames,
+    pub(super) denied: BTreeSet<Fingerprint>,
     voters: Vec<String>,
-    lease_time: Option<Duration>,
-    transport: transport::Config,
-    subscribers: Arc<Subscribers>,
-    apps: Unstarted,
-    /// The address of the HTTP server. Always `None` without the feature `http`.
-    http: Option<SocketAddr>,
+    pub(super) lease_time: Option<Duration>,
+    pub(super) transport: transport::Config,
+    pub(super) subscribers: Arc<Subscribers>,
+    pub(super) apps: Unstarted,
     #[cfg(feature = "http")]
-    http_names: Vec<String>,
+    pub(super) http_names: Vec<String>,
 }
 
 /// A drop guard for the applications that were registered on the builder. It ends them if the node never starts.
 #[derive(Debug)]
-struct Unstarted {
-    home: Arc<Home>,
+pub(super) struct Unstarted {
+    pub(super) context: Arc<AppContext>,
     /// True after the node has started. The node is then responsible for ending the applications, and `drop` does
     /// nothing.
-    is_started: bool,
+    pub(super) is_started: bool,
 }
 
 impl Drop for Unstarted {
     fn drop(&mut self) {
         if !self.is_started {
-            self.home.close();
-            self.home.workers.await_end(Instant::now());
+            self.context.close();
+            self.context.workers.await_end(Instant::now());
         }
     }
 }
@@ -140,14 +92,14 @@ impl Builder {
     /// the advertised address is an IPv6 address, nodes with only IPv4 cannot dial this node. So this node must be able
     /// to dial them.
     pub fn bind(mut self, addr: SocketAddr) -> Self {
-        self.bind = addr;
+        self.addresses.bind = addr;
         self
     }
 
     /// Sets the local address for gossip datagrams. Default: the IP address of [`bind`](Self::bind) and the next port,
     /// for example 7947 after 7946. If the port of `bind` is 0, the system chooses a free port.
     pub fn gossip_bind(mut self, addr: SocketAddr) -> Self {
-        self.gossip_bind = Some(addr);
+        self.addresses.gossip_bind = Some(addr);
         self
     }
 
@@ -155,14 +107,14 @@ impl Builder {
     /// address of [`bind`](Self::bind), for example behind NAT or in a container. If the port is 0, this node
     /// advertises the port to which it is bound. Default: the address of `bind`.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
-        self.advertise = Some(addr);
+        self.addresses.advertise = Some(addr);
         self
     }
 
     /// Like [`advertise`](Self::advertise), but with a host name, as `HOST:PORT`. The node looks up the name every ten
     /// seconds. If the address has changed, the node tells the other nodes.
     pub fn advertise_name(mut self, name: impl Into<String>) -> Self {
-        self.advertise_name = Some(name.into());
+        self.addresses.advertise_name = Some(name.into());
         self
     }
 
@@ -170,7 +122,7 @@ impl Builder {
     /// [`advertise`](Self::advertise) and the port of the gossip socket. If `advertise` is not set, the default is the
     /// address of the gossip socket.
     pub fn gossip_advertise(mut self, addr: SocketAddr) -> Self {
-        self.gossip_advertise = Some(addr);
+        self.addresses.gossip_advertise = Some(addr);
         self
     }
 
@@ -254,14 +206,14 @@ impl Builder {
     /// Sets the node name that you expect in the certificate. The node does not start if the certificate contains
     /// another name.
     pub fn expect_node(mut self, name: impl Into<String>) -> Self {
-        self.expected[0] = Some(name.into());
+        self.expected.node = Some(name.into());
         self
     }
 
     /// Sets the cluster name that you expect in the certificate. The node does not start if the certificate contains
     /// another cluster name.
     pub fn expect_cluster(mut self, name: impl Into<String>) -> Self {
-        self.expected[1] = Some(name.into());
+        self.expected.cluster = Some(name.into());
         self
     }
 
@@ -303,7 +255,7 @@ impl Builder {
     /// With an HTTP server, the node also measures how long the requests of applications take.
     #[cfg(feature = "http")]
     pub fn http(mut self, addr: SocketAddr) -> Self {
-        self.http = Some(addr);
+        self.addresses.http = Some(addr);
         self
     }
 
@@ -346,7 +298,7 @@ impl Builder {
     ///
     /// The same errors as for [`Node::register`].
     pub fn register(&self, name: &str) -> Result<App, RegisterError> {
-        self.apps.home.register(name)
+        App::register(&self.apps.context, name)
     }
 
     /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
@@ -378,240 +330,12 @@ impl Builder {
         self
     }
 
-    /// Starts the node. This call checks the settings, opens the sockets and starts the threads of the node. The call
-    /// does not wait until the node has joined the cluster. Call [`Node::wait_ready`] to wait for that.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError`] for every problem that would make the node useless, for example if a port is already in use.
-    /// After an error, no part of the node is running.
-    pub fn start(mut self) -> Result<Node, StartError> {
-        let started_at = Instant::now();
-        self.check()?;
-        log::debug!(target: "node", node:% = self.identity.node(); "start: identity checked");
-        let state = self.state_dir.as_deref().map(StateDir::open).transpose()?;
-        let image = match &state {
-            Some(dir) => dir.load(self.identity.cluster(), self.identity.node())?,
-            None => None,
-        };
-        let offload = self.transport.offload.granted();
-        let listener = bind("QUIC", self.bind, |addr| udp::listen(addr, offload))?;
-        let gossip_bind = self.gossip_bind.unwrap_or_else(|| {
-            // Gossip uses the port after the QUIC port. Port 0 stays 0, and 65,535 wraps to 0. In both cases, the
-            // system chooses a free port.
-            let port = self.bind.port();
-            with_port(self.bind, port.wrapping_add(u16::from(port > 0)))
-        });
-        let gossip = bind("gossip", gossip_bind, udp::gossip)?;
-        let http = self.http.map(|addr| bind("HTTP", addr, TcpListener::bind));
-        let http = http.transpose()?;
-        let http_addr = http.as_ref().map(TcpListener::local_addr).transpose()?;
-        let bound = listener.socket.addr;
-        let is_open = self.advertise.is_none() && bound.ip().is_unspecified();
-        let guess = || SocketAddr::new(address::guess(bound.ip(), &self.seeds), bound.port());
-        let given = self.advertise.or_else(|| is_open.then(guess));
-        let quic_addr = reachable(advertised(given, bound))?;
-        // Advertises the same IP address for gossip as for QUIC, if `advertise` is set or the gossip socket listens on
-        // all addresses. `gossip_advertise` overrides this choice.
-        let gossip_is_open = gossip.addr.ip().is_unspecified();
-        let is_same_host = self.advertise.is_some() || gossip_is_open;
-        let host = is_same_host.then(|| with_port(quic_addr, 0));
-        let given = self.gossip_advertise.or(host);
-        let gossip_addr = reachable(advertised(given, gossip.addr))?;
-        log::debug!(target: "node", quic:% = listener.socket.addr, gossip:% = gossip.addr;
-            "start: sockets bound");
-
-        let boot = BootId(random_bytes()?);
-        let leases = self.leases(u64::from_ne_bytes(random_bytes()?))?;
-        let (_, names) = self.apps.home.snapshot.registry.names();
-        let record = Record {
-            cluster: self.identity.cluster().clone(),
-            node: self.identity.node().clone(),
-            // The version number of this record. It must be higher than the number that the previous process of this
-            // node used. If that number was not saved, this node learns it from the other nodes.
-            incarnation: image.as_ref().map_or(1, |image| image.incarnation + 1),
-            boot,
-            quic_addr,
-            gossip_addr,
-            left: false,
-            protocol: PROTOCOL_VERSIONS,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            certificate: self.identity.fingerprint(),
-            apps: fitting_apps(names, &self.tags),
-            tags: self.tags,
-        };
-        let signed = self.identity.sign(record);
-        let signed = signed.map_err(|error| StartError::Tls(error.to_string()))?;
-
-        let (notice_sender, notices) = crossbeam_channel::bounded(NOTICE_CAPACITY);
-        let (commands, command_receiver) = crossbeam_channel::bounded(COMMAND_CAPACITY);
-        let home = Arc::clone(&self.apps.home);
-        if http_addr.is_some() {
-            home.snapshot.registry.measure();
-        }
-        let quic = quic_config(&self.identity, &self.transport).map_err(StartError::Tls)?;
-        let timer = timer::Running::shared()?;
-        let context = Arc::new(Context {
-            node: self.identity.node().clone(),
-            cluster: self.identity.cluster().clone(),
-            boot,
-            quic: Mutex::new(quic),
-            registry: Arc::clone(&home.snapshot.registry),
-            notices: notice_sender,
-            reactor: Arc::new(Waker::new()?),
-            started_at,
-            reactor_turned_ms: AtomicU64::new(0),
-            keyring_digest: Mutex::new(trust::Keyring::new().digest().to_vec()),
-            denied: Mutex::new(Arc::new(self.denied)),
-            admitted: Mutex::default(),
-            ping_interval_ms: AtomicU64::new(millis(self.transport.ping_interval)),
-            counters: Arc::default(),
-            offload,
-            timer: Arc::clone(&timer.timer),
-            config: Arc::new(self.transport),
-        });
-        // Lets applications wake the reactor. `set` cannot fail, because a node starts only once.
-        let _ = home.snapshot.reactor.set(Arc::downgrade(&context.reactor));
-        log::debug!(target: "node", "start: TLS ready");
-        let reset_key = self.identity.derive_key("stateless reset");
-        let endpoint = Endpoint::new(Arc::clone(&context), listener, &reset_key, timer)?;
-
-        let overhead = trust::overhead(self.identity.node().as_str().len());
-        let mut swim = match self.profile {
-            Profile::Lan => membership::Config::lan(),
-            Profile::Wan => membership::Config::wan(),
-            Profile::Local => membership::Config::local(),
-        };
-        swim.max_payload_bytes = MAX_GOSSIP_DATAGRAM_BYTES - overhead;
-        swim.max_connections = self.mesh.max_connections;
-        let seed = u64::from_ne_bytes(random_bytes()?);
-        let now = Instant::now();
-        let queries = Arc::new(Queries::new(Arc::clone(&home), boot));
-        let rtts = Rtts::serve(&home);
-        let leases = leases.map(|config| Leases::start(&home, config));
-        let leases = leases.transpose().map_err(io::Error::other)?;
-        let writer = state.map(Writer::start).transpose()?;
-        let shared = Arc::new(Shared {
-            node: context.node.clone(),
-            cluster: context.cluster.clone(),
-            certificate: Mutex::new((self.identity.not_before(), self.identity.not_after())),
-            context,
-            snapshot: Arc::clone(&home.snapshot),
-            home,
-            counts: Mutex::default(),
-            connections: Mutex::default(),
-            subscribers: self.subscribers,
-            queries,
-            rtts,
-            leases,
-            writer,
-            commands,
-            http_addr,
-            told: Mutex::new((quic_addr, gossip_addr)),
-        });
-        let cluster = Cluster::new(swim, self.mesh, signed, seed, now);
-        let mut reactor = Reactor::new(
-            Arc::clone(&shared),
-            self.identity,
-            cluster,
-            endpoint,
-            gossip,
-            notices,
-            command_receiver,
-        );
-        reactor.advertised = Advertised {
-            source: match self.advertise_name {
-                Some(name) => Source::Name {
-                    name,
-                    next: now,
-                    is_lost: false,
-                },
-                None if is_open => Source::Routes { is_settled: false },
-                None => Source::Settings,
-            },
-            is_gossip_fixed: self.gossip_advertise.is_some() || is_open && !gossip_is_open,
-        };
-        let seeds = self.seeds;
-        let reactor = threads::spawn(reactor::THREAD, move || reactor::run(reactor, seeds, image));
-        if let (Err(_), Some(writer)) = (&reactor, &shared.writer) {
-            writer.close();
-        }
-        let reactor = Mutex::new(Some(reactor?));
-        log::debug!(target: "node", "start: reactor runs");
-        self.apps.is_started = true;
-        let handle = Arc::new(Handle {
-            shared,
-            reactor,
-            has_left: AtomicBool::new(false),
-            ended: Mutex::new(None),
-            #[cfg(feature = "http")]
-            http: Mutex::new(None),
-        });
-        #[cfg(feature = "http")]
-        if let Some(listener) = http {
-            let watch = http::Watch::new(Arc::clone(&handle.shared));
-            // If the HTTP server does not start, `handle` is dropped, which ends the threads of the node.
-            let server = http::Server::start(listener, self.http_names, watch)?;
-            *handle.http.lock() = Some(server);
-        }
-        Ok(Node { handle })
-    }
-
-    /// Checks the settings without opening a file or a socket. [`start`](Self::start) begins with the same checks.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError::Identity`] if the node cannot use the certificate. [`StartError::Config`] if another setting is
-    /// invalid.
-    pub fn check(&self) -> Result<(), StartError> {
-        let expected = self.expected.each_ref().map(Option::as_deref);
-        check_identity(&self.identity, expected, &self.denied)?;
-        self.leases(0)?;
-        self.check_settings().map_err(StartError::Config)
-    }
-
-    fn check_settings(&self) -> Result<(), String> {
-        let (denied, bytes) = (trust::MAX_DENIED, tag_bytes(&self.tags));
-        if self.denied.len() > denied {
-            return Err(format!("more than {denied} denied certificates"));
-        }
-        if bytes > MAX_TAG_BYTES {
-            return Err(format!(
-                "tags take {bytes} bytes, more than {MAX_TAG_BYTES}"
-            ));
-        }
-        for seed in &self.seeds {
-            check_seed(seed).map_err(|error| format!("seed {error}"))?;
-        }
-        if let Some(name) = &self.advertise_name {
-            check_seed(name).map_err(|error| format!("advertised {error}"))?;
-        }
-        count_seeds(self.seeds.iter()).map_err(|error| error.to_string())
-    }
-
-    /// Returns the settings of leases, or returns `None` if there are no voters. `process` is a random number
-    /// that identifies this process.
-    fn leases(&self, process: u64) -> Result<Option<lease::Config>, StartError> {
-        let voters = self.voters.iter().map(|voter| NodeId::new(voter));
-        let voters = voters.collect::<Result<BTreeSet<_>, _>>();
-        let voters = voters.map_err(|error| StartError::Config(format!("voter {error}")))?;
-        if voters.is_empty() {
-            return Ok(None);
-        }
-
-        let default = match self.profile {
-            Profile::Local => Duration::from_secs(2),
-            Profile::Lan | Profile::Wan => Duration::from_secs(10),
-        };
-        let lease_time = self.lease_time.unwrap_or(default);
-        let lease_time = lease_time.clamp(MIN_LEASE_TIME, MAX_LEASE_TIME);
-        Ok(Some(lease::Config {
-            node: self.identity.node().clone(),
-            voters,
-            // Nodes compare their lease times, and messages carry whole microseconds.
-            lease_time: Duration::new(lease_time.as_secs(), lease_time.subsec_micros() * 1_000),
-            process,
-        }))
+    pub(super) fn parse_voters(&self) -> Result<BTreeSet<NodeId>, StartError> {
+        self.voters
+            .iter()
+            .map(|voter| NodeId::new(voter))
+            .collect::<Result<_, _>>()
+            .map_err(|error| StartError::Config(format!("voter {error}")))
     }
 }
 
@@ -620,128 +344,24 @@ impl Node {
     pub fn builder(identity: Identity) -> Builder {
         Builder {
             apps: Unstarted {
-                home: Home::new(identity.node().clone()),
+                context: AppContext::new(identity.node().clone()),
                 is_started: false,
             },
             identity,
-            bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-            gossip_bind: None,
-            advertise: None,
-            advertise_name: None,
-            gossip_advertise: None,
+            addresses: AddressSettings::default(),
             seeds: Vec::new(),
             tags: BTreeMap::new(),
             profile: Profile::default(),
             state_dir: None,
             mesh: mesh::Config::default(),
-            expected: [None, None],
+            expected: ExpectedNames::default(),
             denied: BTreeSet::new(),
             voters: Vec::new(),
             lease_time: None,
             transport: transport::Config::default(),
             subscribers: Arc::new(Subscribers::new()),
-            http: None,
             #[cfg(feature = "http")]
             http_names: Vec::new(),
         }
     }
-}
-
-/// Checks that a node can use `identity`. The certificate must be valid now, and must have the
-/// names in `expected` (`[node, cluster]`). It must not be denied, because peers would refuse it.
-pub(super) fn check_identity(
-    identity: &Identity,
-    expected: [Option<&str>; 2],
-    denied: &BTreeSet<Fingerprint>,
-) -> Result<(), IdentityError> {
-    for (what, configured, certified) in [
-        ("node", expected[0], identity.node().as_str()),
-        ("cluster", expected[1], identity.cluster().as_str()),
-    ] {
-        if let Some(configured) = configured.filter(|configured| *configured != certified) {
-            return Err(IdentityError::Contradiction {
-                what,
-                configured: configured.to_owned(),
-                certified: certified.to_owned(),
-            });
-        }
-    }
-    identity.check(SystemTime::now())?;
-    if denied.contains(&Fingerprint(identity.fingerprint())) {
-        let name = identity.certificate_name();
-        return Err(IdentityError::Denied { name });
-    }
-    Ok(())
-}
-
-/// Opens a socket at `addr` with the function `open`.
-fn bind<T>(
-    purpose: &'static str,
-    addr: SocketAddr,
-    open: impl FnOnce(SocketAddr) -> io::Result<T>,
-) -> Result<T, StartError> {
-    open(addr).map_err(|source| StartError::Bind {
-        purpose,
-        addr,
-        source,
-    })
-}
-
-/// Checks that a seed has the form `HOST:PORT`, or that it can be the name of DNS SRV records.
-///
-/// # Errors
-///
-/// [`CommandError::InvalidSeed`] for any other text.
-pub fn check_seed(seed: &str) -> Result<(), CommandError> {
-    let is_good = seed.rsplit_once(':').is_some_and(|(host, port)| {
-        // A text with a comma or a space probably contains several seeds. A text with a slash is a URL. Both are
-        // errors.
-        !host.is_empty()
-            && !host.contains(|c: char| matches!(c, ',' | '/') || c.is_whitespace())
-            && port.parse::<u16>().is_ok_and(|port| port != 0)
-    });
-    if is_good || resolver::is_srv(seed) {
-        Ok(())
-    } else {
-        Err(CommandError::InvalidSeed(seed.to_owned()))
-    }
-}
-
-/// Returns an error if there are too many seeds, because the node would never dial some of them.
-pub(super) fn count_seeds<'a>(seeds: impl Iterator<Item = &'a String>) -> Result<(), CommandError> {
-    let count = seeds.collect::<BTreeSet<_>>().len();
-    let is_taken = (count <= mesh::MAX_SEEDS).then_some(());
-    is_taken.ok_or(CommandError::TooManySeeds(mesh::MAX_SEEDS))
-}
-
-/// Returns the address that this node advertises for a socket. This is `given` if it is set, and
-/// otherwise the socket's local address `bound`. Port 0 in `given` stands for the port of `bound`.
-pub(super) fn advertised(given: Option<SocketAddr>, bound: SocketAddr) -> SocketAddr {
-    let addr = canonical(given.unwrap_or(bound));
-    if addr.port() == 0 {
-        return with_port(addr, bound.port());
-    }
-    addr
-}
-
-/// Returns an error if other hosts cannot use the address.
-fn reachable(addr: SocketAddr) -> Result<SocketAddr, StartError> {
-    let why = match addr.ip() {
-        ip if ip.is_unspecified() => {
-            format!("others cannot reach {addr}; bind to an address or advertise one")
-        }
-        // A link-local address is usable only with a scope id, which names a network interface of this host. That id
-        // means nothing on other hosts.
-        IpAddr::V6(ip) if ip.is_unicast_link_local() => {
-            format!("{addr} is link-local: others would not know on which link")
-        }
-        IpAddr::V4(_) | IpAddr::V6(_) => return Ok(addr),
-    };
-    Err(StartError::Config(why))
-}
-
-/// Returns the address with another port. Keeps the scope id of an IPv6 address.
-pub(super) fn with_port(mut addr: SocketAddr, port: u16) -> SocketAddr {
-    addr.set_port(port);
-    addr
 }

@@ -18,7 +18,7 @@ use crate::{
     names::{Fingerprint, NodeId},
     node::{
         Node,
-        builder::{check_identity, check_seed, count_seeds},
+        checks::{ExpectedNames, check_identity, check_seed, check_seed_count},
     },
     observe::rows::Keys,
     reactor::{Reactor, explain::Explanation},
@@ -66,14 +66,14 @@ impl Node {
     /// - The node already has 32 applications.
     /// - The node has stopped.
     pub fn register(&self, name: &str) -> Result<App, RegisterError> {
-        self.handle.shared.home.register(name)
+        App::register(&self.handle.shared.home, name)
     }
 
     /// Returns an application that can send but receives no messages or requests. The commands of the program `nodosum`
     /// use this function.
     #[doc(hidden)]
     pub fn register_sender(&self, name: &str) -> Result<App, RegisterError> {
-        self.handle.shared.home.sender(name)
+        App::sender(&self.handle.shared.home, name)
     }
 
     /// Counts all threads of the process as this node's. Only the program `nodosum` uses this call.
@@ -99,10 +99,16 @@ impl Node {
         timeout: Duration,
     ) -> Result<usize, CommandError> {
         let seeds: Vec<String> = seeds.iter().map(|seed| seed.as_ref().to_owned()).collect();
-        seeds.iter().try_for_each(|seed| check_seed(seed))?;
-        count_seeds(seeds.iter())?;
-        let join = |reactor: &mut Reactor, now, reply| reactor.join(now, seeds, reply);
-        self.handle.shared.await_reply(timeout, join)?
+        for seed in &seeds {
+            check_seed(seed)?;
+        }
+        check_seed_count(seeds.iter())?;
+
+        self.handle
+            .shared
+            .await_reply(timeout, |reactor, now, reply| {
+                reactor.join(now, seeds, reply)
+            })?
     }
 
     /// Removes the seeds in `remove` and adds the seeds in `add`. The node immediately dials the new seeds, but this
@@ -113,10 +119,16 @@ impl Node {
     /// [`CommandError::InvalidSeed`], [`CommandError::TooManySeeds`] or [`CommandError::Left`]. After these errors, the
     /// seeds are unchanged.
     pub fn edit_seeds(&self, add: Vec<String>, remove: Vec<String>) -> Result<(), CommandError> {
-        add.iter().try_for_each(|seed| check_seed(seed))?;
-        let there = self.handle.shared.snapshot.seeds();
-        let kept = there.iter().map(|there| &there.seed);
-        count_seeds(kept.filter(|seed| !remove.contains(seed)).chain(&add))?;
+        for seed in &add {
+            check_seed(seed)?;
+        }
+        let current = self.handle.shared.snapshot.seeds();
+        let kept = current
+            .iter()
+            .map(|info| &info.seed)
+            .filter(|seed| !remove.contains(seed));
+        check_seed_count(kept.chain(&add))?;
+
         self.ask(move |reactor, now| reactor.edit_seeds(now, add, &remove))?
     }
 
@@ -134,10 +146,14 @@ impl Node {
     /// keeps the old certificate.
     pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
         let shared = Arc::clone(&self.handle.shared);
-        let (node, cluster) = (self.id().as_str(), self.cluster().as_str());
+        let expected = ExpectedNames {
+            node: Some(self.id().to_string()),
+            cluster: Some(self.cluster().to_string()),
+        };
         let denied = Arc::clone(&shared.context.denied.lock());
-        check_identity(&identity, [Some(node), Some(cluster)], &denied)?;
+        check_identity(&identity, &expected, &denied)?;
         let quic = quic_config(&identity, &shared.context.config).map_err(RenewError::Tls)?;
+
         let renewed = self.ask(move |reactor, now| {
             reactor.not_left()?;
             // Makes all changes together, on the reactor's thread. Otherwise, two renewals at the same time could leave
@@ -147,8 +163,9 @@ impl Node {
             reactor.renew(now, identity);
             Ok(())
         });
-        let renewed = renewed.and_then(|outcome| outcome);
-        renewed.map_err(RenewError::Command)
+        renewed
+            .and_then(|outcome| outcome)
+            .map_err(RenewError::Command)
     }
 
     /// Replaces the list of denied certificates. Use this call if somebody has stolen the key of a node or has broken
@@ -359,11 +376,12 @@ impl Node {
         set: BTreeMap<String, String>,
         delete: BTreeSet<String>,
     ) -> Result<BTreeMap<String, String>, CommandError> {
-        let change = move |tags: &mut BTreeMap<_, _>| {
-            tags.retain(|key, _| !delete.contains(key));
-            tags.extend(set);
-        };
-        self.ask(|reactor, now| reactor.change_tags(now, change))?
+        self.ask(move |reactor, now| {
+            reactor.change_tags(now, move |tags| {
+                tags.retain(|key, _| !delete.contains(key));
+                tags.extend(set);
+            })
+        })?
     }
 
     /// Sends a health ping over the connection to a peer, and waits for the answer. Returns the time between the ping

@@ -86,9 +86,12 @@ impl Node {
         count: usize,
         may_own: impl Fn(&MemberInfo) -> bool,
     ) -> Vec<NodeId> {
-        let members = self.members().into_iter();
-        let members = members.filter(|member| member.status.is_here() && may_own(member));
-        rank(key.as_ref(), count, members.map(|member| member.node))
+        let candidates = self
+            .members()
+            .into_iter()
+            .filter(|member| member.status.is_here() && may_own(member))
+            .map(|member| member.node);
+        rank(key.as_ref(), count, candidates)
     }
 
     /// Returns true if more than half of all members are alive, and this node has recently heard from them. A dead member
@@ -115,16 +118,16 @@ impl Node {
 
 /// Ranks the nodes for `key` by rendezvous hashing, and returns the first `count`. The highest hash comes first.
 fn rank(key: &[u8], count: usize, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-    let mut begun = digest::Context::new(&digest::SHA256);
-    begun.update(key);
-    begun.update(&[0]);
-    let value = |node: &NodeId| {
-        let mut hash = begun.clone();
-        hash.update(node.as_str().as_bytes());
-        hash.finish().as_ref().to_vec()
-    };
+    let mut prefix = digest::Context::new(&digest::SHA256);
+    prefix.update(key);
+    prefix.update(&[0]);
+
     let mut nodes: Vec<NodeId> = nodes.collect();
-    nodes.sort_by_cached_key(|node| Reverse(value(node)));
+    nodes.sort_by_cached_key(|node| {
+        let mut hash = prefix.clone();
+        hash.update(node.as_str().as_bytes());
+        Reverse(hash.finish().as_ref().to_vec())
+    });
     nodes.truncate(count);
     nodes
 }

@@ -7,8 +7,11 @@
 
 mod builder;
 mod calls;
+mod checks;
 mod choice;
 mod leases;
+mod sockets;
+mod start;
 mod stop;
 #[cfg(feature = "ca")]
 #[cfg(test)]
@@ -39,7 +42,8 @@ use crate::{
 };
 
 pub use crate::reactor::commands::LeaveReport;
-pub use builder::{Builder, Profile, check_seed};
+pub use builder::{Builder, Profile};
+pub use checks::check_seed;
 pub use stop::ShutdownReport;
 
 /// A running node. All clones of a `Node` refer to the same node, and cloning is cheap. When the last clone is dropped,
@@ -166,14 +170,18 @@ impl Node {
 
     /// Returns all connected peers, ordered by name.
     pub fn peers(&self) -> Vec<PeerInfo> {
-        let peers = self.handle.shared.snapshot.peers().into_iter();
-        let peers = peers.map(|(node, connection)| PeerInfo {
-            node,
-            addr: connection.addr,
-            side: connection.side,
-            rtt: connection.info().rtt,
-        });
-        peers.collect()
+        self.handle
+            .shared
+            .snapshot
+            .peers()
+            .into_iter()
+            .map(|(node, connection)| PeerInfo {
+                node,
+                addr: connection.addr,
+                side: connection.side,
+                rtt: connection.info().rtt,
+            })
+            .collect()
     }
 
     /// Returns all connections. Members without a connection also get an entry, with two exceptions: members that have

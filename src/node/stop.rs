@@ -8,7 +8,7 @@ use std::{
 use crate::{
     error::CommandError,
     node::{Handle, Node},
-    reactor::{Reactor, commands::LeaveReport},
+    reactor::commands::LeaveReport,
     sys::{threads, waker::deadline_after},
 };
 
@@ -33,6 +33,15 @@ pub struct ShutdownReport {
     pub threads_stuck: Vec<String>,
 }
 
+/// How a node stops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StopMode {
+    /// The node leaves the cluster, and finishes the work in flight.
+    Graceful,
+    /// The node tells its peers nothing.
+    Abort,
+}
+
 impl Node {
     /// Leaves the cluster. The node tells all peers that it leaves, and waits for their confirmations. Then it waits
     /// until open requests are finished, and closes all connections.
@@ -46,8 +55,9 @@ impl Node {
     /// report lists such peers.
     pub fn leave(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
-        let report = self.handle.say_goodbye(timeout)?;
+        let report = self.handle.announce_leave(timeout)?;
         self.handle.await_idle(deadline);
+
         // Closes the connections. Otherwise, they would stay open, because the reactor keeps running after `leave`.
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
         let shared = &self.handle.shared;
@@ -73,18 +83,18 @@ impl Node {
     /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that
     /// sends a request later gets [`RequestError::NotConnected`](crate::RequestError::NotConnected).
     pub fn shutdown(&self, timeout: Duration) -> ShutdownReport {
-        self.handle.shutdown(timeout, false)
+        self.handle.shutdown(timeout, StopMode::Graceful)
     }
 
     /// Stops the node immediately, like `kill -9`. The node does not tell its peers that it stops. Use this call to
     /// test how the other nodes react.
     pub fn abort(&self) {
-        self.handle.shutdown(DROP_TIMEOUT, true);
+        self.handle.shutdown(DROP_TIMEOUT, StopMode::Abort);
     }
 }
 
 impl Handle {
-    fn say_goodbye(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
+    fn announce_leave(&self, timeout: Duration) -> Result<LeaveReport, CommandError> {
         let deadline = deadline_after(Instant::now(), timeout);
         let halfway = deadline_after(Instant::now(), timeout / 2);
 
@@ -92,23 +102,26 @@ impl Handle {
         if let Some(leases) = &self.shared.leases {
             leases.withdraw(WITHDRAW_TIMEOUT.min(timeout / 2));
         }
-        self.shared.home.await_far(halfway);
+        self.shared.home.deferred.await_empty(halfway);
 
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
         // must wait a little longer than that.
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let patience = remaining.saturating_add(DROP_TIMEOUT / 2);
-        let leave = move |reactor: &mut Reactor, now, reply| reactor.leave(now, deadline, reply);
-        let report = self.shared.await_reply(patience, leave)?;
+        let reply_timeout = remaining.saturating_add(DROP_TIMEOUT / 2);
+        let report = self
+            .shared
+            .await_reply(reply_timeout, move |reactor, now, reply| {
+                reactor.leave(now, deadline, reply)
+            })?;
         self.has_left.store(true, Relaxed);
         Ok(report)
     }
 
-    /// Ends the node. If another call is already doing this, waits for that call. If `silently` is true, the node tells
-    /// its peers nothing.
-    fn shutdown(&self, timeout: Duration, silently: bool) -> ShutdownReport {
+    /// Ends the node. If another call is already doing this, waits for that call.
+    fn shutdown(&self, timeout: Duration, mode: StopMode) -> ShutdownReport {
         let now = Instant::now();
         let deadline = deadline_after(now, timeout);
+
         // Another thread may already be shutting the node down. It then holds the lock `ended` and
         // waits for all handlers to return. So a handler must not wait for that lock.
         let is_handler = self.shared.home.workers.is_here();
@@ -119,18 +132,22 @@ impl Handle {
                 threads_stuck: vec!["nd-reactor".into()],
             };
         };
-        let end = || {
-            let left = self.has_left.load(Relaxed)
-                || !silently && {
-                    let report = self.say_goodbye(LEAVE_TIMEOUT.min(timeout / 2));
-                    report.is_ok_and(|report| report.unconfirmed.is_empty())
-                };
-            ShutdownReport {
-                left,
-                threads_stuck: self.stop(deadline, silently),
-            }
+        if let Some(report) = &*ended {
+            return report.clone();
+        }
+
+        let mut left = self.has_left.load(Relaxed);
+        if !left && mode == StopMode::Graceful {
+            left = self
+                .announce_leave(LEAVE_TIMEOUT.min(timeout / 2))
+                .is_ok_and(|report| report.unconfirmed.is_empty());
+        }
+        let report = ShutdownReport {
+            left,
+            threads_stuck: self.stop(deadline, mode),
         };
-        ended.get_or_insert_with(end).clone()
+        *ended = Some(report.clone());
+        report
     }
 
     /// Waits until all requests are answered and all messages are acknowledged. Gives up a little before `deadline`, to
@@ -140,47 +157,62 @@ impl Handle {
         let now = Instant::now();
         let spare = DROP_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
         let soon = now + spare;
+
         // If a handler shuts down its own node, the request that it is handling cannot finish before this function
         // returns. So this function waits only a short time.
         let is_handler = self.shared.home.workers.is_here();
         let late = soon.max(deadline - spare);
         let last = if is_handler { soon } else { late };
-        let connections = |soon: Instant| {
-            for connection in self.shared.snapshot.links() {
-                connection.await_idle(soon.min(last), last);
-            }
-        };
-        connections(soon);
-        if self.shared.home.await_idle(last) {
+
+        self.await_idle_connections(soon, last);
+        if self.shared.home.loopback.await_idle(last) {
             // While this node was answering its own requests, their handlers may have sent data to
             // peers. So this node waits for the connections once more.
-            connections(Instant::now() + spare);
+            self.await_idle_connections(Instant::now() + spare, last);
+        }
+    }
+
+    /// Waits for the work on each connection. `Connection::await_idle` tells which deadline applies to what.
+    fn await_idle_connections(&self, soon: Instant, last: Instant) {
+        for connection in self.shared.snapshot.links() {
+            connection.await_idle(soon.min(last), last);
         }
     }
 
     /// Stops the node and returns the names of the threads that did not end in time.
-    fn stop(&self, deadline: Instant, silently: bool) -> Vec<String> {
-        if !silently {
+    fn stop(&self, deadline: Instant, mode: StopMode) -> Vec<String> {
+        if mode == StopMode::Graceful {
             self.await_idle(deadline);
         }
-        let patience = deadline.saturating_duration_since(Instant::now());
-        let stop = move |reactor: &mut Reactor, now, reply| reactor.shut_down(now, silently, reply);
-        let stopped = self.shared.await_reply(patience, stop);
+
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let silently = mode == StopMode::Abort;
         // The reactor replies with the names of the connection threads that are stuck. Without a
         // reply, `stuck` starts empty.
-        let mut stuck = stopped.unwrap_or_default();
+        let mut stuck = self
+            .shared
+            .await_reply(timeout, move |reactor, now, reply| {
+                reactor.shut_down(now, silently, reply)
+            })
+            .unwrap_or_default();
         let reactor = self.reactor.lock().take();
-        stuck.extend(reactor.and_then(|reactor| threads::join_by(reactor, deadline)));
+        if let Some(reactor) = reactor {
+            stuck.extend(threads::join_by(reactor, deadline));
+        }
+
         // The reactor also ends the subscriptions when it stops. This call is for the case that the reactor hangs.
         self.shared.subscribers.close();
         if let Some(leases) = &self.shared.leases {
             leases.stop();
         }
         stuck.extend(self.shared.home.workers.await_end(deadline));
+
         // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the
         // directory.
-        let writer = self.shared.writer.as_ref();
-        stuck.extend(writer.and_then(|writer| writer.await_end(deadline)));
+        if let Some(writer) = &self.shared.writer {
+            stuck.extend(writer.await_end(deadline));
+        }
+
         // The HTTP server ends last, so that health checks can see that the node is stopping.
         #[cfg(feature = "http")]
         if let Some(http) = self.http.lock().take() {
@@ -192,7 +224,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shutdown(DROP_TIMEOUT, false);
+        self.shutdown(DROP_TIMEOUT, StopMode::Graceful);
         log::debug!(target: "node", "node dropped");
     }
 }

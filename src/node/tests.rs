@@ -15,7 +15,9 @@ use crate::{
     names::{ClusterName, Fingerprint, NodeId},
     node::{
         Node,
-        builder::{Builder, advertised, check_seed, with_port},
+        builder::Builder,
+        checks::check_seed,
+        sockets::{advertised, with_port},
         stop::LEAVE_TIMEOUT,
     },
     published::Ready,

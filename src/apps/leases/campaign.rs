@@ -121,7 +121,7 @@ impl Campaign {
         };
 
         // If the claim does not wait, the program still has the lease of this campaign.
-        let own = || LeaseError::Taken(self.leases.home().node.clone());
+        let own = || LeaseError::Taken(self.leases.context().node.clone());
         Some(state.core.obstacle(clocks(), claim).unwrap_or_else(own))
     }
 }

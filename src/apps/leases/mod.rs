@@ -38,7 +38,7 @@ use self::{
     watch::Subscriber,
 };
 use crate::{
-    apps::{app::App, home::Home},
+    apps::{app::App, context::AppContext, internal},
     error::{NotReady, RegisterError, SendErrorKind},
     lease::{
         Config, Core, Event, MAX_NAME_BYTES, Now, Uptime, VoterState, WatchId, error::LeaseError,
@@ -46,9 +46,6 @@ use crate::{
     names::NodeId,
     sys::waker::{deadline_after, now},
 };
-
-/// The name of the internal application that carries the messages about leases.
-pub(crate) const APP: &str = "nodosum.lease";
 
 /// Reads the clocks of this host.
 fn clocks() -> Now {
@@ -100,7 +97,10 @@ struct State {
 
 impl Leases {
     /// Starts the message handler and the timer thread, which run until the node stops.
-    pub(crate) fn start(home: &Arc<Home>, config: Config) -> Result<Arc<Self>, RegisterError> {
+    pub(crate) fn start(
+        context: &Arc<AppContext>,
+        config: Config,
+    ) -> Result<Arc<Self>, RegisterError> {
         let now = clocks();
         let core = Core::new(now, config);
         let mut journal = Vec::new();
@@ -110,7 +110,7 @@ impl Leases {
 
         let (wake_timer, woken) = crossbeam_channel::bounded(1);
         let leases = Arc::new(Self {
-            app: home.register_internal(APP),
+            app: App::register_internal(context, internal::LEASES),
             state: Mutex::new(State {
                 phase: Phase::Running,
                 core,
@@ -136,7 +136,7 @@ impl Leases {
             });
         });
         let timer = Arc::clone(&leases);
-        home.workers.start(move || timer.run_timer(&woken))?;
+        context.workers.start(move || timer.run_timer(&woken))?;
         Ok(leases)
     }
 
@@ -163,7 +163,7 @@ impl Leases {
                 return Ok(());
             };
             if now() >= deadline {
-                let missing = vec![format!("voter {}: {own}", self.home().node)];
+                let missing = vec![format!("voter {}: {own}", self.context().node)];
                 return Err(NotReady::Timeout {
                     waited: timeout,
                     missing,
@@ -212,7 +212,7 @@ impl Leases {
         });
         drop(unread);
 
-        let snapshot = &self.home().snapshot;
+        let snapshot = &self.context().snapshot;
         let mut state = self.state.lock();
         while state.phase == Phase::Leaving && now() < deadline {
             // Any other voter without a connection is probably down, and must not delay the stop.
@@ -239,20 +239,20 @@ impl Leases {
         });
     }
 
-    fn home(&self) -> &Home {
-        &self.app.0.home
+    fn context(&self) -> &AppContext {
+        self.app.context()
     }
 
     fn run_timer(self: &Arc<Self>, woken: &Receiver<()>) {
         // The inline handler takes all messages. So this channel stays empty, and disconnects when the node stops.
         let stopped = self.app.messages();
-        let snapshot = &self.home().snapshot;
+        let snapshot = &self.context().snapshot;
         let mut next_tick = now();
         loop {
             let seen = snapshot.changes();
             let has_backlog = self.update(|state, clocks| {
                 if now() >= next_tick {
-                    next_tick = now() + state.tick(clocks, self.home());
+                    next_tick = now() + state.tick(clocks, self.context());
                 }
                 state.outbox.unblock()
             });
@@ -308,7 +308,7 @@ impl Leases {
     }
 
     fn handle_unsent(&self, state: &mut State, to: &NodeId, letter: Letter, error: &SendErrorKind) {
-        let snapshot = &self.home().snapshot;
+        let snapshot = &self.context().snapshot;
         let may_pass = error.is_missing_connection()
             || matches!(
                 error,
@@ -337,7 +337,7 @@ impl Leases {
 
 impl State {
     /// Returns the time until the next tick.
-    fn tick(&mut self, now: Now, home: &Home) -> Duration {
+    fn tick(&mut self, now: Now, context: &AppContext) -> Duration {
         // After a lease time, even a release is of no use, because the vote has expired.
         let lease_time = self.core.config().lease_time;
         for to in self.outbox.expire(now.uptime, lease_time) {
@@ -346,7 +346,7 @@ impl State {
         }
 
         if self.phase == Phase::Running
-            && let Some(member) = self.neighbour.due(now.uptime, lease_time / 2, home)
+            && let Some(member) = self.neighbour.due(now.uptime, lease_time / 2, context)
         {
             self.core.compare_voters(&member);
         }
@@ -360,7 +360,7 @@ impl State {
             if self.phase == Phase::Stopped {
                 continue;
             }
-            if to == leases.home().node {
+            if to == leases.context().node {
                 self.core.handle_message(now, &to, &bytes);
             } else {
                 let queued_at = now.uptime;

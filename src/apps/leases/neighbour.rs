@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::{apps::home::Home, lease::Uptime, names::NodeId};
+use crate::{apps::context::AppContext, lease::Uptime, names::NodeId};
 
 /// After so many members without voters, this node looks no further. Few nodes of its cluster use leases.
 const MAX_SKIPPED: usize = 8;
@@ -20,18 +20,23 @@ pub(super) struct Neighbour {
 
 impl Neighbour {
     /// Returns the neighbour if it is a new one, or if the last comparison was `interval` ago.
-    pub(super) fn due(&mut self, now: Uptime, interval: Duration, home: &Home) -> Option<NodeId> {
-        let peers = home.snapshot.peers();
+    pub(super) fn due(
+        &mut self,
+        now: Uptime,
+        interval: Duration,
+        context: &AppContext,
+    ) -> Option<NodeId> {
+        let peers = context.snapshot.peers();
         self.skipped.retain(|node| peers.contains_key(node));
         if self.skipped.len() >= MAX_SKIPPED {
             return None;
         }
 
-        let later = peers.range::<NodeId, _>(&home.node..);
-        let earlier = peers.range::<NodeId, _>(..&home.node);
-        let (neighbour, _) = later
-            .chain(earlier)
-            .find(|(node, _)| !self.skipped.contains(*node) && !home.snapshot.is_on_demand(node))?;
+        let later = peers.range::<NodeId, _>(&context.node..);
+        let earlier = peers.range::<NodeId, _>(..&context.node);
+        let (neighbour, _) = later.chain(earlier).find(|(node, _)| {
+            !self.skipped.contains(*node) && !context.snapshot.is_on_demand(node)
+        })?;
         if let Some((last, at)) = &self.last
             && last == neighbour
             && now.since(*at) < interval

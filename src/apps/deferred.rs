@@ -15,10 +15,12 @@ use std::{
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
-use super::{app::App, home::Home};
+use super::workers::Workers;
 use crate::{
+    delivery::inbox::Inbox,
     error::{RegisterError, RequestError},
     names::NodeId,
+    published::Snapshot,
     sys::waker::{deadline_after, now},
     transport::{SentRequest, Terms, Then, must_not_wait, run_inline},
 };
@@ -35,44 +37,52 @@ const OVERHEAD_BYTES: usize = 1_024;
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// The requests that wait for a connection.
+pub(crate) struct DeferredRequests {
+    snapshot: Arc<Snapshot>,
+    workers: Arc<Workers>,
+    backlog: Mutex<Backlog>,
+}
+
 #[derive(Default)]
-pub(super) struct Far {
-    /// The requests that the thread in [`serve`] has not taken yet.
+struct Backlog {
+    /// The requests that the sending thread has not taken yet.
     new: Vec<Waiting>,
-    /// The bytes of memory that all waiting requests use. The thread in [`serve`] runs while this number is not 0.
+    /// The bytes of memory that all waiting requests use. The sending thread runs while this number is not 0.
     bytes: usize,
 }
 
 struct Waiting {
-    app: App,
+    /// The application that sends the request.
+    inbox: Arc<Inbox>,
     to: NodeId,
     payload: Vec<u8>,
     started_at: Instant,
     timeout: Duration,
     deadline: Instant,
+    /// When to ask the reactor for a connection again.
     ask_at: Instant,
     caller: Caller,
     /// True after the request has been sent or has failed.
-    is_over: bool,
+    is_done: bool,
 }
 
 /// Who gets the outcome of a waiting request.
 pub(super) enum Caller {
     /// A callback. The connection takes it out when it accepts the request.
-    Then(Option<Then>),
-    /// A [`FarReply`], which gets the sent request and then waits for the reply itself.
+    Callback(Option<Then>),
+    /// A [`DeferredReply`], which gets the sent request and then waits for the reply itself.
     Pending(Sender<Result<SentRequest, RequestError>>),
 }
 
 /// The reply to a request that may still wait for its connection. Dropping this value withdraws the request.
-pub(super) struct FarReply {
+pub(super) struct DeferredReply {
     peer: NodeId,
     handover: Receiver<Result<SentRequest, RequestError>>,
     /// What [`is_ready`](Self::is_ready) has taken out of `handover`.
     taken: Mutex<Option<Result<SentRequest, RequestError>>>,
 }
 
-impl FarReply {
+impl DeferredReply {
     pub(super) fn new(peer: &NodeId) -> (Self, Caller) {
         let (sender, handover) = crossbeam_channel::bounded(1);
         let reply = Self {
@@ -113,37 +123,57 @@ impl FarReply {
 /// for nothing.
 type Blocked = BTreeSet<(NodeId, Arc<str>)>;
 
-impl App {
-    /// Returns true if a request to `to` should wait for a connection. That is the case if `to` is a
-    /// far (on-demand) member without a connection, and the list of waiting requests has room. Asks the
-    /// reactor to dial such a member, even if the list is full.
+impl DeferredRequests {
+    pub(super) fn new(snapshot: Arc<Snapshot>, workers: Arc<Workers>) -> Arc<Self> {
+        Arc::new(Self {
+            snapshot,
+            workers,
+            backlog: Mutex::default(),
+        })
+    }
+
+    /// Returns true if a request to `to` should wait in the list. That is the case if `to` is an on-demand member
+    /// without a connection, and the list has room. Asks the reactor to dial such a member, even if the list is full.
     ///
     /// On a thread that must not wait, returns false and does nothing.
-    pub(super) fn is_far(&self, to: &NodeId, timeout: Duration) -> bool {
-        let home = &self.0.home;
-        !must_not_wait() && home.snapshot.ask(to, timeout) && home.far.lock().bytes < MAX_BYTES
+    pub(super) fn should_defer(&self, to: &NodeId, timeout: Duration) -> bool {
+        if must_not_wait() {
+            return false;
+        }
+        let is_dialling = self.snapshot.ask(to, timeout);
+        is_dialling && self.has_room()
+    }
+
+    fn has_room(&self) -> bool {
+        self.backlog.lock().bytes < MAX_BYTES
     }
 
     /// Sends a request to a peer without ever waiting, neither for a connection nor for room. If it fails, now or
     /// later, `then` gets the error.
     pub(super) fn request_detached(
-        &self,
+        self: &Arc<Self>,
+        inbox: &Arc<Inbox>,
         to: &NodeId,
         payload: &[u8],
         timeout: Duration,
         then: impl Fn(Result<Vec<u8>, RequestError>) + Clone + Send + 'static,
     ) {
-        let terms = Terms::new(&self.0.inbox, timeout);
+        let terms = Terms::new(inbox, timeout);
         let mut callback: Option<Then> = Some(Box::new(then.clone()));
         let mut outcome = Ok(());
-        run_inline(|| outcome = self.request_then_on(to, payload, &terms, &mut callback));
+        run_inline(|| {
+            outcome = self
+                .snapshot
+                .on_current(to, None, terms.deadline, |connection| {
+                    connection.request_then(payload, &terms, &mut callback)
+                });
+        });
 
-        let has_room = || self.0.home.far.lock().bytes < MAX_BYTES;
         if let Err(error) = &outcome
-            && is_worth_a_retry(error, &self.0.home, to)
-            && has_room()
+            && is_worth_a_retry(error, &self.snapshot, to)
+            && self.has_room()
         {
-            outcome = self.request_far(to, payload, timeout, Caller::Then(callback));
+            outcome = self.push(inbox, to, payload, timeout, Caller::Callback(callback));
         }
         if let Err(error) = outcome {
             then(Err(error));
@@ -151,8 +181,9 @@ impl App {
     }
 
     /// Sends a request as soon as there is a connection. `caller` gets the outcome.
-    pub(super) fn request_far(
-        &self,
+    pub(super) fn push(
+        self: &Arc<Self>,
+        inbox: &Arc<Inbox>,
         to: &NodeId,
         payload: &[u8],
         timeout: Duration,
@@ -160,7 +191,7 @@ impl App {
     ) -> Result<(), RequestError> {
         let started_at = now();
         let request = Waiting {
-            app: self.clone(),
+            inbox: Arc::clone(inbox),
             to: to.clone(),
             payload: payload.to_vec(),
             started_at,
@@ -168,52 +199,73 @@ impl App {
             deadline: deadline_after(started_at, timeout),
             ask_at: started_at,
             caller,
-            is_over: false,
+            is_done: false,
         };
-        let home = self.0.home.clone();
-        let mut far = self.0.home.far.lock();
-        if far.bytes == 0 {
-            let started = self.0.home.workers.start(move || serve(&home));
-            started.map_err(|error| match error {
-                RegisterError::Stopped => RequestError::Stopped,
-                _ => RequestError::Busy(to.clone()),
-            })?;
+
+        let mut backlog = self.backlog.lock();
+        if backlog.bytes == 0 {
+            let this = Arc::clone(self);
+            self.workers
+                .start(move || this.serve())
+                .map_err(|error| match error {
+                    RegisterError::Stopped => RequestError::Stopped,
+                    _ => RequestError::Busy(to.clone()),
+                })?;
         }
-        far.bytes += request.bytes();
-        far.new.push(request);
-        drop(far);
-        self.0.home.snapshot.wake();
+        backlog.bytes += request.bytes();
+        backlog.new.push(request);
+        drop(backlog);
+
+        self.snapshot.wake();
         Ok(())
     }
-}
 
-/// The main function of the thread that sends each waiting request once its peer is connected.
-/// Returns when no request is waiting.
-fn serve(home: &Home) {
-    let (mut waiting, mut freed) = (Vec::new(), 0);
-    loop {
-        let seen = home.snapshot.changes();
-        let mut far = home.far.lock();
-        far.bytes -= freed;
-        if far.bytes == 0 {
-            drop(far);
-            // A shutdown may be waiting for this.
-            home.snapshot.wake();
-            return;
+    /// Waits until every request in the list has been sent or has failed, but not longer than `deadline`. A node that
+    /// leaves the cluster opens no more connections, so it must do this first.
+    pub(crate) fn await_empty(&self, deadline: Instant) {
+        // The caller may be the thread that sends the requests.
+        if !must_not_wait() {
+            self.snapshot
+                .await_condition(deadline, || self.backlog.lock().bytes == 0);
         }
-        waiting.append(&mut far.new);
-        drop(far);
-        let mut blocked = Blocked::new();
-        run_inline(|| {
-            waiting
-                .iter_mut()
-                .for_each(|it: &mut Waiting| it.advance(&mut blocked))
-        });
-        let over = waiting.extract_if(.., |request| request.is_over);
-        freed = over.map(|request| request.bytes()).sum();
-        let retry = (!blocked.is_empty()).then(|| now() + RETRY_AFTER);
-        if let Some(next) = waiting.iter().map(|it| it.deadline).chain(retry).min() {
-            home.snapshot.await_news(seen, next);
+    }
+
+    /// The main function of the thread that sends each waiting request once its peer is connected.
+    /// Returns when no request is waiting.
+    fn serve(&self) {
+        let mut waiting: Vec<Waiting> = Vec::new();
+        let mut freed = 0;
+        loop {
+            let seen = self.snapshot.changes();
+            let mut backlog = self.backlog.lock();
+            backlog.bytes -= freed;
+            if backlog.bytes == 0 {
+                drop(backlog);
+                debug_assert!(waiting.is_empty());
+                // A shutdown may be waiting for this.
+                self.snapshot.wake();
+                return;
+            }
+            waiting.append(&mut backlog.new);
+            drop(backlog);
+
+            let mut blocked = Blocked::new();
+            run_inline(|| {
+                for request in &mut waiting {
+                    request.advance(&self.snapshot, &mut blocked);
+                }
+            });
+            freed = waiting
+                .extract_if(.., |request| request.is_done)
+                .map(|request| request.bytes())
+                .sum();
+
+            if let Some(mut wake_at) = waiting.iter().map(|request| request.deadline).min() {
+                if !blocked.is_empty() {
+                    wake_at = wake_at.min(now() + RETRY_AFTER);
+                }
+                self.snapshot.await_news(seen, wake_at);
+            }
         }
     }
 }
@@ -225,40 +277,47 @@ impl Waiting {
 
     /// Tries to send the request. The request keeps waiting if the connection is missing or busy. It
     /// fails at its deadline, or after an error that a retry cannot fix.
-    fn advance(&mut self, blocked: &mut Blocked) {
-        let (snapshot, to) = (&self.app.0.home.snapshot, &self.to);
+    fn advance(&mut self, snapshot: &Snapshot, blocked: &mut Blocked) {
+        let to = &self.to;
         if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
             return;
         }
+
         let has_time = now() < self.deadline;
-        let key = (to.clone(), Arc::clone(&self.app.0.inbox.name));
+        let key = (to.clone(), Arc::clone(&self.inbox.name));
         if has_time && blocked.contains(&key) {
             return;
         }
 
-        if let Err(error) = self.send() {
-            if has_time && is_worth_a_retry(&error, &self.app.0.home, &self.to) {
+        if let Err(error) = self.send(snapshot) {
+            if has_time && is_worth_a_retry(&error, snapshot, &self.to) {
                 blocked.insert(key);
                 return;
             }
             self.fail(error);
         }
-        self.is_over = true;
+        self.is_done = true;
     }
 
-    fn send(&mut self) -> Result<(), RequestError> {
+    /// Offers the request to the current connection, and does not wait for one.
+    fn send(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
         let terms = Terms {
-            app: &self.app.0.inbox,
+            app: &self.inbox,
             started_at: self.started_at,
             timeout: self.timeout,
             deadline: self.deadline,
         };
+
         match &mut self.caller {
-            Caller::Then(then) => self
-                .app
-                .request_then_on(&self.to, &self.payload, &terms, then),
+            Caller::Callback(then) => {
+                snapshot.on_current(&self.to, None, self.deadline, |connection| {
+                    connection.request_then(&self.payload, &terms, then)
+                })
+            }
             Caller::Pending(handover) => {
-                let sent = self.app.request_async_on(&self.to, &self.payload, &terms)?;
+                let sent = snapshot.on_current(&self.to, None, self.deadline, |connection| {
+                    connection.request_async(&self.payload, &terms)
+                })?;
                 // If the caller has dropped its handle, this drops the request and so withdraws it.
                 let _ = handover.try_send(Ok(sent));
                 Ok(())
@@ -268,7 +327,7 @@ impl Waiting {
 
     fn fail(&mut self, error: RequestError) {
         match &mut self.caller {
-            Caller::Then(then) => {
+            Caller::Callback(then) => {
                 if let Some(then) = then.take() {
                     then(Err(error));
                 }
@@ -282,23 +341,12 @@ impl Waiting {
 
 /// Returns true if no connection has accepted the request, but one may do so soon. A retry then cannot deliver the
 /// request twice.
-fn is_worth_a_retry(error: &RequestError, home: &Home, to: &NodeId) -> bool {
+fn is_worth_a_retry(error: &RequestError, snapshot: &Snapshot, to: &NodeId) -> bool {
     match error {
         RequestError::Busy(_) => true,
         RequestError::NotConnected(_)
         | RequestError::TooManyConnections { .. }
-        | RequestError::PeerFull(_) => home.snapshot.may_connect(to),
+        | RequestError::PeerFull(_) => snapshot.may_connect(to),
         _ => false,
-    }
-}
-
-impl Home {
-    /// Waits until every request in the list has been sent or has failed, but not longer than `deadline`. A node that
-    /// leaves the cluster opens no more connections, so it must do this first.
-    pub(crate) fn await_far(&self, deadline: Instant) {
-        // The caller may be the thread that sends the requests.
-        if !must_not_wait() {
-            self.snapshot.await_condition(deadline, || self.far.lock().bytes == 0);
-        }
     }
 }

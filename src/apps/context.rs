@@ -1,0 +1,58 @@
+//! The parts of a node that all its applications use.
+
+use std::{fmt, sync::Arc};
+
+use super::{deferred::DeferredRequests, loopback::Loopback, workers::Workers};
+use crate::{
+    names::NodeId,
+    published::{Snapshot, Stage},
+};
+
+/// The state that all applications of a node share. It exists before the node starts, so that applications can set
+/// their handlers before the first data arrives.
+pub(crate) struct AppContext {
+    pub(crate) node: NodeId,
+    pub(crate) snapshot: Arc<Snapshot>,
+    /// The threads that run the handlers of applications.
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) loopback: Loopback,
+    pub(crate) deferred: Arc<DeferredRequests>,
+}
+
+impl fmt::Debug for AppContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AppContext").field(&self.node).finish()
+    }
+}
+
+impl AppContext {
+    pub(crate) fn new(node: NodeId) -> Arc<Self> {
+        let snapshot = Arc::new(Snapshot::default());
+        let workers = Arc::new(Workers::default());
+        let loopback = Loopback::new(node.clone(), Arc::clone(&snapshot), Arc::clone(&workers));
+        let deferred = DeferredRequests::new(Arc::clone(&snapshot), Arc::clone(&workers));
+        Arc::new(Self {
+            node,
+            snapshot,
+            workers,
+            loopback,
+            deferred,
+        })
+    }
+
+    /// Wakes all connections and the reactor, so that they announce this node's current list of applications to other
+    /// nodes.
+    pub(super) fn advertise_apps(&self) {
+        for connection in self.snapshot.links() {
+            connection.wake();
+        }
+        self.snapshot.wake_reactor();
+    }
+
+    /// Ends all applications, because the node has stopped.
+    pub(crate) fn close(&self) {
+        self.snapshot.set_stage(Stage::Stopped);
+        self.snapshot.registry.close();
+        self.loopback.close();
+    }
+}

@@ -1,0 +1,228 @@
+//! Sets the handlers of an application, and starts the threads that run them.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use crossbeam_channel::Receiver;
+
+use super::{app::App, workers::catch_panic};
+#[cfg(doc)]
+use crate::{delivery::stream::Stream, error::RequestError};
+use crate::{
+    delivery::{
+        inbox::{Inbox, Message},
+        request::{Answer, PendingRequest, Request, Responder},
+    },
+    error::RegisterError,
+};
+
+/// The maximum number of threads that run one handler of an application.
+const MAX_WORKERS: usize = 256;
+
+impl App {
+    /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
+    /// the same peer can be handled at the same time.
+    ///
+    /// If the handler panics, the node logs and counts the panic, and the thread continues with the next message. If
+    /// the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
+    /// [`close`](Self::close) when you no longer need the application.
+    ///
+    /// # Errors
+    ///
+    /// - [`RegisterError::HasHandler`] if the application already has a handler for messages.
+    /// - [`RegisterError::Thread`] if the system cannot start a thread.
+    /// - [`RegisterError::Stopped`] if the node has stopped.
+    pub fn on_message(
+        &self,
+        workers: usize,
+        handler: impl Fn(Message) + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        self.serve(workers, move |inbox: &Inbox, message| {
+            catch_panic(inbox, || handler(message));
+        })
+    }
+
+    /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
+    /// `workers` requests at the same time. The handler may block, for example to ask another node.
+    ///
+    /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
+    /// and must assume that the request may have been carried out. So if your handler refuses a request before it does
+    /// anything, return an `Ok` reply that says so. The node logs and counts each panic.
+    ///
+    /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
+    /// [`close`](Self::close) when you no longer need the application.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as for [`on_message`](Self::on_message).
+    pub fn on_request(
+        &self,
+        workers: usize,
+        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        self.serve(workers, move |inbox: &Inbox, pending: PendingRequest| {
+            if let Some((request, responder)) = pending.begin() {
+                // `catch_panic` catches a panic of the handler and counts it. This happens before the reply, so the
+                // panic is already counted when the requester gets the error.
+                let outcome = catch_panic(inbox, || handler(&request));
+                // Frees the request's memory first, because `reply` can block if the requester reads slowly.
+                drop(request);
+                responder.reply(reply_of(outcome));
+            }
+        })
+    }
+
+    /// Starts `workers` threads that call `handler` for each received request. The handler can give the reply later,
+    /// from any thread, with the [`Responder`]. So a handler does not have to wait for other nodes, and two
+    /// applications can ask each other without using up all threads.
+    ///
+    /// Each request takes up room in the inbox until its reply. The inbox has room for 1 MiB, and each request counts
+    /// as its payload plus 256 bytes. If the inbox is full, the requesters must wait.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use nodosum::{Node, ca::Authority};
+    /// # let hour = Duration::from_secs(3_600);
+    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+    /// let app = node.register("slow")?;
+    /// app.on_request_later(1, |request, responder| {
+    ///     std::thread::spawn(move || responder.reply(Ok(request.payload)));
+    /// })?;
+    /// let reply = app.request(node.id(), "hello", Duration::from_secs(5))?;
+    /// assert_eq!(reply, b"hello");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The same errors as for [`on_message`](Self::on_message).
+    pub fn on_request_later(
+        &self,
+        workers: usize,
+        handler: impl Fn(Request, Responder) + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        self.serve(workers, move |inbox: &Inbox, pending: PendingRequest| {
+            if let Some((request, responder)) = pending.begin() {
+                catch_panic(inbox, || handler(request, responder));
+            }
+        })
+    }
+
+    /// Sets a handler for requests. The handler must **never block**, because it runs on the thread that has read the
+    /// request. If there is also a handler from [`on_request`](Self::on_request), that handler gets no more requests.
+    ///
+    /// Such an inline handler is fast, because the request and the reply do not have to pass through another thread.
+    /// But while the handler is running, the node reads nothing else from the peer. The library cannot check that the
+    /// handler never blocks. It prevents only one mistake: a handler that waits for a reply gets the error
+    /// [`WouldDeadlock`](RequestError::WouldDeadlock).
+    ///
+    /// The handler can also run on a thread of your application. While such a thread waits for a reply or uses a
+    /// [`Stream`], it also reads other data from the peer. If this data contains a request, the same thread calls the
+    /// handler. So the handler must not take a lock that your thread holds at that time. On threads of the node, the
+    /// handler has a stack of only 512 KiB.
+    pub fn on_request_inline(
+        &self,
+        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
+    ) {
+        let inbox = Arc::downgrade(self.inbox());
+        self.inbox().set_inline_requests(Arc::new(move |request| {
+            let outcome = inbox
+                .upgrade()
+                .and_then(|inbox| catch_panic(&inbox, || handler(request)));
+            Answer::Reply(reply_of(outcome))
+        }));
+    }
+
+    /// Sets a handler for messages. The handler must **never block**, because it runs on the thread that has read the
+    /// message; see [`on_request_inline`](Self::on_request_inline). The handler gets the messages of each peer in
+    /// order.
+    pub fn on_message_inline(&self, handler: impl Fn(Message) + Send + Sync + 'static) {
+        let inbox = Arc::downgrade(self.inbox());
+        self.inbox().set_inline_messages(Arc::new(move |message| {
+            if let Some(inbox) = inbox.upgrade() {
+                catch_panic(&inbox, || handler(message));
+            }
+        }));
+    }
+
+    /// Returns how many times a handler of this application has panicked.
+    pub fn handler_panics(&self) -> u64 {
+        self.inbox().handler_panics.load(Relaxed)
+    }
+
+    /// Starts the threads that pass each `T` in the inbox to `handle`. If one thread cannot start, stops the others.
+    fn serve<T: Queued>(
+        &self,
+        workers: usize,
+        handle: impl Fn(&Inbox, T) + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        let has_handler = T::has_handler(self.inbox());
+        if has_handler.swap(true, Relaxed) {
+            return Err(RegisterError::HasHandler(self.name().to_owned()));
+        }
+
+        let workers = workers.clamp(1, MAX_WORKERS);
+        let handle = Arc::new(handle);
+        // Either all threads run or none does. Each thread first waits for a signal from `begin`. If one
+        // thread cannot start, this function returns and drops `begin`, which ends the others.
+        let (begin, begun) = crossbeam_channel::bounded(workers);
+        for _ in 0..workers {
+            let inbox = Arc::clone(self.inbox());
+            let handle = Arc::clone(&handle);
+            let begun = begun.clone();
+            let started = self.context().workers.start(move || {
+                if begun.recv().is_err() {
+                    return;
+                }
+                while !inbox.is_gone()
+                    && let Ok(item) = T::queue(&inbox).recv()
+                {
+                    handle(&inbox, item);
+                }
+            });
+            if started.is_err() {
+                has_handler.store(false, Relaxed);
+                return started;
+            }
+        }
+
+        for _ in 0..workers {
+            let _ = begin.send(());
+        }
+        Ok(())
+    }
+}
+
+/// What waits in an inbox for a handler: a message or a request.
+trait Queued: Sized + 'static {
+    fn queue(inbox: &Inbox) -> &Receiver<Self>;
+    fn has_handler(inbox: &Inbox) -> &AtomicBool;
+}
+
+impl Queued for Message {
+    fn queue(inbox: &Inbox) -> &Receiver<Self> {
+        &inbox.messages
+    }
+
+    fn has_handler(inbox: &Inbox) -> &AtomicBool {
+        &inbox.takes_messages
+    }
+}
+
+impl Queued for PendingRequest {
+    fn queue(inbox: &Inbox) -> &Receiver<Self> {
+        &inbox.requests
+    }
+
+    fn has_handler(inbox: &Inbox) -> &AtomicBool {
+        &inbox.takes_requests
+    }
+}
+
+/// Converts the result of [`catch_panic`] to a reply. `None` means that the handler has panicked.
+fn reply_of(outcome: Option<Result<Vec<u8>, String>>) -> Result<Vec<u8>, String> {
+    outcome.unwrap_or_else(|| Err("the handler panicked".to_owned()))
+}

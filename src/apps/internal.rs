@@ -1,0 +1,14 @@
+//! The names of the applications that belong to the library. Programs cannot register them.
+
+/// Receives the answers to queries.
+pub(super) const QUERIES: &str = "nodosum.query";
+
+/// Answers requests for round-trip times.
+pub(super) const RTTS: &str = "nodosum.rtts";
+
+/// Carries the messages about leases.
+pub(super) const LEASES: &str = "nodosum.lease";
+
+pub(super) fn is_reserved(name: &str) -> bool {
+    matches!(name, QUERIES | RTTS | LEASES)
+}

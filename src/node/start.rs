@@ -1,0 +1,293 @@
+//! Builds the parts of a node from its settings, and starts its threads.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::Sender;
+use parking_lot::Mutex;
+
+use super::{Builder, Handle, Node, Profile, sockets::Addresses};
+#[cfg(feature = "http")]
+use crate::http;
+use crate::{
+    apps::{leases::Leases, queries::Queries, rtts::Rtts},
+    cluster::Cluster,
+    error::StartError,
+    lease, membership,
+    names::{BootId, ConnectionId},
+    reactor::{self, Reactor, commands::Command, shared::Shared},
+    roster::{
+        Image,
+        disk::{StateDir, Writer},
+    },
+    sys::{random_bytes, threads, udp::Offload, waker::Waker},
+    transport::{Context, Endpoint, Notice, millis, quic_config, timer},
+    trust,
+    wire::record::{PROTOCOL_VERSIONS, Record, VerifiedRecord, fitting_apps},
+};
+
+/// The maximum number of calls that other threads can queue for the reactor. A small number is enough, because each
+/// thread sends one call and then waits for the result.
+const COMMAND_CAPACITY: usize = 64;
+
+/// The maximum number of notices from connections that can be queued for the reactor. While the queue is full, each
+/// connection holds its notices back, and reads less from its peer (backpressure).
+///
+/// The channel allocates memory for all its slots at the start. To keep the slots small, each notice is boxed.
+const NOTICE_CAPACITY: usize = 4_096;
+
+/// The maximum size of a gossip datagram in bytes, without the IP and UDP headers. Every path that QUIC can use carries
+/// datagrams of this size (RFC 9000 §14).
+const MAX_GOSSIP_DATAGRAM_BYTES: usize = 1_200;
+
+/// The shortest lease time. A busy host could not renew a shorter lease before it expires.
+const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
+
+/// The longest lease time. If the holder of a lease crashes, the other nodes must wait for the
+/// lease time before they can take over. A longer wait would make the lease useless.
+const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
+
+impl Builder {
+    /// Starts the node. This call checks the settings, opens the sockets and starts the threads of the node. The call
+    /// does not wait until the node has joined the cluster. Call [`Node::wait_ready`] to wait for that.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError`] for every problem that would make the node useless, for example if a port is already in use.
+    /// After an error, no part of the node is running.
+    pub fn start(mut self) -> Result<Node, StartError> {
+        let started_at = Instant::now();
+        self.check()?;
+        log::debug!(target: "node", node:% = self.identity.node(); "start: identity checked");
+
+        let state_dir = self.state_dir.as_deref().map(StateDir::open).transpose()?;
+        let image = match &state_dir {
+            Some(dir) => dir.load(self.identity.cluster(), self.identity.node())?,
+            None => None,
+        };
+
+        let offload = self.transport.offload.granted();
+        let sockets = self.addresses.open_sockets(offload)?;
+        let addresses = self.addresses.choose_advertised(&sockets, &self.seeds)?;
+
+        let boot = BootId(random_bytes()?);
+        let record = self.sign_first_record(boot, &addresses, image.as_ref())?;
+        let cluster = Cluster::new(
+            self.membership_config(),
+            self.mesh.clone(),
+            record,
+            random_u64()?,
+            Instant::now(),
+        );
+
+        let (notice_sender, notices) = crossbeam_channel::bounded(NOTICE_CAPACITY);
+        let timer = timer::Running::shared()?;
+        let context = self.transport_context(boot, started_at, offload, &timer, notice_sender)?;
+        let reset_key = self.identity.derive_key("stateless reset");
+        let endpoint = Endpoint::new(Arc::clone(&context), sockets.quic, &reset_key, timer)?;
+
+        let (command_sender, commands) = crossbeam_channel::bounded(COMMAND_CAPACITY);
+        let shared = self.start_services(context, &addresses, state_dir, command_sender)?;
+        let mut reactor = Reactor::new(
+            Arc::clone(&shared),
+            self.identity,
+            cluster,
+            endpoint,
+            sockets.gossip,
+            notices,
+            commands,
+        );
+        reactor.advertised = addresses.updates;
+        let handle = Arc::new(spawn_reactor(shared, reactor, self.seeds, image)?);
+        self.apps.is_started = true;
+
+        #[cfg(feature = "http")]
+        if let Some(listener) = sockets.http {
+            let watch = http::Watch::new(Arc::clone(&handle.shared));
+            // If the HTTP server does not start, `handle` is dropped, which ends the threads of the node.
+            let server = http::Server::start(listener, self.http_names, watch)?;
+            *handle.http.lock() = Some(server);
+        }
+        Ok(Node { handle })
+    }
+
+    /// Returns the first record of this process. `image` is what the previous process has saved.
+    fn sign_first_record(
+        &self,
+        boot: BootId,
+        addresses: &Addresses,
+        image: Option<&Image>,
+    ) -> Result<Arc<VerifiedRecord>, StartError> {
+        let (_, apps) = self.apps.context.snapshot.registry.names();
+        let record = Record {
+            cluster: self.identity.cluster().clone(),
+            node: self.identity.node().clone(),
+            // The version number of this record. It must be higher than the number that the previous process of this
+            // node used. If that number was not saved, this node learns it from the other nodes.
+            incarnation: image.map_or(1, |image| image.incarnation + 1),
+            boot,
+            quic_addr: addresses.quic,
+            gossip_addr: addresses.gossip,
+            left: false,
+            protocol: PROTOCOL_VERSIONS,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            certificate: self.identity.fingerprint(),
+            apps: fitting_apps(apps, &self.tags),
+            tags: self.tags.clone(),
+        };
+        self.identity
+            .sign(record)
+            .map_err(|error| StartError::Tls(error.to_string()))
+    }
+
+    /// Returns the state that all connections share.
+    fn transport_context(
+        &self,
+        boot: BootId,
+        started_at: Instant,
+        offload: Offload,
+        timer: &timer::Running,
+        notices: Sender<Box<(ConnectionId, Notice)>>,
+    ) -> Result<Arc<Context>, StartError> {
+        let quic = quic_config(&self.identity, &self.transport).map_err(StartError::Tls)?;
+        log::debug!(target: "node", "start: TLS ready");
+
+        Ok(Arc::new(Context {
+            node: self.identity.node().clone(),
+            cluster: self.identity.cluster().clone(),
+            boot,
+            quic: Mutex::new(quic),
+            registry: Arc::clone(&self.apps.context.snapshot.registry),
+            notices,
+            reactor: Arc::new(Waker::new()?),
+            started_at,
+            reactor_turned_ms: AtomicU64::new(0),
+            keyring_digest: Mutex::new(trust::Keyring::new().digest().to_vec()),
+            denied: Mutex::new(Arc::new(self.denied.clone())),
+            admitted: Mutex::default(),
+            ping_interval_ms: AtomicU64::new(millis(self.transport.ping_interval)),
+            counters: Arc::default(),
+            offload,
+            timer: Arc::clone(&timer.timer),
+            config: Arc::new(self.transport.clone()),
+        }))
+    }
+
+    /// Starts the internal applications and the writer of the state directory. Returns what all threads share.
+    fn start_services(
+        &self,
+        context: Arc<Context>,
+        addresses: &Addresses,
+        state_dir: Option<StateDir>,
+        commands: Sender<Command>,
+    ) -> Result<Arc<Shared>, StartError> {
+        let apps = &self.apps.context;
+        if addresses.http.is_some() {
+            apps.snapshot.registry.measure();
+        }
+        // Lets applications wake the reactor. `set` cannot fail, because a node starts only once.
+        let _ = apps.snapshot.reactor.set(Arc::downgrade(&context.reactor));
+
+        let queries = Arc::new(Queries::new(Arc::clone(apps), context.boot));
+        let rtts = Rtts::serve(apps);
+        let leases = match self.lease_config()? {
+            Some(config) => Some(Leases::start(apps, config).map_err(io::Error::other)?),
+            None => None,
+        };
+        let writer = state_dir.map(Writer::start).transpose()?;
+
+        Ok(Arc::new(Shared {
+            node: context.node.clone(),
+            cluster: context.cluster.clone(),
+            certificate: Mutex::new((self.identity.not_before(), self.identity.not_after())),
+            context,
+            snapshot: Arc::clone(&apps.snapshot),
+            home: Arc::clone(apps),
+            counts: Mutex::default(),
+            connections: Mutex::default(),
+            subscribers: Arc::clone(&self.subscribers),
+            queries,
+            rtts,
+            leases,
+            writer,
+            commands,
+            http_addr: addresses.http,
+            told: Mutex::new((addresses.quic, addresses.gossip)),
+        }))
+    }
+
+    fn membership_config(&self) -> membership::Config {
+        let mut config = match self.profile {
+            Profile::Lan => membership::Config::lan(),
+            Profile::Wan => membership::Config::wan(),
+            Profile::Local => membership::Config::local(),
+        };
+        let overhead = trust::overhead(self.identity.node().as_str().len());
+        config.max_payload_bytes = MAX_GOSSIP_DATAGRAM_BYTES - overhead;
+        config.max_connections = self.mesh.max_connections;
+        config
+    }
+
+    /// Returns the settings of leases, or `None` if there are no voters.
+    fn lease_config(&self) -> Result<Option<lease::Config>, StartError> {
+        let voters = self.parse_voters()?;
+        if voters.is_empty() {
+            return Ok(None);
+        }
+
+        let default = match self.profile {
+            Profile::Local => Duration::from_secs(2),
+            Profile::Lan | Profile::Wan => Duration::from_secs(10),
+        };
+        let lease_time = self
+            .lease_time
+            .unwrap_or(default)
+            .clamp(MIN_LEASE_TIME, MAX_LEASE_TIME);
+        Ok(Some(lease::Config {
+            node: self.identity.node().clone(),
+            voters,
+            // Nodes compare their lease times, and messages carry whole microseconds.
+            lease_time: Duration::new(lease_time.as_secs(), lease_time.subsec_micros() * 1_000),
+            process: random_u64()?,
+        }))
+    }
+}
+
+/// Starts the reactor's thread. Dropping the returned handle stops the node.
+fn spawn_reactor(
+    shared: Arc<Shared>,
+    reactor: Reactor,
+    seeds: Vec<String>,
+    image: Option<Image>,
+) -> io::Result<Handle> {
+    let thread = match threads::spawn(reactor::THREAD, move || reactor::run(reactor, seeds, image))
+    {
+        Ok(thread) => thread,
+        Err(error) => {
+            if let Some(writer) = &shared.writer {
+                writer.close();
+            }
+            return Err(error);
+        }
+    };
+    log::debug!(target: "node", "start: reactor runs");
+
+    Ok(Handle {
+        shared,
+        reactor: Mutex::new(Some(thread)),
+        has_left: AtomicBool::new(false),
+        ended: Mutex::new(None),
+        #[cfg(feature = "http")]
+        http: Mutex::new(None),
+    })
+}
+
+fn random_u64() -> io::Result<u64> {
+    random_bytes().map(u64::from_ne_bytes)
+}
