@@ -25,9 +25,8 @@
 //! only the first failure.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, File},
     io::{self, Read as _, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -38,24 +37,20 @@ use std::{
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use parking_lot::Mutex;
-use rustix::{
-    fs::{FlockOperation, OFlags, flock},
-    process::geteuid,
-};
 
 use crate::{
     error::StartError,
     names::{ClusterName, NodeId},
     roster::{Image, MAX_FILE_BYTES},
-    sys::threads,
+    sys::{
+        files::{self, LockError},
+        threads,
+    },
 };
 
 const ROSTER: &str = "roster";
 const TEMPORARY: &str = "roster.tmp";
 const LOCK: &str = "lock";
-
-/// `O_NOFOLLOW`: with this flag, `open` fails if the file is a symbolic link.
-const NO_LINKS: i32 = OFlags::NOFOLLOW.bits().cast_signed();
 
 /// How long the writer thread waits before it repeats a failed write. If a newer copy of the roster
 /// arrives earlier, the thread writes that copy immediately.
@@ -83,37 +78,16 @@ impl StateDir {
     /// [`StartError::StateDir`] if the node cannot use the directory, or if another process uses
     /// it.
     pub(crate) fn open(path: &Path) -> Result<Self, StartError> {
-        let failed = |what: &str, error: io::Error| refuse(path, format!("{what}: {error}"));
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(path)
-            .map_err(|error| failed("cannot make it", error))?;
-        let found = fs::metadata(path).map_err(|error| failed("cannot look at it", error))?;
-        // Also accepts a directory that root owns, because volumes often belong to root. This is no
-        // additional risk, because root can write to every directory.
-        if ![0, geteuid().as_raw()].contains(&found.uid()) {
-            return Err(refuse(path, "it belongs to another user"));
-        }
-        let is_set = |bits| found.mode() & bits != 0;
-        // The `setgid` bit shows that somebody gave the directory to the group on purpose. Without
-        // this bit, the group must not have write access.
-        if is_set(0o002) || (is_set(0o020) && !is_set(0o2000)) {
-            return Err(refuse(path, "it can be written by others"));
-        }
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .custom_flags(NO_LINKS)
-            .open(path.join(LOCK))
-            .map_err(|error| failed("cannot open its lock", error))?;
-        flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => {
-                refuse(path, "another process uses it; each node needs its own")
-            }
-            error => failed("cannot lock it", error.into()),
+        files::create_private_dir(path)
+            .map_err(|error| refuse(path, format!("cannot make it: {error}")))?;
+        let metadata = fs::metadata(path)
+            .map_err(|error| refuse(path, format!("cannot look at it: {error}")))?;
+        files::check_private_dir(&metadata).map_err(|why| refuse(path, why))?;
+
+        let lock = files::lock(&path.join(LOCK)).map_err(|error| match error {
+            LockError::Open(error) => refuse(path, format!("cannot open its lock: {error}")),
+            LockError::Held => refuse(path, "another process uses it; each node needs its own"),
+            LockError::Lock(error) => refuse(path, format!("cannot lock it: {error}")),
         })?;
         Ok(Self {
             path: path.to_owned(),
@@ -134,21 +108,12 @@ impl StateDir {
         node: &NodeId,
     ) -> Result<Option<Image>, StartError> {
         let path = self.path.join(ROSTER);
-        let mut bytes = Vec::new();
-        let opened = OpenOptions::new()
-            .read(true)
-            .custom_flags(NO_LINKS)
-            .open(&path);
-        let read = opened.and_then(|file| {
-            // Reads one byte more than the limit. So `decode` can detect a file that is too large.
-            let limit = u64::try_from(MAX_FILE_BYTES).unwrap_or(u64::MAX) + 1;
-            file.take(limit).read_to_end(&mut bytes)
-        });
-        match read {
-            Ok(_) => {}
+        let bytes = match read_roster(&path) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(refuse(&self.path, format!("cannot read {ROSTER}: {error}"))),
-        }
+        };
+
         let image = match Image::decode(&bytes) {
             Ok(image) => image,
             Err(error) => {
@@ -157,7 +122,8 @@ impl StateDir {
                 return Ok(None);
             }
         };
-        if (&image.cluster, &image.node) != (cluster, node) {
+
+        if image.cluster != *cluster || image.node != *node {
             let why = format!(
                 "it belongs to node {} of cluster {}, and this is node {node} of cluster {cluster}",
                 image.node, image.cluster
@@ -171,26 +137,36 @@ impl StateDir {
     fn store(&self, bytes: &[u8]) -> io::Result<()> {
         let temporary = self.path.join(TEMPORARY);
         // Removes the temporary file of an earlier write that a crash has interrupted. If this file
-        // exists, `create_new` fails.
+        // exists, `create_private` fails.
         let _ = fs::remove_file(&temporary);
-        let written = OpenOptions::new()
-            .create_new(true)
-            .write(true)
-            .mode(0o600)
-            .open(&temporary)
-            .and_then(|mut file| {
-                file.write_all(bytes)?;
-                file.sync_all()
-            })
-            .and_then(|()| fs::rename(&temporary, self.path.join(ROSTER)))
-            // The rename survives a crash only after an `fsync` of the directory.
-            .and_then(|()| File::open(&self.path)?.sync_all());
+        let written = self.write_and_rename(&temporary, bytes);
         if written.is_err() {
             // Removes the incomplete file to free its space, because the disk may be full.
             let _ = fs::remove_file(&temporary);
         }
         written
     }
+
+    fn write_and_rename(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut file = files::create_private(temporary)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        drop(file);
+
+        fs::rename(temporary, self.path.join(ROSTER))?;
+        // The rename survives a crash only after an `fsync` of the directory.
+        files::sync_dir(&self.path)
+    }
+}
+
+fn read_roster(path: &Path) -> io::Result<Vec<u8>> {
+    // Reads one byte more than the limit. So `decode` can detect a file that is too large.
+    let limit = MAX_FILE_BYTES as u64 + 1;
+    let mut bytes = Vec::new();
+    files::open_without_links(path)?
+        .take(limit)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn refuse(path: &Path, why: impl Into<String>) -> StartError {
@@ -221,8 +197,11 @@ impl Writer {
     pub(crate) fn start(dir: StateDir) -> io::Result<Self> {
         let (images, waiting) = bounded(1);
         let counters = Arc::<Counters>::default();
-        let (to_write, of_thread) = (waiting.clone(), Arc::clone(&counters));
-        let thread = threads::spawn("nd-roster", move || write(&to_write, &of_thread, dir))?;
+        let thread = threads::spawn("nd-roster", {
+            let images = waiting.clone();
+            let counters = Arc::clone(&counters);
+            move || write(&images, &counters, dir)
+        })?;
         Ok(Self {
             images: Mutex::new(Some(images)),
             waiting,
@@ -258,28 +237,35 @@ impl Writer {
 /// tries again after [`RETRY_INTERVAL`].
 fn write(images: &Receiver<Image>, counters: &Counters, dir: StateDir) {
     let mut unsaved: Option<Vec<u8>> = None;
-    let (mut has_warned, mut is_closed) = (false, false);
+    let mut is_failing = false;
+    let mut is_closed = false;
     while !is_closed {
         match images.recv_timeout(RETRY_INTERVAL) {
             Ok(image) => unsaved = Some(image.encode()),
-            Err(error) => is_closed = error == RecvTimeoutError::Disconnected,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => is_closed = true,
         }
-        match unsaved.as_ref().map(|bytes| dir.store(bytes)) {
-            None => {}
-            Some(Ok(())) => {
+        let Some(bytes) = &unsaved else {
+            continue;
+        };
+
+        match dir.store(bytes) {
+            Ok(()) => {
                 counters.saved.fetch_add(1, Relaxed);
-                if std::mem::take(&mut has_warned) {
+                if is_failing {
                     log::info!(target: "node", path:% = dir.path.display();
                         "the roster is saved again");
                 }
+                is_failing = false;
                 unsaved = None;
             }
-            Some(Err(error)) => {
+            Err(error) => {
                 counters.failed.fetch_add(1, Relaxed);
-                if !std::mem::replace(&mut has_warned, true) {
+                if !is_failing {
                     log::warn!(target: "node", path:% = dir.path.display(), error:%;
                         "cannot save the roster; the old one stays, and it is tried again");
                 }
+                is_failing = true;
             }
         }
     }

@@ -18,7 +18,6 @@
 use std::{
     fmt,
     fs::File,
-    os::unix::fs::PermissionsExt as _,
     path::Path,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
@@ -48,7 +47,7 @@ use crate::{
     error::IdentityError,
     names::{ClusterName, NodeId, full_name},
     observe::rows::renewal_due,
-    sys::text_file,
+    sys::{files, text_file},
     wire::{
         DecodeError,
         record::{Record, SignedRecord, VerifiedRecord},
@@ -617,10 +616,10 @@ pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
     let file = File::open(path).map_err(failed)?;
     // Reads the permissions from the open file, not by its path. Someone may have replaced the file since `open`.
     let found = file.metadata().map_err(failed)?;
-    if is_key && !text_file::is_secret(&found) {
+    if is_key && !files::is_secret(&found) {
         return Err(IdentityError::KeyReadable {
             path: shown(),
-            mode: found.permissions().mode() & 0o7777,
+            mode: files::mode(&found),
         });
     }
     text_file::read_bytes(file, MAX_PEM_BYTES).map_err(failed)

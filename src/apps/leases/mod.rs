@@ -22,7 +22,6 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender, select};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use rustix::time::{ClockId, clock_gettime};
 
 pub use self::{
     campaign::{Campaign, CampaignEvent},
@@ -44,22 +43,18 @@ use crate::{
         Config, Core, Event, MAX_NAME_BYTES, Now, Uptime, VoterState, WatchId, error::LeaseError,
     },
     names::NodeId,
-    sys::waker::{deadline_after, now},
+    sys::{
+        clock,
+        waker::{deadline_after, now},
+    },
 };
 
 /// Reads the clocks of this host.
 fn clocks() -> Now {
-    // Unlike `Monotonic`, this clock does not stop while the host sleeps.
-    let uptime = read_clock(ClockId::Boottime);
     Now {
-        uptime: Uptime::default() + uptime,
-        wall: read_clock(ClockId::Realtime),
+        uptime: Uptime::default() + clock::uptime(),
+        wall: clock::wall(),
     }
-}
-
-fn read_clock(clock: ClockId) -> Duration {
-    // Only a wall clock before 1970 is negative.
-    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }
 
 /// The leases of a node.
