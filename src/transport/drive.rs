@@ -17,7 +17,6 @@
 use std::{
     io,
     net::UdpSocket,
-    os::fd::AsFd,
     sync::atomic::Ordering::{Relaxed, SeqCst},
     time::{Duration, Instant},
 };
@@ -36,6 +35,7 @@ use super::{
 };
 use crate::{
     sys::{
+        AsFd,
         threads::catch,
         udp::{self, RECEIVE_PATIENCE, Received},
         waker::{Interest, PollSet, Poller, Woken, deadline_after, rest_after},

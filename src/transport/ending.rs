@@ -6,7 +6,6 @@
 //!    ([`Notice::Gone`]).
 
 use std::{
-    os::fd::AsFd,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,7 +16,11 @@ use super::{
     drive::RETRY_AFTER,
     session::Phase,
 };
-use crate::{observe::counts::DropReason, sys::udp, wire::close::CloseReason};
+use crate::{
+    observe::counts::DropReason,
+    sys::{AsFd, udp},
+    wire::close::CloseReason,
+};
 
 /// How long the timer thread waits for room in the reactor's queue when it sends `Notice::Gone`.
 const GONE_PATIENCE: Duration = Duration::from_secs(1);
