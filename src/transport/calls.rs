@@ -540,7 +540,9 @@ impl Connection {
         let datagram = [&[app.len() as u8], app.as_bytes(), payload].concat();
         let full = || DatagramError::Full(self.peer_name());
         let mut state = State::enter(&self.state).ok_or_else(full)?;
-        if state.session.phase != Phase::InUse {
+        // The reactor publishes a connection as soon as it has chosen it, and the session may learn that a moment later.
+        // Until then, the datagram waits in QUIC's queue at the peer.
+        if matches!(state.session.phase, Phase::Draining | Phase::Ended) {
             return Err(DatagramError::NotConnected(self.peer_name()));
         }
         if !state.session.outbox.push_datagram(datagram) {
