@@ -13,6 +13,7 @@ use crossbeam_channel::RecvTimeoutError;
 
 use super::{
     connection::{Connection, Guard, State, clock},
+    quic::DATAGRAM_QUEUE,
     raw::RawPipe,
     role::must_not_wait,
     session::{
@@ -21,7 +22,6 @@ use super::{
         send_stream::{Confirmation, Unit},
     },
     slot::Slot,
-    tls::DATAGRAM_QUEUE,
 };
 use crate::{
     delivery::{

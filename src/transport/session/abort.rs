@@ -17,7 +17,7 @@ use super::{
     send_stream::SendStream,
 };
 use crate::{
-    transport::tls::Quic,
+    transport::quic::Quic,
     wire::{
         control::{Aborted, Control},
         framing::{END_ABORTED, StreamKind},

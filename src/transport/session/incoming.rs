@@ -20,8 +20,8 @@ use crate::{
     observe::rows::Side,
     transport::{
         Notice,
+        quic::{DATAGRAM_QUEUE, Quic},
         slot::Slot,
-        tls::{DATAGRAM_QUEUE, Quic},
     },
     wire::{
         close::CloseCode,

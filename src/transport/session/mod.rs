@@ -44,7 +44,7 @@ use self::{
 use super::{
     Command, Config, Counters, Datagram, Notice,
     calls::{Awaited, Outcome, Waiter},
-    tls::{DATAGRAM_QUEUE, Quic},
+    quic::{DATAGRAM_QUEUE, Quic},
     token::ID_BYTES,
 };
 use crate::{

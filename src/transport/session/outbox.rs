@@ -34,8 +34,8 @@ use crate::{
     transport::{
         buffers,
         calls::Awaited,
+        quic::{DATAGRAM_QUEUE, Quic},
         slot::Slot,
-        tls::{DATAGRAM_QUEUE, Quic},
     },
     wire::{
         control::Control,

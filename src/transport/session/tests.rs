@@ -55,7 +55,7 @@ mod of_two {
     use crate::{
         delivery::stream::Given,
         names::{BootId, ClusterName},
-        transport::{calls::Waiter, session::send_stream::Unit, tls::quic_config},
+        transport::{calls::Waiter, quic::quic_config, session::send_stream::Unit},
         trust::testing::Authority,
         wire::{
             control::{Hello, Pong, SyncFrame},

@@ -1,0 +1,78 @@
+//! How this node sets up the QUIC library, quiche.
+
+use bytes::Bytes;
+
+use super::{Config, tls::tls_context};
+use crate::trust::Identity;
+
+/// A quiche connection that does not copy outgoing bytes.
+pub(super) type Quic = quiche::Connection<Pieces>;
+
+/// Makes quiche store outgoing bytes as [`Bytes`]. A `Bytes` value refers to the sender's memory,
+/// so quiche does not copy the bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Pieces;
+
+impl quiche::BufFactory for Pieces {
+    type Buf = Bytes;
+    type DgramBuf = Vec<u8>;
+
+    fn buf_from_slice(buf: &[u8]) -> Bytes {
+        Bytes::copy_from_slice(buf)
+    }
+
+    fn dgram_buf_from_slice(buf: &[u8]) -> Vec<u8> {
+        buf.to_vec()
+    }
+}
+
+/// The maximum number of application datagrams that a connection queues in each direction. If the queue of received
+/// datagrams is full, quiche drops the oldest one. If the queue for sending is full, the application gets an error.
+pub(super) const DATAGRAM_QUEUE: usize = 256;
+
+/// The maximum size of a datagram that a peer can send to this node. The value is as large as possible, so that only
+/// the path MTU limits the size.
+const MAX_RECEIVED_DATAGRAM_BYTES: usize = crate::sys::udp::MAX_BATCH_BYTES;
+
+/// The name of this protocol in the TLS handshake (ALPN, RFC 7301).
+pub(crate) const ALPN: &[u8] = b"nodosum/1";
+
+/// The version of quiche that this build uses. quiche does not export its version, so this text
+/// must be the same as in Cargo.lock.
+pub(crate) const QUICHE_VERSION: &str = "0.30.0";
+
+/// Creates the quiche settings for dialled and accepted connections.
+///
+/// # Errors
+///
+/// The error message of BoringSSL or quiche, or a message about settings that do not fit together.
+pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche::Config, String> {
+    config.check()?;
+    let tls = tls_context(identity, config).map_err(|error| error.to_string())?;
+    let mut quic = quiche::Config::with_boring_ssl_ctx_builder(quiche::PROTOCOL_VERSION, tls)
+        .map_err(|error| error.to_string())?;
+    quic.set_application_protos(&[ALPN])
+        .map_err(|error| error.to_string())?;
+    let idle_ms = u64::try_from(config.idle_timeout.as_millis()).unwrap_or(u64::MAX);
+    quic.set_max_idle_timeout(idle_ms);
+    quic.set_max_recv_udp_payload_size(MAX_RECEIVED_DATAGRAM_BYTES);
+    quic.set_max_send_udp_payload_size(config.max_packet_bytes());
+    quic.discover_pmtu(true);
+    quic.set_initial_max_data(config.connection_window);
+    quic.set_initial_max_stream_data_bidi_local(config.stream_window);
+    quic.set_initial_max_stream_data_bidi_remote(config.stream_window);
+    quic.set_initial_max_stream_data_uni(config.stream_window);
+    quic.set_max_connection_window(config.connection_window);
+    quic.set_max_stream_window(config.stream_window);
+    quic.set_initial_max_streams_bidi(config.max_bidi_streams);
+    quic.set_initial_max_streams_uni(config.max_uni_streams);
+    // Each connection uses only one connection id and one network path. This keeps the routing of datagrams simple. The
+    // limit for active connection ids is still 2, because QUIC allows no lower limit (RFC 9000 §18.2).
+    quic.set_active_connection_id_limit(2);
+    quic.set_disable_active_migration(true);
+    quic.set_initial_congestion_window_packets(32);
+    quic.enable_pacing(false);
+    quic.grease(false);
+    quic.enable_dgram(true, DATAGRAM_QUEUE, DATAGRAM_QUEUE);
+    Ok(quic)
+}
