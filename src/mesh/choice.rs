@@ -26,7 +26,7 @@ use std::time::Instant;
 use super::{
     Action, DIAL_GRACE, Event, Link, Mesh, Phase, STABLE_AFTER,
     dialling::Pace,
-    peers::{Peer, PeerKind},
+    peers::{LastUse, Peer, PeerKind},
     seeds::STOPPING,
 };
 use crate::{
@@ -43,43 +43,63 @@ pub(super) const MAX_LINKS: usize = 4;
 /// work. Above the limit, this node closes the oldest one, even if it has open streams.
 pub(super) const MAX_DRAINING: usize = 16;
 
+/// Why this node does not accept a new connection.
+pub(super) struct Refusal {
+    /// What the peer is told.
+    pub(super) code: CloseCode,
+    /// What the status of a seed shows.
+    pub(super) reason: &'static str,
+}
+
+impl Refusal {
+    fn new(code: CloseCode, reason: &'static str) -> Self {
+        Self { code, reason }
+    }
+}
+
 impl Mesh {
     /// Handles the frame USE, with which the peer chooses this connection.
     pub fn handle_used(&mut self, now: Instant, connection: ConnectionId) {
-        let Some(Link { node, side, .. }) = self.link(connection) else {
+        let Some(link) = self.link(connection) else {
             return;
         };
         // The node with the lower id chooses the connection. If that is this node, it ignores USE.
-        if self.me < *node {
+        if self.me < link.node {
             return;
         }
-        let (node, dialled_by_lower) = (node.clone(), *side == Side::Accepted);
-        let begun = self.last_connection;
-        let peer = self.peer_mut(&node);
-        if peer.current == Some(connection) {
+
+        let node = link.node.clone();
+        let is_dialled_by_peer = link.side == Side::Accepted;
+        let newest_connection = self.last_connection;
+        let contact = self.peer_mut(&node).contact_mut();
+        if contact.current == Some(connection) {
             return;
         }
-        let dials_crossed = peer.used.is_some_and(|(at, last)| {
-            connection <= last && now.saturating_duration_since(at) < DIAL_GRACE
+
+        let dials_crossed = contact.last_use.is_some_and(|last| {
+            connection <= last.newest_connection
+                && now.saturating_duration_since(last.at) < DIAL_GRACE
         });
-        if !dialled_by_lower && dials_crossed && peer.current.is_some() {
+        if is_dialled_by_peer {
+            contact.last_use = Some(LastUse {
+                at: now,
+                newest_connection,
+            });
+        } else if dials_crossed && contact.current.is_some() {
             // Both nodes dialled at the same time. The peer first chose this connection, and then the one that
             // it had dialled itself. The two USE frames arrived in the wrong order, so this one is outdated.
             self.drain(&node, connection);
             return;
         }
-        if dialled_by_lower {
-            peer.used = Some((now, begun));
+
+        let previous = contact.current.replace(connection);
+        for other in contact.links.clone() {
+            let is_rival = other != connection && is_dialled_by_peer && self.is_dialled(other);
+            if Some(other) == previous || is_rival {
+                self.drain(&node, other);
+            }
         }
-        let previous = peer.current.replace(connection);
-        let mut losers = peer.links.clone();
-        losers.retain(|link| {
-            let is_rival = *link != connection && dialled_by_lower && self.is_dialled(*link);
-            Some(*link) == previous || is_rival
-        });
-        for loser in losers {
-            self.drain(&node, loser);
-        }
+
         self.announce(&node, connection);
         self.start_dials(now);
     }
@@ -93,14 +113,17 @@ impl Mesh {
             return;
         };
         let peer = self.peer_mut(&node);
-        if peer.dialing.is_some() || peer.links.last() != Some(&connection) {
+        if peer.contact().dialling.is_some() || peer.contact().links.last() != Some(&connection) {
             return;
         }
-        if !std::mem::replace(&mut peer.verify, true) {
+
+        if !peer.needs_redial {
+            peer.needs_redial = true;
             // Resets the backoff. The peer is connected, so earlier failed dials must not delay the new dial.
             peer.failures = 0;
             self.schedule(now, &node, Pace::Soon);
         }
+
         if self.is_full() && self.peers[&node].due.is_some() {
             // Dials although this node has reached `max_connections`, because the new connection
             // soon replaces the old one.
@@ -110,42 +133,60 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Checks whether this node accepts the new `connection` to `node`. A node gets a new boot id
-    /// when its process restarts, so `boot` shows which process is at the other end. The error
-    /// contains the close code and the reason for the refusal.
-    pub(super) fn check(
+    /// Returns why this node does not accept the new `connection` to `node`, or `None` if it does. A node gets a new
+    /// boot id when its process restarts, so `boot` shows which process is at the other end.
+    pub(super) fn refusal(
         &self,
         node: &NodeId,
         connection: ConnectionId,
         boot: BootId,
-    ) -> Result<(), (CloseCode, &'static str)> {
+    ) -> Option<Refusal> {
+        if *node == self.me {
+            if boot == self.boot {
+                return Some(Refusal::new(CloseCode::SelfDial, ITSELF));
+            }
+            let reason = "another process has this node's identity";
+            return Some(Refusal::new(CloseCode::Superseded, reason));
+        }
+        if self.stopped {
+            return Some(Refusal::new(CloseCode::Shutdown, STOPPING));
+        }
+
         let unknown = Peer::default();
         let peer = self.peers.get(node).map_or(&unknown, Box::as_ref);
-        let is_of_other = peer.boot.is_some_and(|known| known != boot);
-        let is_crowded = peer.links.len() >= MAX_LINKS && !is_of_other;
-        let is_counted = peer.links.is_empty() && !self.clingy.contains(node);
+        let contact = peer.contact();
+        if peer.is_connected() && contact.superseded.contains(&boot) {
+            let reason = "a past life of the node answered";
+            return Some(Refusal::new(CloseCode::Superseded, reason));
+        }
+        let is_other_process = contact.boot.is_some_and(|known| known != boot);
+        if is_other_process && contact.met.is_some_and(|met| connection <= met) {
+            let reason = "another life of the node was met meanwhile";
+            return Some(Refusal::new(CloseCode::Duplicate, reason));
+        }
+
+        let has_room = if peer.is_connected() {
+            is_other_process || contact.links.len() < MAX_LINKS
+        } else {
+            self.has_room_for(node)
+        };
+        if !has_room {
+            return Some(Refusal::new(
+                CloseCode::Overloaded,
+                "too many connections here",
+            ));
+        }
+        None
+    }
+
+    /// Returns true if this node can take a connection to a peer that has none yet.
+    fn has_room_for(&self, node: &NodeId) -> bool {
+        if self.old_peers.contains(node) || !self.has_reached_limit() {
+            return true;
+        }
         // At `max_connections`, this node still accepts the new connection if it can end another peer's connection to
         // make room. A refusal would abort the requests that the new peer may already be sending.
-        let can_make_room = || self.linked().iter().any(|other| !self.is_needed(other));
-        let is_full = is_counted && self.has_reached_limit() && !can_make_room();
-        Err(if *node == self.me && boot == self.boot {
-            (CloseCode::SelfDial, ITSELF)
-        } else if *node == self.me {
-            let why = "another process has this node's identity";
-            (CloseCode::Superseded, why)
-        } else if self.stopped {
-            (CloseCode::Shutdown, STOPPING)
-        } else if peer.superseded.contains(&boot) && !peer.links.is_empty() {
-            let why = "a past life of the node answered";
-            (CloseCode::Superseded, why)
-        } else if is_of_other && Some(connection) <= peer.met {
-            let why = "another life of the node was met meanwhile";
-            (CloseCode::Duplicate, why)
-        } else if is_crowded || is_full {
-            (CloseCode::Overloaded, "too many connections here")
-        } else {
-            return Ok(());
-        })
+        self.linked().iter().any(|other| !self.is_needed(other))
     }
 
     /// Returns true if this node is connected to `max_connections` peers or more.
@@ -155,66 +196,82 @@ impl Mesh {
 
     /// Stores a new connection as a link to its peer. If this node's id is lower than the peer's, also
     /// decides whether the new connection or an existing one stays.
-    pub(super) fn take_in(
+    pub(super) fn add_link(
         &mut self,
         now: Instant,
         connection: ConnectionId,
         boot: BootId,
         link: Link,
     ) {
-        let (node, side, addr) = (link.node.clone(), link.side, link.addr);
-        self.connections.insert(connection, Phase::Up(link));
-        self.up += 1;
-        let begun = self.last_connection;
+        let node = link.node.clone();
         // Adds an unknown peer regardless of `max_peers`. That is safe because the peer is stored only while it is
         // connected, and the number of connections is limited.
         let peer = self.peers.entry(node.clone()).or_default();
         if peer.kind == PeerKind::Hint {
             peer.kind = PeerKind::Stranger;
         }
-        if side == Side::Dialed {
-            peer.addr.get_or_insert(addr);
+        if link.side == Side::Dialed {
+            peer.addr.get_or_insert(link.addr);
         }
-        peer.recorded_boot = Some(boot);
-        let earlier = peer.boot.replace(boot);
-        if earlier != Some(boot) {
-            // The peer may have restarted. A slow handshake with its old process can still finish later.
-            // So `check` refuses any other boot id on connections whose id is at most `met`.
-            peer.met = Some(if side == Side::Dialed {
-                begun
-            } else {
-                connection
-            });
-        }
-        if let Some(earlier) = earlier.filter(|earlier| *earlier != boot) {
-            let ghosts = peer.supersede(earlier);
-            for ghost in ghosts {
-                self.up -= 1;
-                self.close(ghost, CloseCode::Superseded);
-            }
-        }
+
+        self.note_boot(&node, boot, connection, link.side);
+        self.connections.insert(connection, Phase::Up(link));
+        self.up += 1;
+
         let peer = self.peer_mut(&node);
-        let rival = peer.current;
-        peer.verify = false;
-        peer.asked_until = None;
-        peer.has_given_way = false;
-        peer.is_full = false;
-        peer.links.push(connection);
+        peer.needs_redial = false;
+        peer.has_evicted = false;
+        let contact = peer.contact_mut();
+        contact.asked_until = None;
+        contact.is_full = false;
+        contact.links.push(connection);
+
         self.schedule(now, &node, Pace::Backoff);
         self.make_room();
-        if self.me > node {
+        if self.me < node {
+            self.choose(now, &node, connection);
+        }
+    }
+
+    /// Stores the boot id that a handshake has shown. If the peer has restarted, closes the links to its old process.
+    fn note_boot(&mut self, node: &NodeId, boot: BootId, connection: ConnectionId, side: Side) {
+        let newest_connection = self.last_connection;
+        let peer = self.peer_mut(node);
+        peer.recorded_boot = Some(boot);
+        let earlier = peer.contact_mut().boot.replace(boot);
+        if earlier == Some(boot) {
             return;
         }
+
+        // The peer may have restarted. A slow handshake with its old process can still finish later.
+        // So `refusal` refuses any other boot id on connections whose id is at most `met`.
+        peer.contact_mut().met = Some(match side {
+            Side::Dialed => newest_connection,
+            Side::Accepted => connection,
+        });
+
+        if let Some(earlier) = earlier {
+            for stale in peer.supersede(earlier) {
+                self.up -= 1;
+                self.close(stale, CloseCode::Superseded);
+            }
+        }
+    }
+
+    /// Decides whether the new `connection` or the one in use stays, and tells the peer.
+    fn choose(&mut self, now: Instant, node: &NodeId, connection: ConnectionId) {
+        let rival = self.current(node);
         if rival.is_some_and(|rival| !self.wins(now, connection, rival)) {
-            self.drain(&node, connection);
+            self.drain(node, connection);
             return;
         }
+
         self.actions.push_back(Action::Use { connection });
-        self.peer_mut(&node).current = Some(connection);
+        self.peer_mut(node).contact_mut().current = Some(connection);
         if let Some(rival) = rival {
-            self.drain(&node, rival);
+            self.drain(node, rival);
         }
-        self.announce(&node, connection);
+        self.announce(node, connection);
     }
 
     /// Returns true if the new `connection` should replace `rival`, the connection in use. Both lead to
@@ -223,22 +280,24 @@ impl Mesh {
         let (Some(new), Some(old)) = (self.link(connection), self.link(rival)) else {
             return true;
         };
-        let is_settled = now.saturating_duration_since(old.since) >= DIAL_GRACE;
-        is_settled
-            || match (old.side, new.side) {
-                (Side::Accepted, Side::Dialed) => true,
-                // This node dialled both connections. The new one wins only if the peer has changed its address:
-                // the new connection goes to the current address, and the old one does not.
-                (Side::Dialed, Side::Dialed) => {
-                    self.peers[&new.node].addr == Some(new.addr) && old.addr != new.addr
-                }
-                (Side::Dialed | Side::Accepted, Side::Accepted) => false,
+        if now.saturating_duration_since(old.since) >= DIAL_GRACE {
+            return true;
+        }
+
+        match (old.side, new.side) {
+            (Side::Accepted, Side::Dialed) => true,
+            // This node dialled both connections. The new one wins only if the peer has changed its address:
+            // the new connection goes to the current address, and the old one does not.
+            (Side::Dialed, Side::Dialed) => {
+                self.peers[&new.node].addr == Some(new.addr) && old.addr != new.addr
             }
+            (Side::Dialed | Side::Accepted, Side::Accepted) => false,
+        }
     }
 
     pub(super) fn is_dialled(&self, connection: ConnectionId) -> bool {
-        let link = self.link(connection);
-        link.is_some_and(|link| link.side == Side::Dialed)
+        self.link(connection)
+            .is_some_and(|link| link.side == Side::Dialed)
     }
 
     /// Emits `Connected` or `Replaced`, to report that `connection` is now in use.
@@ -250,6 +309,7 @@ impl Mesh {
         if !peer.announced && peer.kind == PeerKind::Gone && peer.has_left {
             return;
         }
+
         let was_connected = std::mem::replace(&mut peer.announced, true);
         let node = node.clone();
         self.events.push_back(if was_connected {
@@ -261,19 +321,25 @@ impl Mesh {
 
     /// Drains a connection: it gets no new work, and ends when its current work is done.
     pub(super) fn drain(&mut self, node: &NodeId, connection: ConnectionId) {
-        self.peer_mut(node).links.retain(|link| *link != connection);
+        debug_assert!(self.link(connection).is_some(), "only a link is drained");
+        self.peer_mut(node)
+            .contact_mut()
+            .links
+            .retain(|link| *link != connection);
         self.up -= 1;
-        let draining = Phase::Draining(node.clone());
-        self.connections.insert(connection, draining);
+        self.connections
+            .insert(connection, Phase::Draining(node.clone()));
         self.actions.push_back(Action::Drain { connection });
         self.make_room();
-        let mut drained = self.connections.iter().filter_map(|(connection, phase)| {
-            matches!(phase, Phase::Draining(of) if of == node).then_some(*connection)
-        });
-        if let Some(oldest) = drained.next()
-            && drained.count() >= MAX_DRAINING
-        {
-            self.close(oldest, CloseCode::Duplicate);
+
+        let drained: Vec<ConnectionId> = self
+            .connections
+            .iter()
+            .filter(|(_, phase)| matches!(phase, Phase::Draining(peer) if peer == node))
+            .map(|(connection, _)| *connection)
+            .collect();
+        if drained.len() > MAX_DRAINING {
+            self.close(drained[0], CloseCode::Duplicate);
         }
     }
 
@@ -282,16 +348,17 @@ impl Mesh {
     /// A node with too many connections ends some of them; see [`give_way`](Self::give_way). It never
     /// picks a peer with an old version, because that peer would redial even without need.
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
-        self.clingy.remove(node);
         if is_old {
-            self.clingy.insert(node.clone());
+            self.old_peers.insert(node.clone());
+        } else {
+            self.old_peers.remove(node);
         }
     }
 
     /// Returns true if [`handle_version`](Self::handle_version) has noted that the peer runs an old
     /// version of nodosum.
     pub fn is_old(&self, node: &NodeId) -> bool {
-        self.clingy.contains(node)
+        self.old_peers.contains(node)
     }
 
     pub(super) fn close(&mut self, connection: ConnectionId, code: CloseCode) {
@@ -300,7 +367,7 @@ impl Mesh {
     }
 
     /// Handles the end of an open connection, and plans the next dial of the peer.
-    pub(super) fn on_link_lost(
+    pub(super) fn handle_link_lost(
         &mut self,
         now: Instant,
         connection: ConnectionId,
@@ -313,27 +380,36 @@ impl Mesh {
         let lasted = now.saturating_duration_since(link.since);
         let node = link.node;
         let grace_until = self.draw_grace(now, &node);
+
         let peer = self.peer_mut(&node);
-        peer.links.retain(|link| *link != connection);
-        peer.current.take_if(|current| *current == connection);
-        peer.last_error = Some(reason.to_string());
+        peer.contact_mut().links.retain(|link| *link != connection);
+        peer.contact_mut()
+            .current
+            .take_if(|current| *current == connection);
+        peer.contact_mut().last_error = Some(reason.to_string());
         if lasted >= STABLE_AFTER {
             peer.failures = 0;
-            peer.dials = 0;
+            peer.contact_mut().dials = 0;
         }
-        if !peer.links.is_empty() {
+        if peer.is_connected() {
             return;
         }
+
         peer.grace_until = grace_until;
         if std::mem::take(&mut peer.announced) {
-            let (node, reason) = (node.clone(), reason.clone());
-            self.events.push_back(Event::Disconnected { node, reason });
+            self.events.push_back(Event::Disconnected {
+                node: node.clone(),
+                reason: reason.clone(),
+            });
         }
         self.seeds_lost(now, &node, lasted, reason);
-        let pace = match reason.kind() {
+
+        let pace = match reason {
             // One of the two nodes has denied the other's certificate. That certificate may soon be replaced,
             // so this node redials with the normal backoff. `Pace::after` would choose `Pace::Slow`.
-            "denied" => Pace::Backoff,
+            CloseReason::Local(CloseCode::Denied) | CloseReason::Peer(CloseCode::Denied) => {
+                Pace::Backoff
+            }
             _ => Pace::after(reason),
         };
         self.count_failure(now, &node, pace);

@@ -4,7 +4,7 @@
 //! [`DIAL_GRACE`]. If there is still no connection, it dials too. This second dial helps if a
 //! firewall blocks one direction.
 //!
-//! **Pauses.** After a failed dial, this node waits for a random time below a limit. The limit
+//! **Backoff.** After a failed dial, this node waits for a random time below a limit. The limit
 //! doubles with every failure. The limit returns to its minimum after a connection that lasted
 //! [`STABLE_AFTER`](super::STABLE_AFTER). This node also dials members that are gone, because they
 //! may come back. The longer a member has been gone, the longer the pauses become, up to
@@ -105,6 +105,11 @@ pub(super) enum DialClass {
     Seed,
 }
 
+impl DialClass {
+    /// The classes whose dials wait in `Mesh::due`, in the order in which they get a free slot.
+    const PLANNED: [Self; 4] = [Self::Fresh, Self::Failing, Self::Gone, Self::Asked];
+}
+
 /// How soon this node dials a peer again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
@@ -140,7 +145,7 @@ impl Peer {
     fn dial_class(&self) -> DialClass {
         if self.kind == PeerKind::Gone {
             DialClass::Gone
-        } else if self.asked_until.is_some() {
+        } else if self.contact().asked_until.is_some() {
             DialClass::Asked
         } else if self.failures >= FAILING || self.kind == PeerKind::Hint {
             // A hint is an address that nobody has verified. It counts as failing from the start,
@@ -151,44 +156,78 @@ impl Peer {
         }
     }
 
+    /// Draws the pause before the next dial.
+    fn dial_delay(&self, now: Instant, pace: Pace, rng: &mut Rng) -> Duration {
+        if self.kind == PeerKind::Gone {
+            // The pause is random. Otherwise, all nodes would dial at the same moment when a network
+            // partition ends.
+            let pause = self.gone_pause(now);
+            return rng.between(pause / 2, pause);
+        }
+
+        match pace {
+            // Uses the short pause only for a peer without failures. Otherwise, this node would
+            // constantly dial a peer that closes every connection.
+            Pace::Soon if self.failures == 0 => rng.between(Duration::ZERO, SOON),
+            // An application is waiting for this connection, so the backoff stays short.
+            Pace::Soon | Pace::Backoff if self.is_asked_for(now) => {
+                backoff(rng, self.failures.min(FAILURES_WHILE_ASKED))
+            }
+            Pace::Soon | Pace::Backoff => backoff(rng, self.failures),
+            // The pause is random. Otherwise, nodes that started together would always dial at the
+            // same time.
+            Pace::Slow => rng.between(BACKOFF_MAX, BACKOFF_MAX + BACKOFF_MAX / 4),
+        }
+    }
+
     /// Returns the maximum pause before the next dial of a peer that has died or left. This maximum is
     /// the time for which the peer has been gone. It is at least `GONE_PAUSE`, and at most `DEAD_RETRY`
     /// (`LEFT_RETRY` if the peer left).
     pub(super) fn gone_pause(&self, now: Instant) -> Duration {
-        let absence = self.gone_at.map(|at| now.saturating_duration_since(at));
-        let most = if self.has_left {
+        let max = if self.has_left {
             LEFT_RETRY
         } else {
             DEAD_RETRY
         };
-        absence.unwrap_or(most).clamp(GONE_PAUSE, most)
+        match self.gone_at {
+            Some(gone_at) => now
+                .saturating_duration_since(gone_at)
+                .clamp(GONE_PAUSE, max),
+            None => max,
+        }
     }
 }
 
 impl Mesh {
     fn wants_dial(&self, now: Instant, node: &NodeId, peer: &Peer) -> bool {
-        let is_asked = peer.asked_until.is_some_and(|until| now < until);
-        let is_missed = || peer.links.is_empty() && (is_asked || self.keeps(node, peer));
-        let is_wanted = match peer.kind {
-            PeerKind::Alive => peer.verify || is_missed(),
-            PeerKind::Gone => is_missed(),
-            PeerKind::Hint => is_missed() && peer.dials < HINT_DIALS,
+        let contact = peer.contact();
+        if contact.dialling.is_some() {
+            return false;
+        }
+
+        match peer.kind {
             PeerKind::Stranger => false,
-        };
-        is_wanted && peer.dialing.is_none()
+            PeerKind::Hint if contact.dials >= HINT_DIALS => false,
+            PeerKind::Alive if peer.needs_redial => true,
+            PeerKind::Hint | PeerKind::Alive | PeerKind::Gone => {
+                !peer.is_connected() && (peer.is_asked_for(now) || self.keeps(node, peer))
+            }
+        }
     }
 
     /// Dials a living member, because an application needs a connection to it. The dial starts now, unless this node is
     /// still pausing after a failed dial. This node keeps trying until a dial succeeds or `until` has passed.
     pub fn ask(&mut self, now: Instant, node: &NodeId, until: Instant) {
-        let peer = self.peers.get_mut(node);
-        let is_missed =
-            |peer: &&mut Box<Peer>| peer.kind == PeerKind::Alive && peer.links.is_empty();
-        let Some(peer) = peer.filter(is_missed) else {
+        let Some(peer) = self.peers.get_mut(node) else {
             return;
         };
-        peer.asked_until = peer.asked_until.max(Some(until));
-        if peer.dialing.is_none() && peer.due.is_none() && !self.stopped {
+        if peer.kind != PeerKind::Alive || peer.is_connected() {
+            return;
+        }
+
+        let contact = peer.contact_mut();
+        contact.asked_until = contact.asked_until.max(Some(until));
+        if contact.dialling.is_none() && peer.due.is_none() && !self.stopped {
             self.set_due(node, Some(now));
             self.start_dials(now);
         }
@@ -209,43 +248,30 @@ impl Mesh {
     /// Plans the next dial of the peer. If this node must not dial the peer, cancels the planned
     /// dial.
     pub(super) fn schedule(&mut self, now: Instant, node: &NodeId, pace: Pace) {
-        let wants_dial = |peer: &Peer| peer.addr.is_some() && self.wants_dial(now, node, peer);
-        let is_wanted = !self.stopped && self.peers.get(node).is_some_and(|peer| wants_dial(peer));
-        let peer = self.peers.get_mut(node).filter(|_| is_wanted);
-        let Some(peer) = peer else {
-            self.set_due(node, None);
+        let Some(peer) = self.peers.get(node) else {
             return;
         };
-        if peer.asked_until.is_some_and(|until| until <= now) {
-            peer.asked_until = None;
+        if self.stopped || peer.addr.is_none() || !self.wants_dial(now, node, peer) {
+            self.set_due(node, None);
+            return;
+        }
+
+        let peer = self.peers.get_mut(node).expect("it was there just now");
+        if peer.contact().asked_until.is_some_and(|until| until <= now) {
+            peer.contact_mut().asked_until = None;
         }
         if pace == Pace::Soon {
             peer.grace_until = None;
         }
+
+        let mut due = now + peer.dial_delay(now, pace, &mut self.rng);
         // Until `grace_until`, this node normally lets the peer dial first. But a peer that has died or
         // left may not know this node when it comes back, so this node does not wait for it.
-        let grace_until = peer.grace_until.filter(|_| peer.kind != PeerKind::Gone);
-        let rng = &mut self.rng;
-        let delay = match pace {
-            // The pause is random. Otherwise, all nodes would dial at the same moment when a network
-            // partition ends.
-            _ if peer.kind == PeerKind::Gone => {
-                let pause = peer.gone_pause(now);
-                rng.between(pause / 2, pause)
-            }
-            // Uses the short pause only for a peer without failures. Otherwise, this node would
-            // constantly dial a peer that closes every connection.
-            Pace::Soon if peer.failures == 0 => rng.between(Duration::ZERO, SOON),
-            // An application is waiting for this connection, so the backoff stays short.
-            Pace::Soon | Pace::Backoff if peer.asked_until.is_some() => {
-                backoff(rng, peer.failures.min(FAILURES_WHILE_ASKED))
-            }
-            Pace::Soon | Pace::Backoff => backoff(rng, peer.failures),
-            // The pause is random. Otherwise, nodes that started together would always dial at the
-            // same time.
-            Pace::Slow => rng.between(BACKOFF_MAX, BACKOFF_MAX + BACKOFF_MAX / 4),
-        };
-        let due = (now + delay).max(grace_until.unwrap_or(now));
+        if let Some(grace_until) = peer.grace_until
+            && peer.kind != PeerKind::Gone
+        {
+            due = due.max(grace_until);
+        }
         self.set_due(node, Some(due));
     }
 
@@ -254,12 +280,15 @@ impl Mesh {
             return;
         };
         self.changed.insert(node.clone());
+
         if let Some(at) = peer.due.take() {
             let key = (at, node.clone());
             // There is one set of planned dials for each `DialClass`. Searches all of them, because the peer's class
             // can have changed since the dial was planned.
-            self.due.iter_mut().any(|index| index.remove(&key));
+            let was_planned = self.due.iter_mut().any(|planned| planned.remove(&key));
+            debug_assert!(was_planned, "`Peer::due` and `Mesh::due` agree");
         }
+
         if let Some(at) = due {
             peer.due = due;
             self.due[peer.dial_class() as usize].insert((at, node.clone()));
@@ -269,27 +298,42 @@ impl Mesh {
     /// Returns the earliest planned dial of each `DialClass`, except `Seed`. Skips a class that may not
     /// start another dial now.
     pub(super) fn next_dials(&self) -> impl Iterator<Item = &(Instant, NodeId)> {
-        let [fresh, failing, gone, asked, _] = self.dialing;
+        DialClass::PLANNED
+            .into_iter()
+            .filter(|class| !self.due[*class as usize].is_empty() && self.may_start_dial(*class))
+            .filter_map(|class| self.due[class as usize].first())
+    }
+
+    fn may_start_dial(&self, class: DialClass) -> bool {
+        if self.is_full() {
+            return false;
+        }
+
         // A busy host gets fewer concurrent dials, but at least two. With only one, the dial of a dead peer
         // could block all other dials.
         let max = self.strain.fewer(self.config.max_dials).max(2);
-        let doubtful = failing + gone;
-        let is_full = self.is_full();
-        let is_free = fresh + doubtful < max && !is_full;
-        let is_half_free = is_free && doubtful < max.div_ceil(2);
-        // The dial of a silent member keeps its slot for seconds, so even a low `max_connections` needs many slots.
-        // The other half of the hard limit is for connections that are busy.
-        let max_asked = (self.hard_limit() / 2).min(MAX_ASKED);
-        let free = [
-            is_free,
-            is_half_free,
-            is_half_free && gone < max.div_ceil(4),
-            asked < self.strain.fewer(max_asked).max(2)
-                && !is_full
-                && !self.is_at_hard_limit(asked),
-        ];
-        let open = self.due.iter().zip(free).filter(|(_, is_free)| *is_free);
-        open.filter_map(|(index, _)| index.first())
+        let gone = self.dials_in_flight(DialClass::Gone);
+        let doubtful = self.dials_in_flight(DialClass::Failing) + gone;
+        let has_slot = self.dials_in_flight(DialClass::Fresh) + doubtful < max;
+        let has_doubtful_slot = has_slot && doubtful < max.div_ceil(2);
+
+        match class {
+            DialClass::Fresh => has_slot,
+            DialClass::Failing => has_doubtful_slot,
+            DialClass::Gone => has_doubtful_slot && gone < max.div_ceil(4),
+            DialClass::Asked => {
+                // The dial of a silent member keeps its slot for seconds, so even a low `max_connections` needs many
+                // slots. The other half of the hard limit is for connections that are busy.
+                let max_asked = (self.hard_limit() / 2).min(MAX_ASKED);
+                let asked = self.dials_in_flight(DialClass::Asked);
+                asked < self.strain.fewer(max_asked).max(2) && !self.is_at_hard_limit(asked)
+            }
+            DialClass::Seed => true,
+        }
+    }
+
+    pub(super) fn dials_in_flight(&self, class: DialClass) -> usize {
+        self.dialling[class as usize]
     }
 
     /// Returns true if this node has reached `max_connections` and has no on-demand connection that it could evict to make
@@ -299,15 +343,19 @@ impl Mesh {
         self.is_too_many(self.up) && self.on_demand_links().next().is_none()
     }
 
-    /// Returns true if `count` connections reach the limit `max_connections`. Peers in `clingy` do not
+    /// Returns true if `count` connections reach the limit `max_connections`. Peers in `old_peers` do not
     /// count towards the limit. They run an old version, which redials whenever this node disconnects.
     pub(super) fn is_too_many(&self, count: usize) -> bool {
-        let clingy = || {
-            let clingy = self.clingy.iter();
-            clingy.filter(|node| !self.links(node).is_empty()).count()
-        };
         let max = self.config.max_connections;
-        count >= max && count >= max + clingy()
+        if count < max {
+            return false;
+        }
+        let old = self
+            .old_peers
+            .iter()
+            .filter(|node| !self.links(node).is_empty())
+            .count();
+        count >= max + old
     }
 
     /// Starts the dials that are due, while there are free dial slots.
@@ -317,6 +365,7 @@ impl Mesh {
             let Some(node) = next.map(|(_, node)| node.clone()) else {
                 return;
             };
+
             self.set_due(&node, None);
             if !self.wants_dial(now, &node, &self.peers[&node]) {
                 // The dial is no longer wanted. For example, the peer is no longer a near member,
@@ -335,45 +384,54 @@ impl Mesh {
     /// connected peer.
     fn is_addr_taken(&self, node: &NodeId) -> bool {
         let peer = &self.peers[node];
-        let other = peer.taken_by.as_ref().and_then(|it| self.peers.get(it));
-        let is_there = |it: &Peer| !it.links.is_empty() && it.addr == peer.addr;
-        let is_taken = peer.addr == Some(self.addr) || other.is_some_and(|it| is_there(it));
-        is_taken && peer.kind == PeerKind::Gone
+        if peer.kind != PeerKind::Gone {
+            return false;
+        }
+        if peer.addr == Some(self.addr) {
+            return true;
+        }
+        peer.contact()
+            .taken_by
+            .as_ref()
+            .and_then(|other| self.peers.get(other))
+            .is_some_and(|other| other.is_connected() && other.addr == peer.addr)
     }
 
     pub(super) fn dial_peer(&mut self, node: &NodeId) {
         let peer = self.peer_mut(node);
-        peer.dials += 1;
+        peer.contact_mut().dials += 1;
         let dial = Dial {
             node: Some(node.clone()),
             addr: peer.addr.expect("only a peer with an address is due"),
             class: peer.dial_class(),
         };
         let connection = self.begin_dial(dial);
-        self.peer_mut(node).dialing = Some(connection);
+        self.peer_mut(node).contact_mut().dialling = Some(connection);
     }
 
     pub(super) fn begin_dial(&mut self, dial: Dial) -> ConnectionId {
         let connection = self.allocate();
-        self.dialing[dial.class as usize] += 1;
+        self.dialling[dial.class as usize] += 1;
         self.actions.push_back(Action::Dial {
             connection,
             node: dial.node.clone(),
             addr: dial.addr,
         });
-        self.connections.insert(connection, Phase::Dialing(dial));
+        self.connections.insert(connection, Phase::Dialling(dial));
         connection
     }
 
     /// Removes a dial in progress, and returns it. The caller decides what happens to the
     /// connection.
     pub(super) fn end_dial(&mut self, connection: ConnectionId) -> Option<Dial> {
-        let Some(Phase::Dialing(dial)) = self.connections.remove(&connection) else {
+        let Some(Phase::Dialling(dial)) = self.connections.remove(&connection) else {
             return None;
         };
-        self.dialing[dial.class as usize] -= 1;
-        if let Some(peer) = dial.node.as_ref().and_then(|it| self.peers.get_mut(it)) {
-            peer.dialing = None;
+        self.dialling[dial.class as usize] -= 1;
+        if let Some(node) = &dial.node
+            && let Some(peer) = self.peers.get_mut(node)
+        {
+            peer.contact_mut().dialling = None;
         }
         Some(dial)
     }
@@ -384,19 +442,29 @@ impl Mesh {
     }
 
     pub(super) fn stop_dials(&mut self) {
-        let waiting = self.due.iter().flatten().map(|(_, node)| node.clone());
-        for node in waiting.collect::<Vec<_>>() {
+        let planned: Vec<NodeId> = self
+            .due
+            .iter()
+            .flatten()
+            .map(|(_, node)| node.clone())
+            .collect();
+        for node in planned {
             self.set_due(&node, None);
         }
-        let ids = self.connections.keys().copied();
-        let dials = ids.filter(|connection| self.dial(*connection).is_some());
-        for connection in dials.collect::<Vec<_>>() {
+
+        let in_flight: Vec<ConnectionId> = self
+            .connections
+            .keys()
+            .copied()
+            .filter(|connection| self.dial(*connection).is_some())
+            .collect();
+        for connection in in_flight {
             self.abandon_dial(connection, CloseCode::Shutdown);
         }
     }
 
     /// Handles a dial that ended without a connection.
-    pub(super) fn on_dial_failed(
+    pub(super) fn handle_dial_failed(
         &mut self,
         now: Instant,
         connection: ConnectionId,
@@ -405,33 +473,34 @@ impl Mesh {
         let Some(dial) = self.end_dial(connection) else {
             return;
         };
-        let is_own = matches!(
-            reason,
-            CloseReason::Local(CloseCode::SelfDial) | CloseReason::Peer(CloseCode::SelfDial)
-        );
         if let Some(node) = dial.node {
             self.dial_again(now, &node, reason);
         }
+
         if let Some(seed) = self.seed_of(connection) {
-            let itself = is_own.then(|| ITSELF.to_owned());
-            let why = itself.unwrap_or_else(|| reason.to_string());
+            let why = match reason {
+                CloseReason::Local(CloseCode::SelfDial)
+                | CloseReason::Peer(CloseCode::SelfDial) => ITSELF.to_owned(),
+                _ => reason.to_string(),
+            };
             self.seed_address_failed(now, &seed, why);
         }
     }
 
     /// Stores why a dial of this peer failed, and plans the next dial.
     pub(super) fn dial_again(&mut self, now: Instant, node: &NodeId, reason: &CloseReason) {
-        let addr = self.peers.get(node).and_then(|peer| peer.addr);
-        let taken_by = match reason {
-            CloseReason::WrongIdentity(_) => addr.and_then(|addr| self.peer_at(addr)),
-            _ => None,
-        };
-        let Some(peer) = self.peers.get_mut(node) else {
+        let Some(peer) = self.peers.get(node) else {
             return;
         };
-        peer.taken_by = taken_by;
-        peer.is_full = *reason == CloseReason::Peer(CloseCode::FULL);
-        peer.last_error = Some(reason.to_string());
+        let taken_by = match (reason, peer.addr) {
+            (CloseReason::WrongIdentity(_), Some(addr)) => self.peer_at(addr),
+            _ => None,
+        };
+
+        let contact = self.peer_mut(node).contact_mut();
+        contact.taken_by = taken_by;
+        contact.is_full = *reason == CloseReason::Peer(CloseCode::FULL);
+        contact.last_error = Some(reason.to_string());
         self.count_failure(now, node, Pace::after(reason));
     }
 
@@ -445,8 +514,10 @@ impl Mesh {
     /// Picks a random time until which this node waits for the peer to dial. Returns `None` if this
     /// node has the lower id, because the node with the lower id dials first.
     pub(super) fn draw_grace(&mut self, now: Instant, node: &NodeId) -> Option<Instant> {
-        let latest = DIAL_GRACE + DIAL_GRACE / 3;
-        (self.me > *node).then(|| now + self.rng.between(DIAL_GRACE, latest))
+        if self.me <= *node {
+            return None;
+        }
+        Some(now + self.rng.between(DIAL_GRACE, DIAL_GRACE + DIAL_GRACE / 3))
     }
 }
 

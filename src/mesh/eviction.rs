@@ -60,9 +60,11 @@ impl Mesh {
     /// Returns the number of peers with a link for which `counts` is true. Old peers count towards no limit, because they
     /// cannot be evicted.
     fn count_peers(&self, counts: impl Fn(&Link) -> bool) -> usize {
-        let links = self.all_links().map(|(_, link)| link);
-        let counted = links.filter(|link| counts(link) && !self.clingy.contains(&link.node));
-        let peers: BTreeSet<&NodeId> = counted.map(|link| &link.node).collect();
+        let peers: BTreeSet<&NodeId> = self
+            .all_links()
+            .filter(|(_, link)| counts(link) && !self.old_peers.contains(&link.node))
+            .map(|(_, link)| &link.node)
+            .collect();
         peers.len()
     }
 
@@ -72,8 +74,8 @@ impl Mesh {
     /// Therefore, call this function again when a peer goes from two connections to one.
     pub(super) fn make_room(&mut self) {
         let max = self.config.max_connections;
-        let stays = |link: &Link| link.eviction != Eviction::Proposed;
-        let is_over_limit = self.up > max && self.count_peers(stays) > max;
+        let is_over_limit =
+            self.up > max && self.count_peers(|link| link.eviction != Eviction::Proposed) > max;
         if is_over_limit && !self.actions.contains(&Action::MakeRoom) {
             self.actions.push_back(Action::MakeRoom);
         }
@@ -82,7 +84,7 @@ impl Mesh {
     /// Returns true if this node keeps its connection to the peer even when there are too many
     /// connections.
     pub(super) fn is_needed(&self, node: &NodeId) -> bool {
-        self.is_small() || self.clingy.contains(node) || self.near.contains(node)
+        self.is_small() || self.old_peers.contains(node) || self.near.contains(node)
     }
 
     /// Returns the links that this node may evict when they are idle, the oldest first.
@@ -159,12 +161,14 @@ impl Mesh {
         self.drain(&node, connection);
 
         let peer = self.peer_mut(&node);
-        peer.current.take_if(|current| *current == connection);
-        if !peer.links.is_empty() {
+        peer.contact_mut()
+            .current
+            .take_if(|current| *current == connection);
+        if peer.is_connected() {
             return;
         }
 
-        peer.has_given_way = matches!(reason, CloseReason::Peer(_));
+        peer.has_evicted = matches!(reason, CloseReason::Peer(_));
         if std::mem::take(&mut peer.announced) {
             let node = node.clone();
             self.events.push_back(Event::Disconnected { node, reason });

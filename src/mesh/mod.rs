@@ -44,7 +44,7 @@ pub use dialling::DEAD_RETRY;
 use dialling::{Dial, DialClass};
 use eviction::Eviction;
 use near::Near;
-use peers::Peer;
+use peers::{Peer, PeerKind};
 use seeds::Seeds;
 pub use seeds::{RESOLVE_TIMEOUT, SEED_INTERVAL};
 
@@ -221,7 +221,7 @@ pub enum Event {
 
 #[derive(Debug)]
 enum Phase {
-    Dialing(Dial),
+    Dialling(Dial),
     Up(Link),
     /// The connection gets no new work, and only finishes what it has. Either another connection has
     /// replaced it, or one of the two nodes has too many connections.
@@ -280,10 +280,10 @@ pub struct Mesh {
     /// The number of members that are alive. This node is not counted.
     living: usize,
     near: Near,
-    /// The peers that run an old version of nodosum, which wants a connection to every member. Their connections do not
+    /// The peers that speak an old version of the protocol, which wants a connection to every member. Their connections do not
     /// count towards `max_connections` and are not closed to make room, because these peers would just dial again.
     /// Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
-    clingy: BTreeSet<NodeId>,
+    old_peers: BTreeSet<NodeId>,
     connections: BTreeMap<ConnectionId, Phase>,
     /// The number of links to all peers together. A link is an open connection that can get new
     /// work.
@@ -295,7 +295,7 @@ pub struct Mesh {
     /// because the seeds store their own times.
     due: [BTreeSet<(Instant, NodeId)>; 4],
     /// The number of dials in progress in each [`DialClass`].
-    dialing: [usize; 5],
+    dialling: [usize; 5],
     stopped: bool,
     strain: Strain,
     /// The peers whose [`PeerView`] may have changed since the caller last asked.
@@ -319,7 +319,7 @@ impl Mesh {
         Self {
             living: 0,
             near: Near::new(&me, config.max_connections),
-            clingy: BTreeSet::new(),
+            old_peers: BTreeSet::new(),
             config,
             me,
             addr,
@@ -332,7 +332,7 @@ impl Mesh {
             evictions_due: None,
             seeds: Seeds::new(now),
             due: Default::default(),
-            dialing: [0; 5],
+            dialling: [0; 5],
             stopped: false,
             strain: Strain::new(now),
             changed: BTreeSet::new(),
@@ -369,21 +369,16 @@ impl Mesh {
         if self.connections.contains_key(&connection) && self.dial(connection).is_none() {
             return;
         }
+
         let seed = self.seed_of(connection);
-        let intended = self.end_dial(connection).and_then(|dial| dial.node);
         // Plans another dial of the intended node if a different node answered.
-        if let Some(intended) = intended.filter(|intended| intended != node) {
+        if let Some(intended) = self.end_dial(connection).and_then(|dial| dial.node)
+            && intended != *node
+        {
             let reason = CloseReason::WrongIdentity(format!("it is {node}"));
             self.dial_again(now, &intended, &reason);
         }
-        let link = Link {
-            node: node.clone(),
-            side,
-            addr,
-            since: now,
-            eviction: Eviction::default(),
-            busy_pause: Duration::ZERO,
-        };
+
         let is_connected = self.life(node) == Some(boot) && !self.links(node).is_empty();
         if let Some(seed) = &seed
             && is_connected
@@ -392,25 +387,34 @@ impl Mesh {
             // connection loses no data: the peer waits for READY before it uses the connection, and
             // this node has not sent READY yet.
             self.close(connection, CloseCode::Duplicate);
-            self.seed_answered(now, seed, node, false);
-        } else if let Err((code, reason)) = self.check(node, connection, boot) {
-            self.close(connection, code);
-            if code == CloseCode::Superseded {
-                let node = node.clone();
-                self.events.push_back(Event::SupersededBoot { node });
+            self.seed_found_known_peer(now, seed, node);
+        } else if let Some(refusal) = self.refusal(node, connection, boot) {
+            self.close(connection, refusal.code);
+            if refusal.code == CloseCode::Superseded {
+                self.events
+                    .push_back(Event::SupersededBoot { node: node.clone() });
             }
             if side == Side::Dialed {
-                self.dial_again(now, node, &CloseReason::Local(code));
+                self.dial_again(now, node, &CloseReason::Local(refusal.code));
             }
             if let Some(seed) = seed {
-                self.seed_address_failed(now, &seed, reason.to_owned());
+                self.seed_address_failed(now, &seed, refusal.reason.to_owned());
             }
         } else {
-            self.take_in(now, connection, boot, link);
+            let link = Link {
+                node: node.clone(),
+                side,
+                addr,
+                since: now,
+                eviction: Eviction::default(),
+                busy_pause: Duration::ZERO,
+            };
+            self.add_link(now, connection, boot, link);
             if let Some(seed) = seed {
-                self.seed_answered(now, &seed, node, true);
+                self.seed_found_new_peer(now, &seed, node);
             }
         }
+
         self.start_dials(now);
     }
 
@@ -423,9 +427,10 @@ impl Mesh {
             let node = self.me.clone();
             self.events.push_back(Event::SupersededBoot { node });
         }
+
         match phase {
-            Phase::Dialing(_) => self.on_dial_failed(now, connection, reason),
-            Phase::Up(_) => self.on_link_lost(now, connection, reason),
+            Phase::Dialling(_) => self.handle_dial_failed(now, connection, reason),
+            Phase::Up(_) => self.handle_link_lost(now, connection, reason),
             Phase::Draining(_) | Phase::Ending => {
                 self.connections.remove(&connection);
             }
@@ -441,8 +446,8 @@ impl Mesh {
         self.start_dials(now);
     }
 
-    /// Handles the current strain, which tells how short of processor time this node is. Under
-    /// strain, this node dials fewer peers at the same time.
+    /// Handles the current scheduling lag, which tells how short of CPU time this node is. While the lag is high,
+    /// this node dials fewer peers at the same time.
     pub fn handle_strain(&mut self, strain: &Strain) {
         self.strain = *strain;
     }
@@ -477,8 +482,8 @@ impl Mesh {
     /// because there are too many dials or connections. They start when another dial or connection
     /// ends, so they need no timer.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let dials = self.next_dials().map(|(at, _)| *at);
-        dials
+        self.next_dials()
+            .map(|(at, _)| *at)
             .chain(self.next_seed())
             .chain(self.evictions_due)
             .min()
@@ -487,20 +492,20 @@ impl Mesh {
     /// Returns the boot id that `node` had on its newest connection. A node gets a new boot id when
     /// its process restarts.
     pub fn life(&self, node: &NodeId) -> Option<BootId> {
-        self.peers.get(node)?.boot
+        self.peers.get(node)?.contact().boot
     }
 
     /// Returns the links to `node`: the open connections that can get new work.
     pub fn links(&self, node: &NodeId) -> &[ConnectionId] {
         self.peers
             .get(node)
-            .map_or(&[], |peer| peer.links.as_slice())
+            .map_or(&[], |peer| &peer.contact().links)
     }
 
     /// Returns the connection that this node and the peer `node` have agreed to use. Returns `None`
     /// if there is no agreement yet.
     pub fn current(&self, node: &NodeId) -> Option<ConnectionId> {
-        self.peers.get(node)?.current
+        self.peers.get(node)?.contact().current
     }
 
     /// Returns the connection on which this node sends to a peer. This is the connection that both
@@ -513,8 +518,9 @@ impl Mesh {
     pub fn connected(&self) -> impl Iterator<Item = (&NodeId, ConnectionId)> {
         // Builds the set of peers only when the caller takes the first item, because many callers
         // never take one.
-        let linked = std::iter::once_with(|| self.linked()).flatten();
-        linked.filter_map(|node| Some((node, self.connection_to(node)?)))
+        std::iter::once_with(|| self.linked())
+            .flatten()
+            .filter_map(|node| Some((node, self.connection_to(node)?)))
     }
 
     /// Returns the peers that have a link. Iterates over `self.connections`, because `self.peers` can
@@ -529,7 +535,7 @@ impl Mesh {
             .iter()
             .filter_map(|(connection, phase)| match phase {
                 Phase::Up(link) => Some((*connection, link)),
-                Phase::Dialing(_) | Phase::Draining(_) | Phase::Ending => None,
+                Phase::Dialling(_) | Phase::Draining(_) | Phase::Ending => None,
             })
     }
 
@@ -540,17 +546,19 @@ impl Mesh {
 
     /// Returns true if an application waits for a connection to `node`.
     pub fn is_asked_for(&self, now: Instant, node: &NodeId) -> bool {
-        let asked_until = self.peers.get(node).and_then(|peer| peer.asked_until);
-        asked_until.is_some_and(|until| now < until)
+        self.peers
+            .get(node)
+            .is_some_and(|peer| peer.is_asked_for(now))
     }
 
     /// Returns the living members to which `node` always keeps a connection in a large cluster: its
     /// near members.
     pub fn near_members_of(&self, node: &NodeId) -> BTreeSet<NodeId> {
         let mut near = Near::new(node, self.config.max_connections);
-        let others = self.peers.iter().filter(|(other, _)| *other != node);
-        for (other, _) in others.filter(|(_, peer)| peer.kind == peers::PeerKind::Alive) {
-            near.add(other);
+        for (other, peer) in &self.peers {
+            if other != node && peer.kind == PeerKind::Alive {
+                near.add(other);
+            }
         }
         near.members().cloned().collect()
     }
@@ -570,13 +578,15 @@ impl Mesh {
 
     /// Returns the state of one peer, or `None` if this node does not know the peer.
     pub fn peer(&self, node: &NodeId) -> Option<PeerView> {
-        self.peers.get(node).map(|peer| PeerView {
+        let peer = self.peers.get(node)?;
+        let contact = peer.contact();
+        Some(PeerView {
             is_kept: self.keeps(node, peer),
-            dials: peer.dials,
-            last_error: peer.last_error.clone(),
+            dials: contact.dials,
+            last_error: contact.last_error.clone(),
             next_dial: peer.due,
-            is_failing: peer.failures > 0 && peer.links.is_empty(),
-            is_full: peer.is_full,
+            is_failing: peer.failures > 0 && !peer.is_connected(),
+            is_full: contact.is_full,
         })
     }
 
@@ -587,29 +597,29 @@ impl Mesh {
 
     /// Returns the number of dials in progress, including dials of seeds.
     pub fn dialing(&self) -> usize {
-        self.dialing.iter().sum()
+        self.dialling.iter().sum()
     }
 
     /// Returns the interval that this node wants between health pings on a connection. It grows with
-    /// the number of living members, and on an overloaded host. It stays between `least` and `most`.
-    pub fn ping_interval(&self, least: Duration, most: Duration) -> Duration {
+    /// the number of living members, and on an overloaded host. It stays between `min` and `max`.
+    pub fn ping_interval(&self, min: Duration, max: Duration) -> Duration {
         // A node with few connections needs a short interval, because only a few peers can notice its crash. So
         // `members` is capped at four times the number of connections.
         let members = u32::try_from(self.living.min(4 * self.up)).unwrap_or(u32::MAX);
-        let wanted = PING_SHARE.saturating_mul(members).max(least);
-        self.strain.longer(wanted).min(most)
+        let wanted = PING_SHARE.saturating_mul(members).max(min);
+        self.strain.longer(wanted).min(max)
     }
 
     fn link(&self, connection: ConnectionId) -> Option<&Link> {
         match self.connections.get(&connection)? {
             Phase::Up(link) => Some(link),
-            Phase::Dialing(_) | Phase::Draining(_) | Phase::Ending => None,
+            Phase::Dialling(_) | Phase::Draining(_) | Phase::Ending => None,
         }
     }
 
     fn dial(&self, connection: ConnectionId) -> Option<&Dial> {
         match self.connections.get(&connection)? {
-            Phase::Dialing(dial) => Some(dial),
+            Phase::Dialling(dial) => Some(dial),
             Phase::Up(_) | Phase::Draining(_) | Phase::Ending => None,
         }
     }

@@ -19,13 +19,19 @@ const RINGS: usize = 4;
 /// The place of a node on each ring.
 type Places = [u32; RINGS];
 
+/// The closest member on one ring, in one direction.
+#[derive(Debug, Clone)]
+struct Neighbour {
+    distance: u32,
+    node: NodeId,
+}
+
 /// The near members of this node: its neighbours on each hash ring.
 #[derive(Debug)]
 pub(super) struct Near {
     own: Places,
-    /// Has one element for each hash ring: this node's next neighbour forwards, then backwards. Each
-    /// neighbour is stored as its distance from this node and its name.
-    next: Vec<[Option<(u32, NodeId)>; 2]>,
+    /// Has one element for each hash ring: this node's next neighbour forwards, then backwards.
+    next: Vec<[Option<Neighbour>; 2]>,
 }
 
 impl Near {
@@ -42,15 +48,17 @@ impl Near {
 
     /// Returns true if `node` is near: on at least one ring, no living member lies between this node and `node`.
     pub(super) fn contains(&self, node: &NodeId) -> bool {
-        let mut sides = self.next.iter().flatten().zip(self.distances(node));
-        sides.any(|(next, there)| next.as_ref().is_none_or(|(nearest, _)| there <= *nearest))
+        self.next
+            .iter()
+            .flatten()
+            .zip(self.distances(node))
+            .any(|(next, distance)| next.as_ref().is_none_or(|next| distance <= next.distance))
     }
 
     /// Returns the neighbours of this node on all rings. A member can appear several times, once
     /// for each ring and direction in which it is the nearest.
     pub(super) fn members(&self) -> impl Iterator<Item = &NodeId> {
-        let next = self.next.iter().flatten().flatten();
-        next.map(|(_, node)| node)
+        self.next.iter().flatten().flatten().map(|next| &next.node)
     }
 
     /// Adds a living member to the hash rings. Where it is closer to this node than the current
@@ -58,10 +66,13 @@ impl Near {
     pub(super) fn add(&mut self, node: &NodeId) -> Vec<NodeId> {
         let distances = self.distances(node);
         let mut displaced = Vec::new();
-        for (next, there) in self.next.iter_mut().flatten().zip(distances) {
-            if next.as_ref().is_none_or(|(nearest, _)| there < *nearest) {
-                let before = next.replace((there, node.clone()));
-                displaced.extend(before.map(|(_, node)| node));
+        for (next, distance) in self.next.iter_mut().flatten().zip(distances) {
+            if next.as_ref().is_some_and(|next| next.distance <= distance) {
+                continue;
+            }
+            let node = node.clone();
+            if let Some(previous) = next.replace(Neighbour { distance, node }) {
+                displaced.push(previous.node);
             }
         }
         displaced
@@ -70,18 +81,25 @@ impl Near {
     /// Removes a member that is gone. Returns true if it was a neighbour of this node on a ring.
     /// The caller must then [`add`](Self::add) all living members again, to find the new neighbour.
     pub(super) fn remove(&mut self, node: &NodeId) -> bool {
-        let sides = self.next.iter_mut().flatten();
-        let left = sides.filter_map(|next| next.take_if(|(_, it)| it == node));
-        left.count() > 0
+        let mut was_neighbour = false;
+        for next in self.next.iter_mut().flatten() {
+            if next.as_ref().is_some_and(|next| next.node == *node) {
+                *next = None;
+                was_neighbour = true;
+            }
+        }
+        was_neighbour
     }
 
     /// Returns two distances from this node to `node` for each hash ring: forwards, then backwards.
     fn distances(&self, node: &NodeId) -> impl Iterator<Item = u32> + use<> {
-        let (here, there) = (self.own, places(node));
-        here.into_iter().zip(there).flat_map(|(here, there)| {
-            let forwards = there.wrapping_sub(here);
-            [forwards, forwards.wrapping_neg()]
-        })
+        self.own
+            .into_iter()
+            .zip(places(node))
+            .flat_map(|(here, there)| {
+                let forwards = there.wrapping_sub(here);
+                [forwards, forwards.wrapping_neg()]
+            })
     }
 }
 
@@ -95,8 +113,8 @@ fn places(node: &NodeId) -> Places {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         });
-    let mut chance = Rng::new(hash);
-    std::array::from_fn(|_| (chance.u64() >> 32) as u32)
+    let mut rng = Rng::new(hash);
+    std::array::from_fn(|_| (rng.u64() >> 32) as u32)
 }
 
 #[cfg(test)]

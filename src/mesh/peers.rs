@@ -9,7 +9,6 @@
 use std::{
     collections::VecDeque,
     net::SocketAddr,
-    ops::{Deref, DerefMut},
     sync::LazyLock,
     time::{Duration, Instant},
 };
@@ -62,7 +61,7 @@ pub(super) struct Peer {
     pub(super) announced: bool,
     /// True if this node must dial the peer, although the peer is connected. For example, the peer
     /// may have restarted, or the connection may need new keys.
-    pub(super) verify: bool,
+    pub(super) needs_redial: bool,
     pub(super) failures: u32,
     /// When the peer died or left. The longer the peer has been gone, the less often this node dials it.
     pub(super) gone_at: Option<Instant>,
@@ -76,14 +75,13 @@ pub(super) struct Peer {
     pub(super) grace_until: Option<Instant>,
     /// True if the peer had too many connections and therefore closed its connection to this node. This node then dials
     /// the peer only when an application needs it.
-    pub(super) has_given_way: bool,
-    /// `None` until the first write to a field of the `Contact`. This saves memory, because this node
+    pub(super) has_evicted: bool,
+    /// `None` until the first call of `contact_mut`. This saves memory, because this node
     /// never dials most members of a large cluster.
     contact: Option<Box<Contact>>,
 }
 
-/// The part of a peer's state that comes from dials and connections. [`Peer`] implements `Deref`
-/// to this type, so `peer.links` means `Contact::links`.
+/// The part of a peer's state that comes from dials and connections.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
     /// The boot id in the newest handshake with the peer.
@@ -100,13 +98,11 @@ pub(super) struct Contact {
     pub(super) links: Vec<ConnectionId>,
     /// The connection that both nodes have agreed to use.
     pub(super) current: Option<ConnectionId>,
-    /// The time of the last USE frame on a connection that the peer dialled, and the highest connection
-    /// id at that time. `Mesh::handle_used` needs both to recognise an older USE that arrives late.
-    pub(super) used: Option<(Instant, ConnectionId)>,
-    pub(super) dialing: Option<ConnectionId>,
+    pub(super) last_use: Option<LastUse>,
+    pub(super) dialling: Option<ConnectionId>,
     /// If this node considers the peer dead but the peer answers pings, this node starts a sync with
     /// it. To limit the rate, the next such sync must wait until this time.
-    pub(super) ask_at: Option<Instant>,
+    pub(super) next_sync: Option<Instant>,
     /// The peer that has taken over this peer's address. It is set when a dial of this peer reaches a
     /// node with another name.
     pub(super) taken_by: Option<NodeId>,
@@ -121,40 +117,63 @@ pub(super) struct Contact {
     pub(super) asked_until: Option<Instant>,
 }
 
-impl Deref for Peer {
-    type Target = Contact;
-
-    fn deref(&self) -> &Contact {
-        static NONE: LazyLock<Contact> = LazyLock::new(Contact::default);
-        self.contact.as_deref().unwrap_or_else(|| &NONE)
-    }
-}
-
-impl DerefMut for Peer {
-    fn deref_mut(&mut self) -> &mut Contact {
-        self.contact.get_or_insert_default()
-    }
+/// When the peer last sent USE on a connection that it had dialled. `Mesh::handle_used` needs this to recognise an
+/// older USE that arrives late.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LastUse {
+    pub(super) at: Instant,
+    /// The highest connection id at that time.
+    pub(super) newest_connection: ConnectionId,
 }
 
 impl Peer {
+    /// Returns what is known from dials and connections. Allocates nothing for a peer that was never contacted.
+    pub(super) fn contact(&self) -> &Contact {
+        static NEVER_CONTACTED: LazyLock<Contact> = LazyLock::new(Contact::default);
+        match &self.contact {
+            Some(contact) => contact,
+            None => &NEVER_CONTACTED,
+        }
+    }
+
+    /// Like [`contact`](Self::contact), but allocates the `Contact` at the first call.
+    pub(super) fn contact_mut(&mut self) -> &mut Contact {
+        self.contact.get_or_insert_default()
+    }
+
+    /// Returns true if the peer has at least one link.
+    pub(super) fn is_connected(&self) -> bool {
+        !self.contact().links.is_empty()
+    }
+
+    /// Returns true if an application waits for a connection to the peer.
+    pub(super) fn is_asked_for(&self, now: Instant) -> bool {
+        self.contact().asked_until.is_some_and(|until| now < until)
+    }
+
     /// Returns the connection on which this node sends to the peer.
     pub(super) fn connection(&self) -> Option<ConnectionId> {
-        self.current.or_else(|| self.links.last().copied())
+        let contact = self.contact();
+        contact.current.or_else(|| contact.links.last().copied())
     }
 
     /// Notes that the peer has restarted. `earlier` is the boot id of its old process. Removes and
     /// returns the connections to that process.
     pub(super) fn supersede(&mut self, earlier: BootId) -> Vec<ConnectionId> {
-        let present = self.boot;
-        self.superseded.retain(|boot| Some(*boot) != present);
-        if self.superseded.len() == MAX_SUPERSEDED {
-            self.superseded.pop_front();
-        }
-        self.superseded.push_back(earlier);
         self.failures = 0;
-        self.current = None;
-        self.used = None;
-        std::mem::take(&mut self.links)
+
+        let contact = self.contact_mut();
+        contact
+            .superseded
+            .retain(|boot| Some(*boot) != contact.boot);
+        if contact.superseded.len() == MAX_SUPERSEDED {
+            contact.superseded.pop_front();
+        }
+        contact.superseded.push_back(earlier);
+
+        contact.current = None;
+        contact.last_use = None;
+        std::mem::take(&mut contact.links)
     }
 }
 
@@ -162,56 +181,67 @@ impl Mesh {
     /// Handles a member that is alive. Call this function when a member has joined, come back,
     /// moved to another address, or restarted.
     pub fn member_up(&mut self, now: Instant, node: &NodeId, addr: SocketAddr, boot: BootId) {
-        let before = self.kind_of(node);
         if *node == self.me {
             return;
         }
+
         // Adds the entry even if there are already `max_peers`. Otherwise, entries of dead peers could
         // leave no room for a living member. The number of members has its own limit.
         self.peers.entry(node.clone()).or_default();
         let grace = self.draw_grace(now, node);
-        let mut links = self.links(node).iter();
-        let is_dialled_here = links.any(|link| self.is_dialled(*link));
+        let is_dialled_here = self.links(node).iter().any(|link| self.is_dialled(*link));
+
         let peer = self.peer_mut(node);
-        peer.kind = PeerKind::Alive;
-        let came_back = before != PeerKind::Alive;
+        let came_back = peer.kind != PeerKind::Alive;
         let was_elsewhere = peer.addr.is_some_and(|known| known != addr);
-        let moved = was_elsewhere && before.is_member();
+        let moved = was_elsewhere && peer.kind.is_member();
         let restarted = peer.recorded_boot != Some(boot)
-            && peer.boot != Some(boot)
-            && !peer.superseded.contains(&boot);
-        let is_news = came_back || restarted || moved;
-        peer.has_given_way &= !is_news;
+            && peer.contact().boot != Some(boot)
+            && !peer.contact().superseded.contains(&boot);
+        let has_changed = came_back || restarted || moved;
+
+        peer.kind = PeerKind::Alive;
         peer.addr = Some(addr);
         peer.recorded_boot = Some(boot);
-        // If an open connection may lead to the member's old process or old address, this node must dial the member
-        // again. Setting `verify` causes that dial.
-        peer.verify &= !came_back;
-        peer.verify |= !peer.links.is_empty() && (restarted || (moved && is_dialled_here));
         if came_back || restarted {
             peer.grace_until = grace;
         }
-        if is_news {
+        if has_changed {
+            peer.has_evicted = false;
             peer.failures = 0;
         }
+
+        // If an open connection may lead to the member's old process or old address, this node must dial the member
+        // again.
+        let may_be_stale = restarted || (moved && is_dialled_here);
+        if may_be_stale && peer.is_connected() {
+            peer.needs_redial = true;
+        } else if came_back {
+            peer.needs_redial = false;
+        }
+
         // Stops the dial to the old address, because another node could answer there now.
-        if was_elsewhere && let Some(dial) = peer.dialing {
+        if was_elsewhere && let Some(dial) = peer.contact().dialling {
             self.abandon_dial(dial, CloseCode::AddressChanged);
         }
-        if let Some(current) = self.current(node).filter(|_| !self.peers[node].announced) {
+        if let Some(current) = self.current(node)
+            && !self.peers[node].announced
+        {
             self.announce(node, current);
         }
         if came_back {
-            self.on_population(now, node, true);
+            self.add_living(now, node);
         }
-        if is_news || self.peers[node].due.is_none() {
-            self.schedule(now, node, if moved { Pace::Soon } else { Pace::Backoff });
+
+        if has_changed || self.peers[node].due.is_none() {
+            let pace = if moved { Pace::Soon } else { Pace::Backoff };
+            self.schedule(now, node, pace);
         }
         self.start_dials(now);
     }
 
-    /// Handles a member that died or left. This node dials the member soon, and then at growing
-    /// intervals.
+    /// Handles a member that died or left. This node dials the member soon, and then with
+    /// exponential backoff.
     ///
     /// It also dials members that left, because they may come back. For example, if all nodes stop
     /// together, each hears that the others left. They must still find each other after a restart.
@@ -220,42 +250,57 @@ impl Mesh {
         if !kind.is_member() {
             return;
         }
+
         let peer = self.peer_mut(node);
         peer.has_left = has_left;
         if kind == PeerKind::Alive {
             peer.kind = PeerKind::Gone;
-            peer.verify = false;
+            peer.needs_redial = false;
             peer.gone_at = Some(now);
-            peer.contact.iter_mut().for_each(|it| it.ask_at = None);
-            self.on_population(now, node, false);
+            if let Some(contact) = &mut peer.contact {
+                contact.next_sync = None;
+            }
+            self.remove_living(now, node);
         }
         self.schedule(now, node, Pace::Backoff);
     }
 
-    /// Updates the near members after `node` has come alive (`is_alive`), or has died or left. Then
-    /// reschedules the affected dials, because this node must stay connected to its near members.
-    fn on_population(&mut self, now: Instant, node: &NodeId, is_alive: bool) {
+    /// Counts a member that has come alive, and updates the near members.
+    fn add_living(&mut self, now: Instant, node: &NodeId) {
         let was_small = self.is_small();
+        self.living += 1;
+        let displaced = self.near.add(node);
+        self.reschedule(now, was_small, displaced);
+    }
+
+    /// Stops counting a member that has died or left, and updates the near members.
+    fn remove_living(&mut self, now: Instant, node: &NodeId) {
+        debug_assert_ne!(self.kind_of(node), PeerKind::Alive);
+        let was_small = self.is_small();
+        self.living -= 1;
+
         let mut affected = Vec::new();
-        if is_alive {
-            self.living += 1;
-            affected = self.near.add(node);
-        } else {
-            self.living -= 1;
-            if self.near.remove(node) {
-                let peers = self.peers.iter();
-                for (node, _) in peers.filter(|(_, peer)| peer.kind == PeerKind::Alive) {
-                    self.near.add(node);
+        if self.near.remove(node) {
+            for (other, peer) in &self.peers {
+                if peer.kind == PeerKind::Alive {
+                    self.near.add(other);
                 }
-                affected.extend(self.near.members().cloned());
             }
+            affected.extend(self.near.members().cloned());
         }
+        self.reschedule(now, was_small, affected);
+    }
+
+    /// Plans the dials of the `affected` peers again, after the near members have changed. If the cluster has just
+    /// become large or small, that affects all peers.
+    fn reschedule(&mut self, now: Instant, was_small: bool, mut affected: Vec<NodeId>) {
         if was_small != self.is_small() {
             affected = self.peers.keys().cloned().collect();
         }
         for node in affected {
             self.schedule(now, &node, Pace::Backoff);
         }
+
         // A near member (always connected) may have become far (connected on demand). If there are too
         // many connections, this node may now close the one to that member.
         self.make_room();
@@ -270,35 +315,41 @@ impl Mesh {
 
     /// Returns true if this node keeps a connection to the peer, also while no application needs it.
     pub(super) fn keeps(&self, node: &NodeId, peer: &Peer) -> bool {
-        !peer.has_given_way && (self.is_small() || self.near.contains(node))
+        !peer.has_evicted && (self.is_small() || self.near.contains(node))
     }
 
     /// Handles the answer of a connected peer to a health ping. Returns `true` if the caller must
     /// start a sync with the peer, because the peer is considered dead but answers.
     pub fn handle_answered(&mut self, now: Instant, node: &NodeId) -> bool {
-        let peer = self.peers.get_mut(node);
-        let Some(peer) = peer.filter(|peer| peer.kind == PeerKind::Gone && !peer.has_left) else {
+        let Some(peer) = self.peers.get_mut(node) else {
             return false;
         };
-        let is_due = peer.ask_at.is_none_or(|at| at <= now);
-        if is_due {
-            peer.ask_at = Some(now + peer.gone_pause(now));
+        if peer.kind != PeerKind::Gone || peer.has_left {
+            return false;
         }
-        is_due
+        if peer.contact().next_sync.is_some_and(|at| now < at) {
+            return false;
+        }
+
+        peer.contact_mut().next_sync = Some(now + peer.gone_pause(now));
+        true
     }
 
     /// Stops dialling a member. Call this function when the member is neither in the member table nor in the roster.
     pub fn member_forgotten(&mut self, now: Instant, node: &NodeId) {
         let kind = self.kind_of(node);
-        if kind.is_member() {
-            let peer = self.peer_mut(node);
-            (peer.kind, peer.verify) = (PeerKind::Stranger, false);
-            if kind == PeerKind::Alive {
-                self.on_population(now, node, false);
-            }
-            self.set_due(node, None);
-            self.drop_if_unneeded(node);
+        if !kind.is_member() {
+            return;
         }
+
+        let peer = self.peer_mut(node);
+        peer.kind = PeerKind::Stranger;
+        peer.needs_redial = false;
+        if kind == PeerKind::Alive {
+            self.remove_living(now, node);
+        }
+        self.set_due(node, None);
+        self.drop_if_unneeded(node);
     }
 
     /// Adds a former member with its last address. `gone_for` tells how long the member has been
@@ -315,6 +366,7 @@ impl Mesh {
         if *node == self.me || self.stopped || is_alive || !self.admit(node) {
             return;
         }
+
         let peer = self.peer_mut(node);
         peer.kind = PeerKind::Gone;
         // `addr` comes from the roster of past members. If the peer already has an address, that one is
@@ -331,16 +383,22 @@ impl Mesh {
         if *node == self.me || self.stopped || addr == self.addr || !is_wanted {
             return;
         }
+
         if !self.peers.contains_key(node) {
-            let peers = self.peers.values();
-            let hints = peers.filter(|peer| peer.kind == PeerKind::Hint).count();
+            let hints = self
+                .peers
+                .values()
+                .filter(|peer| peer.kind == PeerKind::Hint)
+                .count();
             if hints >= self.config.max_hints || !self.admit(node) {
                 return;
             }
             let grace_until = self.draw_grace(now, node);
             let peer = self.peer_mut(node);
-            (peer.kind, peer.grace_until) = (PeerKind::Hint, grace_until);
+            peer.kind = PeerKind::Hint;
+            peer.grace_until = grace_until;
         }
+
         let peer = self.peer_mut(node);
         if peer.kind == PeerKind::Hint && peer.addr != Some(addr) {
             peer.addr = Some(addr);
@@ -351,17 +409,18 @@ impl Mesh {
 
     /// Returns the kind of a peer. Returns `Stranger` for an unknown node.
     pub(super) fn kind_of(&self, node: &NodeId) -> PeerKind {
-        let peer = self.peers.get(node);
-        peer.map(|peer| peer.kind).unwrap_or_default()
+        self.peers
+            .get(node)
+            .map_or(PeerKind::Stranger, |peer| peer.kind)
     }
 
     /// Adds the peer if it is new. Returns `false` if there are already too many peers.
     fn admit(&mut self, node: &NodeId) -> bool {
-        let has_room = self.peers.len() < self.config.max_peers || self.peers.contains_key(node);
-        if has_room {
-            self.peers.entry(node.clone()).or_default();
+        if self.peers.len() >= self.config.max_peers && !self.peers.contains_key(node) {
+            return false;
         }
-        has_room
+        self.peers.entry(node.clone()).or_default();
+        true
     }
 
     /// Removes a peer that is not a member (`Stranger`), or an unverified address (`Hint`) that
@@ -371,19 +430,20 @@ impl Mesh {
         let Some(peer) = self.peers.get(node) else {
             return;
         };
-        let is_over = match peer.kind {
+        let is_unneeded = match peer.kind {
             PeerKind::Stranger => true,
-            PeerKind::Hint => peer.dials >= HINT_DIALS,
+            PeerKind::Hint => peer.contact().dials >= HINT_DIALS,
             PeerKind::Alive | PeerKind::Gone => false,
         };
-        if is_over && peer.links.is_empty() && peer.dialing.is_none() {
+        if is_unneeded && !peer.is_connected() && peer.contact().dialling.is_none() {
             self.set_due(node, None);
             self.peers.remove(node);
         }
     }
 
     pub(super) fn peer_mut(&mut self, node: &NodeId) -> &mut Peer {
-        let peer = self.peers.get_mut(node);
-        peer.expect("links, dials and due times belong to peers")
+        self.peers
+            .get_mut(node)
+            .expect("links, dials and due times belong to peers")
     }
 }

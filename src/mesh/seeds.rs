@@ -73,7 +73,7 @@ enum SeedState {
     /// The system looks up the host name of the seed.
     Resolving,
     /// This node dials an address of the seed.
-    Dialing(ConnectionId),
+    Dialling(ConnectionId),
 }
 
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ struct Seed {
     since: Option<Instant>,
     /// The random number that determines the pause before the next attempt. It is stored so that
     /// `seed_due` does not draw a new one on each call.
-    chance: u64,
+    jitter: u64,
     /// The addresses that this node has not dialled yet in the current attempt.
     untried: VecDeque<SocketAddr>,
     /// True if the last look-up has found no address.
@@ -147,8 +147,9 @@ impl Seeds {
     /// Returns the seed `name`. The caller must have an attempt in progress for it. Such a seed is
     /// always in the table, because removing a seed ends its attempt.
     fn seed_mut(&mut self, name: &str) -> &mut Seed {
-        let seed = self.table.get_mut(name);
-        seed.expect("a try belongs to a seed")
+        self.table
+            .get_mut(name)
+            .expect("an attempt belongs to a seed")
     }
 
     /// Makes room for one more seed. If the table is full, removes the seed that failed most often.
@@ -158,12 +159,19 @@ impl Seeds {
         if self.table.len() < max_seeds {
             return true;
         }
-        let idle = self.table.iter().filter(|(name, seed)| {
-            seed.state == SeedState::Waiting && seed.last_error.is_some() && !names.contains(*name)
-        });
-        let worst = idle.max_by_key(|(_, seed)| seed.failures);
-        let worst = worst.map(|(name, _)| name.clone());
-        worst.is_some_and(|worst| self.table.remove(&worst).is_some())
+
+        let worst = self
+            .table
+            .iter()
+            .filter(|(_, seed)| seed.state == SeedState::Waiting && seed.last_error.is_some())
+            .filter(|(name, _)| !names.contains(*name))
+            .max_by_key(|(_, seed)| seed.failures)
+            .map(|(name, _)| name.clone());
+        let Some(worst) = worst else {
+            return false;
+        };
+        self.table.remove(&worst);
+        true
     }
 }
 
@@ -183,19 +191,25 @@ impl Mesh {
         } else if self.seeds.rounds.len() >= MAX_ROUNDS {
             round.fail_all("too many joins are under way");
         }
+
         let names = round.waiting.clone();
         for name in &names {
-            let (seed, max_seeds) = (name.clone(), self.config.max_seeds);
+            let seed = name.clone();
+            let max_seeds = self.config.max_seeds;
             if !self.seeds.table.contains_key(name) && !self.seeds.make_room(max_seeds, &names) {
                 let reason = format!("more than {max_seeds} seeds");
                 round.fail(name, &reason);
                 self.events.push_back(Event::SeedFailed { seed, reason });
-            } else if self.seeds.table.entry(seed).or_default().state == SeedState::Waiting {
+                continue;
+            }
+
+            if self.seeds.table.entry(seed).or_default().state == SeedState::Waiting {
                 self.try_seed(now, name);
             }
         }
+
         self.seeds.rounds.push(round);
-        self.end_rounds(0, |round| round.waiting.is_empty());
+        self.end_exhausted_rounds();
         id
     }
 
@@ -210,7 +224,7 @@ impl Mesh {
                 round.fail(name, "is no seed any more");
             }
         }
-        self.end_rounds(0, |round| round.waiting.is_empty());
+        self.end_exhausted_rounds();
     }
 
     /// Handles the result of the look-up of a seed's host name. If the look-up has already timed out,
@@ -225,16 +239,19 @@ impl Mesh {
         let Some(seed) = self.seeds.table.get(name) else {
             return;
         };
-        let is_welcome = match seed.state {
+        let is_awaited = match seed.state {
             SeedState::Resolving => true,
             SeedState::Waiting => result.is_ok(),
-            SeedState::Dialing(_) => false,
+            SeedState::Dialling(_) => false,
         };
-        if !is_welcome || self.stopped {
+        if !is_awaited || self.stopped {
             return;
         }
-        let mut error = result.as_ref().err().cloned();
-        let mut addrs = result.unwrap_or_default();
+
+        let (mut addrs, mut error) = match result {
+            Ok(addrs) => (addrs, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
         let is_unknown = addrs.is_empty();
         let mut seen = BTreeSet::new();
         addrs.retain(|addr| seen.insert(*addr));
@@ -242,21 +259,21 @@ impl Mesh {
             self.rng.shuffle(&mut addrs);
             addrs.truncate(MAX_SEED_ADDRS);
         }
+
         let connected = addrs.iter().find_map(|addr| self.peer_at(*addr));
-        let is_member = |addr: &SocketAddr| {
-            let mut peers = self.peers.values();
-            peers.any(|peer| peer.kind == PeerKind::Alive && peer.addr == Some(*addr))
-        };
-        if addrs.iter().any(is_member) {
+        if addrs.iter().any(|addr| self.is_member_at(*addr)) {
             error = Some("the member there is not connected".to_owned());
         }
         if self.up > 0 {
             // Skips this node's own address. Also skips the addresses of living members, because the module `dialling`
             // is responsible for dialling members.
-            addrs.retain(|addr| *addr != self.addr && !is_member(addr));
+            addrs.retain(|addr| *addr != self.addr && !self.is_member_at(*addr));
         }
+
         let seed = self.seeds.seed_mut(name);
-        (seed.is_unknown, seed.error, seed.untried) = (is_unknown, error, addrs.into());
+        seed.is_unknown = is_unknown;
+        seed.error = error;
+        seed.untried = addrs.into();
         if let Some(node) = connected {
             self.seed_reached(name, &node);
         }
@@ -273,16 +290,8 @@ impl Mesh {
 
     /// Returns all seeds, ordered by name.
     pub fn seeds(&self) -> impl Iterator<Item = SeedInfo> {
-        let is_connected = |node: &&NodeId| {
-            let peer = self.peers.get(*node);
-            peer.is_some_and(|peer| self.is_reached(node, peer))
-        };
-        self.seeds.table.iter().map(move |(name, seed)| {
-            // A seed also counts as connected if a connected peer has the seed's address. For example, this node failed
-            // to dial the peer, but the peer then dialled this node.
-            let there = || self.peer_at(name.parse().ok()?);
-            let connected = seed.node.as_ref().filter(is_connected).cloned();
-            let connected = connected.or_else(there);
+        self.seeds.table.iter().map(|(name, seed)| {
+            let connected = self.reached_through(name, seed);
             SeedInfo {
                 seed: name.clone(),
                 connected: connected.is_some(),
@@ -297,27 +306,49 @@ impl Mesh {
         })
     }
 
+    /// Returns the peer at the seed's address, if this node reaches it now.
+    fn reached_through(&self, name: &str, seed: &Seed) -> Option<NodeId> {
+        if let Some(node) = &seed.node
+            && let Some(peer) = self.peers.get(node)
+            && self.is_reached(node, peer)
+        {
+            return Some(node.clone());
+        }
+        // A seed also counts as connected if a connected peer has the seed's address. For example, this node failed
+        // to dial the peer, but the peer then dialled this node.
+        self.peer_at(name.parse().ok()?)
+    }
+
     pub(super) fn next_seed(&self) -> Option<Instant> {
-        let seeds = self.seeds.table.values();
-        seeds.filter_map(|seed| self.seed_due(seed)).min()
+        self.seeds
+            .table
+            .values()
+            .filter_map(|seed| self.seed_due(seed))
+            .min()
     }
 
     /// Returns when the next attempt to reach the seed begins, or when the look-up of its name
     /// times out. The pause between two attempts changes with the number of connected peers.
     fn seed_due(&self, seed: &Seed) -> Option<Instant> {
-        let mut rng = Rng::new(seed.chance);
+        if self.stopped {
+            return None;
+        }
+
+        let mut rng = Rng::new(seed.jitter);
         let pause = match seed.state {
-            _ if self.stopped => return None,
-            // A running dial needs no deadline here, because the transport times it out. `on_dial_failed`
+            // A running dial needs no deadline here, because the transport times it out. `handle_dial_failed`
             // then continues the attempt to reach the seed.
-            SeedState::Dialing(_) => return None,
+            SeedState::Dialling(_) => return None,
             SeedState::Resolving => RESOLVE_TIMEOUT,
             SeedState::Waiting if self.up == 0 && !self.has_prospects() => {
                 let pause = backoff(&mut rng, seed.failures.saturating_sub(1));
                 // The pause stays short while the host name has no address. The name can get one at
                 // any time, and a look-up costs the other nodes nothing.
-                let longest = seed.is_unknown.then_some(UNKNOWN_RETRY);
-                pause.min(longest.unwrap_or(pause))
+                if seed.is_unknown {
+                    pause.min(UNKNOWN_RETRY)
+                } else {
+                    pause
+                }
             }
             SeedState::Waiting => {
                 let nodes = u32::try_from(self.up.max(self.living) + 1).unwrap_or(u32::MAX);
@@ -331,16 +362,27 @@ impl Mesh {
     /// again. In a large cluster, a seed drains its connection to a joining node after sending the
     /// member list. That node then has no peer for a moment, until it has dialled some of the members.
     fn has_prospects(&self) -> bool {
-        let is_draining = |phase: &Phase| matches!(phase, Phase::Draining(_));
-        let fresh = DialClass::Fresh as usize;
-        let is_dialling = || self.dialing[fresh] > 0 || !self.due[fresh].is_empty();
-        self.connections.values().any(is_draining) || !self.is_small() && is_dialling()
+        if self
+            .connections
+            .values()
+            .any(|phase| matches!(phase, Phase::Draining(_)))
+        {
+            return true;
+        }
+        let is_dialling = self.dials_in_flight(DialClass::Fresh) > 0
+            || !self.due[DialClass::Fresh as usize].is_empty();
+        !self.is_small() && is_dialling
     }
 
     pub(super) fn seeds_due(&mut self, now: Instant) {
-        let is_due = |seed: &Seed| self.seed_due(seed).is_some_and(|due| due <= now);
-        let due = self.seeds.table.iter().filter(|(_, seed)| is_due(seed));
-        let due: Vec<_> = due.map(|(name, seed)| (name.clone(), seed.state)).collect();
+        let due: Vec<_> = self
+            .seeds
+            .table
+            .iter()
+            .filter(|(_, seed)| self.seed_due(seed).is_some_and(|due| due <= now))
+            .map(|(name, seed)| (name.clone(), seed.state))
+            .collect();
+
         for (name, state) in due {
             if state == SeedState::Resolving {
                 let why = format!("not resolved within {RESOLVE_TIMEOUT:?}");
@@ -363,15 +405,21 @@ impl Mesh {
         if self.stopped {
             return;
         }
-        let is_stable = lasted >= STABLE_AFTER;
+
         for seed in self.seeds.table.values_mut() {
-            if seed.node.as_ref() == Some(node) {
-                let count = seed.failures.saturating_add(1);
-                seed.failures = if is_stable { 0 } else { count };
-                // If the connection ended early, saves the reason. The node's status shows it as the seed's error.
-                seed.last_error = (!is_stable).then(|| reason.to_string());
+            if seed.node.as_ref() != Some(node) {
+                continue;
+            }
+            if lasted >= STABLE_AFTER {
+                seed.failures = 0;
+                seed.last_error = None;
+            } else {
+                // The node's status shows the reason as the seed's error.
+                seed.failures = seed.failures.saturating_add(1);
+                seed.last_error = Some(reason.to_string());
             }
         }
+
         if self.up == 0 && lasted >= REFUSED_WITHIN {
             self.seeds.alone_at = now + ALONE_AFTER;
         }
@@ -382,18 +430,20 @@ impl Mesh {
         for round in &mut self.seeds.rounds {
             round.fail_all(STOPPING);
         }
-        self.end_rounds(0, |_| true);
+        self.end_exhausted_rounds();
     }
 
-    /// Handles a successful dial of the seed `name`, at which `node` answered. If `node` was not connected before
-    /// (`is_new`), this node skips the seed's remaining addresses: gossip will tell it about the other nodes.
-    pub(super) fn seed_answered(&mut self, now: Instant, name: &str, node: &NodeId, is_new: bool) {
-        let seed = self.seeds.seed_mut(name);
-        if is_new {
-            seed.untried.clear();
-        } else {
-            seed.failures = 0;
-        }
+    /// Handles a dial of the seed `name` that has made a new connection to `node`. This node skips the seed's
+    /// remaining addresses: gossip will tell it about the other nodes.
+    pub(super) fn seed_found_new_peer(&mut self, now: Instant, name: &str, node: &NodeId) {
+        self.seeds.seed_mut(name).untried.clear();
+        self.seed_reached(name, node);
+        self.try_next_address(now, name);
+    }
+
+    /// Handles a dial of the seed `name` at which `node` answered, which was already connected.
+    pub(super) fn seed_found_known_peer(&mut self, now: Instant, name: &str, node: &NodeId) {
+        self.seeds.seed_mut(name).failures = 0;
         self.seed_reached(name, node);
         self.try_next_address(now, name);
     }
@@ -408,7 +458,7 @@ impl Mesh {
             seed: name.to_owned(),
             node: node.clone(),
         });
-        self.end_rounds(1, |round| round.waiting.contains(name));
+        self.end_rounds_that_reached(name);
     }
 
     /// Handles the failure of one address of a seed. Dials the next address, or ends the attempt if
@@ -424,16 +474,20 @@ impl Mesh {
 
     /// Returns the seed that this node tries to reach with this dial.
     pub fn seed_of(&self, dial: ConnectionId) -> Option<String> {
-        let mut seeds = self.seeds.table.iter();
-        let found = seeds.find(|(_, seed)| seed.state == SeedState::Dialing(dial));
-        found.map(|(name, _)| name.clone())
+        self.seeds
+            .table
+            .iter()
+            .find(|(_, seed)| seed.state == SeedState::Dialling(dial))
+            .map(|(name, _)| name.clone())
     }
 
     fn try_seed(&mut self, now: Instant, name: &str) {
         let seed = self.seeds.seed_mut(name);
-        (seed.state, seed.since) = (SeedState::Resolving, Some(now));
-        let seed = name.to_owned();
-        self.actions.push_back(Action::Resolve { seed });
+        seed.state = SeedState::Resolving;
+        seed.since = Some(now);
+        self.actions.push_back(Action::Resolve {
+            seed: name.to_owned(),
+        });
     }
 
     fn try_next_address(&mut self, now: Instant, name: &str) {
@@ -443,26 +497,35 @@ impl Mesh {
             seed.untried.clear();
             seed.error = Some("too many connections here".to_owned());
         }
+
         let Some(addr) = seed.untried.pop_front() else {
-            return self.end_try(now, name);
+            self.end_attempt(now, name);
+            return;
         };
-        let class = DialClass::Seed;
-        let node = None;
-        let dial = self.begin_dial(Dial { node, addr, class });
-        self.seeds.seed_mut(name).state = SeedState::Dialing(dial);
+        let dial = self.begin_dial(Dial {
+            node: None,
+            addr,
+            class: DialClass::Seed,
+        });
+        self.seeds.seed_mut(name).state = SeedState::Dialling(dial);
     }
 
     /// Ends an attempt after this node has tried all addresses of the seed.
-    fn end_try(&mut self, now: Instant, name: &str) {
-        let chance = self.rng.u64();
+    fn end_attempt(&mut self, now: Instant, name: &str) {
+        let jitter = self.rng.u64();
         let seed = self.seeds.seed_mut(name);
-        (seed.state, seed.since, seed.chance) = (SeedState::Waiting, Some(now), chance);
+        seed.state = SeedState::Waiting;
+        seed.since = Some(now);
+        seed.jitter = jitter;
+
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {
             // One of the seed's addresses has answered, so the attempt has succeeded. `join` calls that
             // began after that answer are still waiting for this seed. They succeed now.
-            return self.end_rounds(1, |round| round.waiting.contains(name));
+            self.end_rounds_that_reached(name);
+            return;
         }
+
         seed.failures = seed.failures.saturating_add(1);
         seed.last_error = Some(reason.clone());
         for round in &mut self.seeds.rounds {
@@ -472,9 +535,10 @@ impl Mesh {
                 round.fail(name, &reason);
             }
         }
+
         let seed = name.to_owned();
         self.events.push_back(Event::SeedFailed { seed, reason });
-        self.end_rounds(0, |round| round.waiting.is_empty());
+        self.end_exhausted_rounds();
         self.report_if_alone(now);
     }
 
@@ -482,38 +546,75 @@ impl Mesh {
         if self.up > 0 || now < self.seeds.alone_at {
             return;
         }
-        let why = |seed: SeedInfo| Some(format!("{}: {}", seed.seed, seed.last_error?));
-        let failed: Option<Vec<String>> = self.others().map(why).collect();
-        if let Some(failed) = failed.filter(|failed| !failed.is_empty()) {
+
+        let mut failed = Vec::new();
+        for info in self.others() {
+            // A seed that has not failed may still answer.
+            let Some(error) = info.last_error else {
+                return;
+            };
+            failed.push(format!("{}: {error}", info.seed));
+        }
+
+        if !failed.is_empty() {
             self.seeds.alone_at = now + STILL_ALONE_AFTER;
             self.events.push_back(Event::Alone { failed });
         }
     }
 
-    /// Removes the rounds for which `is_over` returns true, and reports that each has reached `reached` seeds. Each
-    /// call of [`Mesh::join`] starts one round.
-    fn end_rounds(&mut self, reached: usize, is_over: impl Fn(&Round) -> bool) {
-        let over = self.seeds.rounds.extract_if(.., |round| is_over(round));
-        self.events.extend(over.map(|round| Event::JoinRoundOver {
-            round: round.id,
-            reached,
-            failed: round.failed,
-        }));
+    /// Reports success for the calls of [`Mesh::join`] that wait for the seed `name`.
+    fn end_rounds_that_reached(&mut self, name: &str) {
+        for round in self
+            .seeds
+            .rounds
+            .extract_if(.., |round| round.waiting.contains(name))
+        {
+            self.events.push_back(Event::JoinRoundOver {
+                round: round.id,
+                reached: 1,
+                failed: round.failed,
+            });
+        }
+    }
+
+    /// Reports failure for the calls of [`Mesh::join`] that have no seed left to wait for.
+    fn end_exhausted_rounds(&mut self) {
+        for round in self
+            .seeds
+            .rounds
+            .extract_if(.., |round| round.waiting.is_empty())
+        {
+            self.events.push_back(Event::JoinRoundOver {
+                round: round.id,
+                reached: 0,
+                failed: round.failed,
+            });
+        }
+    }
+
+    /// Returns true if a living member has this address.
+    fn is_member_at(&self, addr: SocketAddr) -> bool {
+        self.peers
+            .values()
+            .any(|peer| peer.kind == PeerKind::Alive && peer.addr == Some(addr))
     }
 
     /// Returns the peer that has this address, if it is connected, or if it is alive and this node
     /// dials it only on demand; see [`is_reached`](Self::is_reached).
     pub(super) fn peer_at(&self, addr: SocketAddr) -> Option<NodeId> {
-        let mut peers = self.peers.iter();
-        let there = peers.find(|(node, it)| it.addr == Some(addr) && self.is_reached(node, it));
-        there.map(|(node, _)| node.clone())
+        self.peers
+            .iter()
+            .find(|(node, peer)| peer.addr == Some(addr) && self.is_reached(node, peer))
+            .map(|(node, _)| node.clone())
     }
 
     /// Returns true if the peer is connected, or if it is alive and this node dials it only on demand.
     /// An on-demand peer counts only while this node has a connection to some peer. A node with no
     /// connections may be cut off from the network.
     fn is_reached(&self, node: &NodeId, peer: &Peer) -> bool {
-        let is_free = || peer.kind == PeerKind::Alive && self.up > 0 && !self.keeps(node, peer);
-        !peer.links.is_empty() || is_free()
+        if peer.is_connected() {
+            return true;
+        }
+        peer.kind == PeerKind::Alive && self.up > 0 && !self.keeps(node, peer)
     }
 }

@@ -188,7 +188,10 @@ fn the_lower_id_dials_within_a_tenth_of_a_second() {
     let mut story = Story::new();
     story.member("z", 1);
     let connection = story.dial_within(100 * MS);
-    assert_eq!(story.mesh.peers[&id("z")].dialing, Some(connection));
+    assert_eq!(
+        story.mesh.peers[&id("z")].contact().dialling,
+        Some(connection)
+    );
 }
 
 #[test]
