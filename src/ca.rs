@@ -34,7 +34,9 @@ use crate::{
     names::{ClusterName, NAME_SUFFIX, NodeId},
     trust::{
         Identity,
-        identity::{belongs_to, certificates_and_key, validity_of, verify_chain},
+        chain::verify_chain,
+        leaf::validity_of,
+        load::{belongs_to, certificates_and_key},
     },
 };
 
@@ -112,6 +114,7 @@ impl Authority {
     /// system cannot provide random numbers.
     pub fn new(cluster: &ClusterName, valid_for: Duration) -> Result<Self, CaError> {
         let (not_before, not_after) = validity(valid_for)?;
+
         let mut params = CertificateParams::default();
         let subject = &mut params.distinguished_name;
         subject.push(DnType::CommonName, cluster.as_str());
@@ -124,6 +127,7 @@ impl Authority {
         });
         params.not_before = not_before.into();
         params.not_after = not_after.into();
+
         let key = KeyPair::generate().map_err(crypto)?;
         let certificate = params.self_signed(&key).map_err(crypto)?;
         Ok(Self {
@@ -147,16 +151,16 @@ impl Authority {
     /// - The certificate is not valid now.
     /// - The certificate is not limited to one cluster.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, CaError> {
-        let malformed = |what, why: String| CaError::Malformed { what, why };
         let (certificates, key) =
             certificates_and_key(certificate_pem.as_bytes(), key_pem.as_bytes())
-                .map_err(|(what, why)| malformed(what, why))?;
+                .map_err(|error| malformed(error.what, error.why))?;
         let certificate = &certificates[0];
         if !belongs_to(&key, certificate) {
             return Err(CaError::NotAnAuthority("the key is not its own".into()));
         }
-        let key = key.private_key_to_der_pkcs8().map_err(crypto)?;
-        let key = KeyPair::try_from(key).map_err(|error| malformed("key", error.to_string()))?;
+
+        let key_der = key.private_key_to_der_pkcs8().map_err(crypto)?;
+        let key = KeyPair::try_from(key_der).map_err(|error| malformed("key", error))?;
         let (_, not_after) =
             validity_of(certificate).map_err(|why| malformed("certificate", why))?;
         let der = certificate.to_der().map_err(crypto)?;
@@ -166,7 +170,8 @@ impl Authority {
             not_after,
             issuer: Arc::new(Issuer::from_ca_cert_der(&der.into(), key).map_err(crypto)?),
         };
-        authority.prove_itself(certificate)?;
+
+        authority.self_test(certificate)?;
         Ok(authority)
     }
 
@@ -194,9 +199,12 @@ impl Authority {
     /// The same errors as [`issue`](Self::issue).
     pub fn identity(&self, node: &NodeId, valid_for: Duration) -> Result<Identity, CaError> {
         let issued = self.issue(node, valid_for)?;
-        let (certificate, key) = (issued.certificate_pem, issued.key_pem);
-        let authority = self.certificate_pem.as_bytes();
-        Identity::from_pem(certificate.as_bytes(), key.as_bytes(), authority).map_err(crypto)
+        Identity::from_pem(
+            issued.certificate_pem.as_bytes(),
+            issued.key_pem.as_bytes(),
+            self.certificate_pem.as_bytes(),
+        )
+        .map_err(crypto)
     }
 
     /// Issues a certificate with a new key to `node`. The certificate expires after `valid_for`. If the
@@ -220,6 +228,7 @@ impl Authority {
     ) -> Result<CertificateParams, CaError> {
         let (not_before, not_after) = validity(valid_for)?;
         let name = format!("{node}.{cluster}.{NAME_SUFFIX}");
+
         let mut params = CertificateParams::new([name]).map_err(crypto)?;
         params.distinguished_name.push(DnType::CommonName, node);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -246,16 +255,17 @@ impl Authority {
 
     /// Tests the authority with two new certificates. The one for a name inside the cluster must be valid. The one for
     /// a name outside the cluster must be invalid.
-    fn prove_itself(&self, certificate: &X509) -> Result<(), CaError> {
-        let verified = |cluster: &str| -> Result<_, CaError> {
-            let params = self.params("probe", cluster, Duration::from_secs(60))?;
-            Ok(verify(&self.sign(&params)?, certificate))
-        };
+    fn self_test(&self, certificate: &X509) -> Result<(), CaError> {
+        const MINUTE: Duration = Duration::from_secs(60);
         let cluster = &self.cluster;
-        verified(cluster.as_str())?.map_err(CaError::NotAnAuthority)?;
+
+        let inside = self.sign(&self.params("probe", cluster.as_str(), MINUTE)?)?;
+        verify(&inside, certificate).map_err(CaError::NotAnAuthority)?;
+
         // If the authority is limited to its own cluster, a certificate for `not_{cluster}` is invalid.
         // No real cluster has this name, because cluster names contain no underscore.
-        if verified(&format!("not_{cluster}"))?.is_ok() {
+        let outside = self.sign(&self.params("probe", &format!("not_{cluster}"), MINUTE)?)?;
+        if verify(&outside, certificate).is_ok() {
             let why = format!("its certificate is not limited to {cluster}.{NAME_SUFFIX}");
             return Err(CaError::NotAnAuthority(why));
         }
@@ -267,44 +277,61 @@ fn crypto(error: impl fmt::Display) -> CaError {
     CaError::Crypto(error.to_string())
 }
 
+fn malformed(what: &'static str, why: impl fmt::Display) -> CaError {
+    CaError::Malformed {
+        what,
+        why: why.to_string(),
+    }
+}
+
 /// Returns the start and the end of a new certificate's validity. Both are whole seconds, as in the certificate.
 fn validity(valid_for: Duration) -> Result<(SystemTime, SystemTime), CaError> {
-    let invalid = |why: &str| CaError::Validity(why.to_owned());
     if valid_for.is_zero() {
-        return Err(invalid("a certificate must be valid for some time"));
+        return Err(CaError::Validity(
+            "a certificate must be valid for some time".into(),
+        ));
     }
+
     #[expect(
         clippy::disallowed_methods,
         reason = "certificates are made by tools, outside of any clock-free core"
     )]
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let now = now.map_err(|_| invalid("it lies before 1970"))?.as_secs();
-    let end = now.saturating_add(valid_for.as_secs());
+    let Ok(now) = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH) else {
+        return Err(CaError::Validity("it lies before 1970".into()));
+    };
+    let start = now.as_secs().saturating_sub(BACKDATED.as_secs());
+    let end = now.as_secs().saturating_add(valid_for.as_secs());
     if end > LAST_SECOND {
-        return Err(invalid("it ends after the year 9999"));
+        return Err(CaError::Validity("it ends after the year 9999".into()));
     }
-    let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-    Ok((at(now.saturating_sub(BACKDATED.as_secs())), at(end)))
+
+    Ok((
+        SystemTime::UNIX_EPOCH + Duration::from_secs(start),
+        SystemTime::UNIX_EPOCH + Duration::from_secs(end),
+    ))
 }
 
 fn cluster_of(certificate: &X509) -> Result<ClusterName, CaError> {
-    let refused = CaError::NotAnAuthority;
     let mut names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
     let (Some(name), None) = (names.next(), names.next()) else {
-        return Err(refused("its certificate has not one common name".into()));
+        return Err(CaError::NotAnAuthority(
+            "its certificate has not one common name".into(),
+        ));
     };
-    let name = name.data().as_utf8().map_err(|error| CaError::Malformed {
-        what: "certificate",
-        why: error.to_string(),
-    })?;
-    ClusterName::new(&name)
-        .map_err(|error| refused(format!("its common name is no cluster's name: {error}")))
+
+    let name = name
+        .data()
+        .as_utf8()
+        .map_err(|error| malformed("certificate", error))?;
+    ClusterName::new(&name).map_err(|error| {
+        CaError::NotAnAuthority(format!("its common name is no cluster's name: {error}"))
+    })
 }
 
 /// Verifies a new certificate in the same way as a node that trusts only `root`.
 fn verify(leaf: &Issued, root: &X509) -> Result<(), String> {
-    let leaf = X509::from_pem(leaf.certificate_pem.as_bytes());
-    let leaf = leaf.map_err(|error| error.to_string())?;
+    let leaf =
+        X509::from_pem(leaf.certificate_pem.as_bytes()).map_err(|error| error.to_string())?;
     let (not_before, _) = validity_of(&leaf)?;
     let root = std::slice::from_ref(root);
     verify_chain(root, &leaf, &[], Some(not_before + BACKDATED))

@@ -41,16 +41,17 @@ pub struct InvalidName {
 }
 
 fn label(name: &str) -> Result<Arc<str>, InvalidName> {
-    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     let well_formed = (1..=MAX_LABEL_BYTES).contains(&name.len())
-        && name.bytes().all(is_allowed)
+        && name
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         && !name.starts_with('-')
         && !name.ends_with('-');
-    if well_formed {
-        return Ok(Arc::from(name));
+    if !well_formed {
+        let name = name.chars().take(80).collect();
+        return Err(InvalidName { name });
     }
-    let name = name.chars().take(80).collect();
-    Err(InvalidName { name })
+    Ok(Arc::from(name))
 }
 
 /// Implements `Debug` so that it shows the same text as `Display`. Logs use both.
@@ -261,14 +262,23 @@ impl fmt::Display for ConnectionId {
 debug_as_display!(ConnectionId);
 
 fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    for byte in bytes {
+        write!(f, "{byte:02x}")?;
+    }
+    Ok(())
 }
 
 /// Reads `N` bytes from text with exactly `2 * N` hexadecimal digits.
 fn read_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let is_hex = text.len() == 2 * N && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let byte = |i| u8::from_str_radix(&text[2 * i..][..2], 16).unwrap_or_default();
-    is_hex.then(|| std::array::from_fn(byte))
+    if text.len() != 2 * N || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+
+    let mut bytes = [0; N];
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
+    }
+    Some(bytes)
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! Measures whether the host of this node is short of processor time. If so, this node does less.
+//! Measures whether the host of this node is short of CPU time. If so, this node does less.
 //!
 //! On a busy host, answers from members are handled late, so the members look dead. Checking them
 //! is more work, which makes the host even busier. To break this cycle, a busy node starts fewer
 //! dials and handshakes at once, pings less often, and waits longer for answers.
 //!
-//! The measure is called *strain*: the longest delay with which a timer has fired recently. Every
+//! The measure is the scheduling lag, here called *strain*: the longest delay with which a timer has fired recently. Every
 //! node has timers, so the measurement costs nothing.
 
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// The timer delay at which a node slows down by a factor of two. It then dials half as many peers
 /// at the same time, for example. On a host that is not busy, the delay is below 5 ms.
-const HALVES: Duration = Duration::from_millis(50);
+const HIGH_LAG: Duration = Duration::from_millis(50);
 
 /// The maximum slowdown. Even on a very busy host, a node does at least one eighth of its usual work.
 const MAX_SLOWDOWN: u32 = 8;
@@ -26,48 +26,52 @@ const MAX_SLOWDOWN: u32 = 8;
 /// Measures how overloaded this node's host is, by how late this node's timers fire.
 #[derive(Debug, Clone, Copy)]
 pub struct Strain {
-    /// The longest delay of a timer in the current period, and in the previous period.
-    worst: [Duration; 2],
-    began: Instant,
+    /// The longest delay of a timer in the current period.
+    current: Duration,
+    /// The longest delay of a timer in the previous period.
+    previous: Duration,
+    period_began: Instant,
 }
 
 impl Strain {
     /// Starts a measurement in which no timer has been late yet.
     pub fn new(now: Instant) -> Self {
         Self {
-            worst: [Duration::ZERO; 2],
-            began: now,
+            current: Duration::ZERO,
+            previous: Duration::ZERO,
+            period_began: now,
         }
     }
 
     /// Notes that a timer has fired at the time `now`. `late` is the delay of this timer.
     pub fn note(&mut self, now: Instant, late: Duration) {
-        let age = now.saturating_duration_since(self.began);
+        let age = now.saturating_duration_since(self.period_began);
         if age >= PERIOD {
-            let previous = if age < 2 * PERIOD {
-                self.worst[0]
+            self.previous = if age < 2 * PERIOD {
+                self.current
             } else {
                 Duration::ZERO
             };
-            self.worst = [Duration::ZERO, previous];
-            self.began = now;
+            self.current = Duration::ZERO;
+            self.period_began = now;
         }
-        self.worst[0] = self.worst[0].max(late.min(PERIOD));
+
+        self.current = self.current.max(late.min(PERIOD));
     }
 
     /// Returns the longest delay of a timer in the last one to two seconds.
     pub fn delay(&self) -> Duration {
-        self.worst[0].max(self.worst[1])
+        self.current.max(self.previous)
     }
 
     /// Returns true if the host is so busy that this node slows itself down by a factor of two or more.
     pub fn is_high(&self) -> bool {
-        self.delay() >= HALVES
+        self.delay() >= HIGH_LAG
     }
 
-    /// Scales the concurrency limit `most` down while the host is busy. The result is at least 1.
-    pub fn fewer(&self, most: usize) -> usize {
-        most.saturating_mul(1_000).div_ceil(self.slowdown()).max(1)
+    /// Scales the concurrency `limit` down while the host is busy. The result is at least 1.
+    pub fn fewer(&self, limit: usize) -> usize {
+        limit.saturating_mul(1_000).div_ceil(self.slowdown()).max(1)
     }
 
     /// Lengthens `pause` by a factor from 1 to 8. The busier the host is, the higher is the factor.
@@ -77,7 +81,7 @@ impl Strain {
 
     /// Returns the factor of the slowdown in thousandths: 1,000 means no slowdown.
     fn slowdown(&self) -> usize {
-        let extra = self.delay().as_micros() * 1_000 / HALVES.as_micros();
+        let extra = self.delay().as_micros() * 1_000 / HIGH_LAG.as_micros();
         1_000 + (extra as usize).min(1_000 * (MAX_SLOWDOWN as usize - 1))
     }
 }
@@ -97,7 +101,7 @@ mod tests {
         let mut strain = Strain::new(now);
         let both = |strain: &Strain| (strain.fewer(8), strain.longer(PERIOD).as_millis());
         assert_eq!(both(&strain), (8, 1_000));
-        strain.note(at(500), HALVES);
+        strain.note(at(500), HIGH_LAG);
         strain.note(at(600), Duration::ZERO);
         assert_eq!(both(&strain), (4, 2_000));
         strain.note(at(1_100), Duration::ZERO);

@@ -104,12 +104,14 @@ impl Image {
         let mut bytes = Vec::with_capacity(1_024 + self.entries.len() * 1_024);
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&VERSION.to_be_bytes());
+
         let head = HeadWire {
             cluster: self.cluster.to_string(),
             node: self.node.to_string(),
             incarnation: self.incarnation,
         };
         push_frame(&mut bytes, &head);
+
         for entry in &self.entries {
             let wire = EntryWire {
                 payload: entry.record.payload.clone(),
@@ -120,6 +122,7 @@ impl Image {
             };
             push_frame(&mut bytes, &wire);
         }
+
         let hash = digest::digest(&digest::SHA256, &bytes);
         bytes.extend_from_slice(hash.as_ref());
         bytes
@@ -133,26 +136,8 @@ impl Image {
     ///
     /// [`DecodeError`] if the bytes are not a valid roster file.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let damaged = || DecodeError("damaged: its checksum does not hold".into());
-        if bytes.len() > MAX_FILE_BYTES {
-            return Err(malformed("too large"));
-        }
-        if !bytes.starts_with(MAGIC) {
-            return Err(malformed("its first bytes are others"));
-        }
-        let parts = bytes.split_last_chunk::<HASH_BYTES>();
-        let (content, hash) = parts.ok_or_else(damaged)?;
-        if digest::digest(&digest::SHA256, content).as_ref() != hash {
-            return Err(damaged());
-        }
-        let after_magic = content.get(MAGIC.len()..).unwrap_or_default();
-        let version = after_magic.split_first_chunk::<4>();
-        let (version, mut rest) = version.ok_or_else(damaged)?;
-        let version = u32::from_be_bytes(*version);
-        if version != VERSION {
-            let why = format!("format {version} is not known to this version");
-            return Err(DecodeError(why));
-        }
+        let mut rest = checked_frames(bytes)?;
+
         let frame = take_frame(&mut rest)?.ok_or_else(|| malformed("no head"))?;
         let head = HeadWire::decode(frame).map_err(|_| malformed("head"))?;
         if head.incarnation >= MAX_INCARNATION {
@@ -164,23 +149,52 @@ impl Image {
             incarnation: head.incarnation,
             entries: Vec::new(),
         };
+
         while let Some(frame) = take_frame(&mut rest)? {
             if image.entries.len() == MAX_ENTRIES {
                 return Err(malformed("too many members"));
             }
-            let wire = EntryWire::decode(frame).map_err(|_| malformed("member"))?;
-            image.entries.push(Entry {
-                status: decode_status(wire.status).ok_or_else(|| malformed("status"))?,
-                record: SignedRecord {
-                    payload: wire.payload,
-                    signature: wire.signature,
-                },
-                certificate: wire.certificate.into(),
-                gone_for: Duration::from_secs(wire.gone_seconds),
-            });
+            image.entries.push(decode_entry(frame)?);
         }
         Ok(image)
     }
+}
+
+/// Checks the size, the magic number, the checksum and the version of a file. Returns the bytes of its frames.
+fn checked_frames(bytes: &[u8]) -> Result<&[u8], DecodeError> {
+    if bytes.len() > MAX_FILE_BYTES {
+        return Err(malformed("too large"));
+    }
+    if !bytes.starts_with(MAGIC) {
+        return Err(malformed("its first bytes are others"));
+    }
+
+    let (content, hash) = bytes.split_last_chunk::<HASH_BYTES>().ok_or_else(damaged)?;
+    if digest::digest(&digest::SHA256, content).as_ref() != hash {
+        return Err(damaged());
+    }
+
+    let after_magic = content.get(MAGIC.len()..).unwrap_or_default();
+    let (version, frames) = after_magic.split_first_chunk::<4>().ok_or_else(damaged)?;
+    let version = u32::from_be_bytes(*version);
+    if version != VERSION {
+        let why = format!("format {version} is not known to this version");
+        return Err(DecodeError(why));
+    }
+    Ok(frames)
+}
+
+fn decode_entry(frame: &[u8]) -> Result<Entry, DecodeError> {
+    let wire = EntryWire::decode(frame).map_err(|_| malformed("member"))?;
+    Ok(Entry {
+        status: decode_status(wire.status).ok_or_else(|| malformed("status"))?,
+        record: SignedRecord {
+            payload: wire.payload,
+            signature: wire.signature,
+        },
+        certificate: wire.certificate.into(),
+        gone_for: Duration::from_secs(wire.gone_seconds),
+    })
 }
 
 fn push_frame(bytes: &mut Vec<u8>, message: &impl prost::Message) {
@@ -194,18 +208,27 @@ fn malformed(why: &str) -> DecodeError {
     DecodeError(format!("not a roster: {why}"))
 }
 
+fn damaged() -> DecodeError {
+    DecodeError("damaged: its checksum does not hold".into())
+}
+
 /// Returns the next frame, or `None` if no bytes are left.
 fn take_frame<'a>(rest: &mut &'a [u8]) -> Result<Option<&'a [u8]>, DecodeError> {
     if rest.is_empty() {
         return Ok(None);
     }
-    let cut = || malformed("a frame is cut off");
-    let (length, after) = rest.split_first_chunk::<4>().ok_or_else(cut)?;
+
+    let Some((length, after)) = rest.split_first_chunk::<4>() else {
+        return Err(malformed("a frame is cut off"));
+    };
     let length = u32::from_be_bytes(*length) as usize;
     if length > MAX_FRAME_BYTES {
         return Err(malformed("a frame is too large"));
     }
-    let (frame, after) = after.split_at_checked(length).ok_or_else(cut)?;
+
+    let Some((frame, after)) = after.split_at_checked(length) else {
+        return Err(malformed("a frame is cut off"));
+    };
     *rest = after;
     Ok(Some(frame))
 }

@@ -66,15 +66,27 @@ enum Last {
     /// need much memory if half of a large cluster failed.
     Heard(Arc<VerifiedRecord>),
     /// The record comes from the roster file, and nobody has verified it.
-    Restored(Box<(Record, SignedRecord)>),
+    Restored(Box<Unverified>),
+}
+
+#[derive(Debug)]
+struct Unverified {
+    record: Record,
+    signed: SignedRecord,
 }
 
 impl Last {
-    /// Returns the record in its decoded and in its signed form.
-    fn forms(&self) -> (&Record, &SignedRecord) {
+    fn record(&self) -> &Record {
         match self {
-            Self::Heard(verified) => (&verified.record, &verified.signed),
-            Self::Restored(both) => (&both.0, &both.1),
+            Self::Heard(verified) => &verified.record,
+            Self::Restored(restored) => &restored.record,
+        }
+    }
+
+    fn signed(&self) -> &SignedRecord {
+        match self {
+            Self::Heard(verified) => &verified.signed,
+            Self::Restored(restored) => &restored.signed,
         }
     }
 }
@@ -132,9 +144,16 @@ impl Roster {
     /// verified yet. Returns `false` if the roster does not remember the member, because the member has been gone for
     /// too long or the roster is full.
     pub fn restore(&mut self, now: Instant, record: &Record, entry: &Entry) -> bool {
+        if entry.gone_for >= self.retention {
+            return false;
+        }
+
+        let last = Last::Restored(Box::new(Unverified {
+            record: record.clone(),
+            signed: entry.record.clone(),
+        }));
         let left = entry.status == MemberStatus::Left;
-        let last = Last::Restored(Box::new((record.clone(), entry.record.clone())));
-        entry.gone_for < self.retention && self.insert(now, last, left, entry.gone_for)
+        self.insert(now, last, left, entry.gone_for)
     }
 
     /// Adds a member that died or left.
@@ -153,7 +172,7 @@ impl Roster {
     /// Removes the members whose certificate is on the deny-list, and returns their names. `is_denied`
     /// gets the fingerprint of a member's certificate.
     pub fn expel(&mut self, is_denied: impl Fn(&[u8; 32]) -> bool) -> Vec<NodeId> {
-        self.take_out(|gone| is_denied(&gone.last.forms().0.certificate))
+        self.remove_where(|gone| is_denied(&gone.last.record().certificate))
     }
 
     /// Handles a member that `membership` has forgotten. If this node should continue to dial the
@@ -168,7 +187,7 @@ impl Roster {
             self.gone.remove(node);
         }
         let gone = self.gone.get(node)?;
-        Some((gone.last.forms().0.quic_addr, gone.gone_for(now)))
+        Some((gone.last.record().quic_addr, gone.gone_for(now)))
     }
 
     /// Requests a save, because a member's record or this node's own record has changed.
@@ -178,8 +197,10 @@ impl Roster {
 
     /// Returns the dead members, in the order of their names. Members that left are not included.
     pub fn missed(&self) -> impl Iterator<Item = &NodeId> {
-        let missed = self.gone.iter().filter(|(_, gone)| !gone.left);
-        missed.map(|(node, _)| node)
+        self.gone
+            .iter()
+            .filter(|(_, gone)| !gone.left)
+            .map(|(node, _)| node)
     }
 
     /// Returns how many members the roster could not remember or save because it was full.
@@ -190,8 +211,7 @@ impl Roster {
     /// Returns when the next save is due or when the roster must forget a member, whichever is
     /// earlier.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let times = [self.next_save(), self.expire_at];
-        times.into_iter().flatten().min()
+        self.next_save().into_iter().chain(self.expire_at).min()
     }
 
     /// Returns true if a save is due.
@@ -208,8 +228,10 @@ impl Roster {
         if self.changed {
             return Some(self.save_after);
         }
-        let refresh_at = self.save_after + (REFRESH_INTERVAL - SAVE_INTERVAL);
-        (!self.gone.is_empty()).then_some(refresh_at)
+        if self.gone.is_empty() {
+            return None;
+        }
+        Some(self.save_after + (REFRESH_INTERVAL - SAVE_INTERVAL))
     }
 
     /// Forgets the members that have been gone longer than `retention`, and returns them.
@@ -217,22 +239,28 @@ impl Roster {
         if self.expire_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
+
         let retention = self.retention;
-        let expired = self.take_out(|gone| gone.gone_for(now) >= retention);
+        let expired = self.remove_where(|gone| gone.gone_for(now) >= retention);
+
         let longest = self.gone.values().map(|gone| gone.gone_for(now)).max();
         self.expire_at =
             longest.and_then(|longest| now.checked_add(retention.saturating_sub(longest)));
         expired
     }
 
-    fn take_out(&mut self, is_over: impl Fn(&Gone) -> bool) -> Vec<NodeId> {
-        let over = self.gone.iter().filter(|(_, gone)| is_over(gone));
-        let over: Vec<NodeId> = over.map(|(node, _)| node.clone()).collect();
-        for node in &over {
+    fn remove_where(&mut self, matches: impl Fn(&Gone) -> bool) -> Vec<NodeId> {
+        let removed: Vec<NodeId> = self
+            .gone
+            .iter()
+            .filter(|(_, gone)| matches(gone))
+            .map(|(node, _)| node.clone())
+            .collect();
+        for node in &removed {
             self.gone.remove(node);
             self.changed = true;
         }
-        over
+        removed
     }
 
     /// Returns the entries for a roster file: all members in `here`, and all members that are dead
@@ -245,6 +273,7 @@ impl Roster {
         certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>,
     ) -> Vec<Entry> {
         self.handle_saved(now);
+
         let here = here.map(|(record, status)| Entry {
             record: record.signed.clone(),
             certificate: certificate(&record.record.certificate),
@@ -252,8 +281,8 @@ impl Roster {
             gone_for: Duration::ZERO,
         });
         let gone = self.gone.values().map(|gone| Entry {
-            record: gone.last.forms().1.clone(),
-            certificate: certificate(&gone.last.forms().0.certificate),
+            record: gone.last.signed().clone(),
+            certificate: certificate(&gone.last.record().certificate),
             status: if gone.left {
                 MemberStatus::Left
             } else {
@@ -261,6 +290,7 @@ impl Roster {
             },
             gone_for: gone.gone_for(now),
         });
+
         let mut entries: Vec<Entry> = here.chain(gone).collect();
         if entries.len() > MAX_ENTRIES {
             self.dropped += (entries.len() - MAX_ENTRIES) as u64;
@@ -281,23 +311,29 @@ impl Roster {
     /// roster is full, removes the member that has been gone longest. If none has been gone longer than
     /// the new member, adds nothing and returns `false`.
     fn insert(&mut self, now: Instant, last: Last, left: bool, before: Duration) -> bool {
-        let node = last.forms().0.node.clone();
+        let node = last.record().node.clone();
         if !self.gone.contains_key(&node) && self.gone.len() >= MAX_ENTRIES {
             self.dropped += 1;
             // Drops the member that has been gone for the longest time. A member that this node
             // lost recently is more likely to come back.
-            let longest = self.gone.iter().max_by_key(|(_, gone)| gone.gone_for(now));
-            let longest = longest.filter(|(_, gone)| gone.gone_for(now) > before);
-            let Some(longest) = longest.map(|(node, _)| node.clone()) else {
+            let longest = self
+                .gone
+                .iter()
+                .max_by_key(|(_, gone)| gone.gone_for(now))
+                .filter(|(_, gone)| gone.gone_for(now) > before)
+                .map(|(node, _)| node.clone());
+            let Some(longest) = longest else {
                 return false;
             };
             self.gone.remove(&longest);
         }
+
         if let Some(expires) = now.checked_add(self.retention.saturating_sub(before)) {
             // `expire_at` is the earliest time at which an entry of `gone` expires. It is not updated when a
             // member comes back. The timer may then fire and find nothing to remove.
             self.expire_at = Some(self.expire_at.map_or(expires, |at| at.min(expires)));
         }
+
         self.changed = true;
         let gone = Gone {
             last,

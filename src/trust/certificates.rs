@@ -132,28 +132,27 @@ impl Certificates {
     ///
     /// Returns the reason if the table refuses the certificate. The table does not change in this case.
     pub fn insert_claimed(&mut self, der: &[u8], now: SystemTime) -> Result<[u8; 32], String> {
-        let in_time = |leaf: &Leaf| match leaf.not_before <= now && now < leaf.not_after {
-            true => Ok(leaf.fingerprint),
-            false => Err(format!("certificate of {} is not valid now", leaf.node)),
-        };
         // Does not parse a known certificate again. Other nodes often send all certificates that they know.
         // Parsing all of them would take a tenth of the CPU time while fifty nodes form a cluster.
         if let Some(known) = self.get(&fingerprint(der)) {
-            return in_time(known);
+            check_validity(known, now)?;
+            return Ok(known.fingerprint);
         }
+
         let issuers = self.identity.issuers(now);
-        let facts: Vec<&[u8]> = issuers.iter().map(|it| &**it).chain([der]).collect();
+        let facts: Vec<&[u8]> = issuers.iter().map(Vec::as_slice).chain([der]).collect();
         let leaf = KNOWN.once(&facts, || {
             let (leaf, x509) = parse(der)?;
-            match self.identity.verify_chain(&x509, now) {
-                Ok(()) => Ok(leaf),
-                Err(why) => Err(format!(
+            if let Err(why) = self.identity.verify_chain(&x509, now) {
+                return Err(format!(
                     "certificate of {} is not trusted: {why}",
                     leaf.node
-                )),
+                ));
             }
+            Ok(leaf)
         })?;
-        in_time(&leaf)?;
+
+        check_validity(&leaf, now)?;
         self.insert(leaf, Origin::Claimed)
     }
 
@@ -213,8 +212,11 @@ impl Certificates {
 
     /// Returns the certificates of a node. There are at most two.
     pub(super) fn of(&self, node: &NodeId) -> impl Iterator<Item = &Leaf> {
-        let held = self.by_node.get(node).into_iter().flatten();
-        held.filter_map(|key| self.get(key))
+        self.by_node
+            .get(node)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.get(key))
     }
 
     /// Replaces the deny-list. Removes the denied certificates and refuses them from now on. Always
@@ -223,10 +225,14 @@ impl Certificates {
     /// A certificate can have two fingerprints (see `leaf::is_denied`), and `denied` may list only one.
     /// So the result is `denied` plus the fingerprint under which each denied certificate was stored.
     pub fn deny(&mut self, denied: &DenyList) -> DenyList {
-        let known = self.by_fingerprint.values().map(|stored| &stored.leaf);
-        let known = known.filter(|leaf| leaf.is_on(denied));
-        let known: Vec<_> = known.map(|leaf| Fingerprint(leaf.fingerprint)).collect();
-        self.denied = Arc::new(denied.iter().copied().chain(known).collect());
+        let mut all = BTreeSet::clone(denied);
+        for stored in self.by_fingerprint.values() {
+            if stored.leaf.is_on(denied) {
+                all.insert(Fingerprint(stored.leaf.fingerprint));
+            }
+        }
+        self.denied = Arc::new(all);
+
         let own = self.identity.fingerprint();
         self.keep(|leaf| leaf.fingerprint == own || !leaf.is_on(denied));
         Arc::clone(&self.denied)
@@ -255,23 +261,27 @@ impl Certificates {
 
     fn insert(&mut self, leaf: Arc<Leaf>, origin: Origin) -> Result<[u8; 32], String> {
         let fingerprint = leaf.fingerprint;
-        if origin < Origin::Own {
+        if origin != Origin::Own {
             if leaf.is_on(&self.denied) {
                 return Err(format!("certificate of {} is denied", leaf.node));
-            } else if leaf.cluster != *self.identity.cluster() {
+            }
+            if leaf.cluster != *self.identity.cluster() {
                 let named = leaf.cluster.as_str();
                 return Err(format!("certificate names cluster {named:?}"));
             }
         }
+
         if let Some(stored) = self.by_fingerprint.get_mut(&fingerprint) {
             stored.origin = origin.max(stored.origin);
             return Ok(fingerprint);
         }
+
         if let Some(evicted) = self.to_evict(&leaf.node) {
             self.by_fingerprint.remove(&evicted);
-        } else if self.by_fingerprint.len() >= MAX_CERTIFICATES && origin < Origin::Own {
+        } else if self.by_fingerprint.len() >= MAX_CERTIFICATES && origin != Origin::Own {
             return Err(format!("more than {MAX_CERTIFICATES} certificates"));
         }
+
         let held = self.by_node.entry(leaf.node.clone()).or_default();
         held.retain(|key| self.by_fingerprint.contains_key(key));
         held.push(fingerprint);
@@ -301,6 +311,13 @@ impl Certificates {
 
 fn parse(der: &[u8]) -> Result<(Leaf, X509), String> {
     Leaf::parse(der).map_err(|why| format!("certificate {why}"))
+}
+
+fn check_validity(leaf: &Leaf, now: SystemTime) -> Result<(), String> {
+    if now < leaf.not_before || now >= leaf.not_after {
+        return Err(format!("certificate of {} is not valid now", leaf.node));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -49,12 +49,15 @@ impl<T> Checked<T> {
         check: impl FnOnce() -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
         // The hash also covers the lengths. Otherwise, `["ab", "c"]` and `["a", "bc"]` would have the same key.
-        let lengths = facts.iter().flat_map(|fact| fact.len().to_be_bytes());
-        let lengths: Vec<u8> = lengths.collect();
+        let lengths: Vec<u8> = facts
+            .iter()
+            .flat_map(|fact| fact.len().to_be_bytes())
+            .collect();
         let key = sha256(&[&[&*lengths], facts].concat());
         if let Some(known) = self.lock().by_facts.get(&key).and_then(Weak::upgrade) {
             return Ok(known);
         }
+
         let result = Arc::new(check()?);
         let mut results = self.lock();
         if results.by_facts.len() >= results.limit {

@@ -15,39 +15,28 @@
 //!   applications
 //! - to derive secrets that must stay the same after a restart
 
-use std::{
-    fmt,
-    fs::File,
-    path::Path,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
 use boring::{
-    ec::EcKey,
     error::ErrorStack,
     hash::MessageDigest,
     nid::Nid,
     pkey::{PKey, Private},
     sign::Signer,
-    stack::{Stack, StackRef},
-    x509::{
-        X509, X509Ref, X509StoreContext, X509StoreContextRef, X509VerifyError,
-        store::X509StoreBuilder, verify::X509VerifyFlags,
-    },
+    x509::{X509, X509Ref, X509StoreContextRef, X509VerifyError, store::X509StoreBuilder},
 };
 use ring::hkdf;
 
-pub(crate) use super::leaf::validity_of;
+pub use super::load::read_file;
 use super::{
-    leaf::{Leaf, serves_both_ends},
-    pem,
+    chain::{chain_of, clear_errors, contains_all, trusting, verify, verify_chain},
+    leaf::{Leaf, validity_of},
+    load::{Malformed, belongs_to, certificates, certificates_and_key},
 };
 use crate::{
     error::IdentityError,
     names::{ClusterName, NodeId, full_name},
     observe::rows::renewal_due,
-    sys::{files, text_file},
     wire::{
         DecodeError,
         record::{Record, SignedRecord, VerifiedRecord},
@@ -60,17 +49,6 @@ use crate::{
 pub(super) const RECORD_CONTEXT: &[u8] = b"nodosum record v1\0";
 pub(super) const STATEMENT_CONTEXT: &[u8] = b"nodosum statement v1\0";
 pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
-
-/// The maximum size of a PEM file. Normal files are much smaller. The limit protects the memory if a path
-/// leads to a huge file by mistake.
-const MAX_PEM_BYTES: u64 = 256 * 1024;
-
-/// The maximum number of certificates in one PEM input. Each verification tries all of them, so too many
-/// certificates would make it slow.
-const MAX_PEM_CERTIFICATES: usize = 16;
-
-/// BoringSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which the crate `boring` has no name.
-const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
 
 /// The certificate, the private key and the authority of a node. Cloning an identity is cheap.
 #[derive(Clone)]
@@ -119,17 +97,21 @@ impl Identity {
         key: &[u8],
         authority: &[u8],
     ) -> Result<Self, IdentityError> {
-        let malformed = |(what, why)| IdentityError::Malformed { what, why };
-        let (chain, private_key) = certificates_and_key(certificate, key).map_err(malformed)?;
-        let authority = certificates("authority", authority).map_err(malformed)?;
-        let der = chain[0].to_der();
-        let der = der.map_err(|why| malformed(("certificate", why.to_string())))?;
+        let (chain, private_key) =
+            certificates_and_key(certificate, key).map_err(Malformed::into_error)?;
+        let authority = certificates("authority", authority).map_err(Malformed::into_error)?;
+
+        let der = chain[0]
+            .to_der()
+            .map_err(|why| Malformed::new("certificate", why.to_string()).into_error())?;
         let (leaf, _) = Leaf::parse(&der).map_err(IdentityError::Name)?;
-        let derivation = derivation(&private_key).map_err(|why| malformed(("key", why)))?;
+        let derivation =
+            derivation(&private_key).map_err(|why| Malformed::new("key", why).into_error())?;
         if !belongs_to(&private_key, &chain[0]) {
             let name = full_name(&leaf.node, &leaf.cluster);
             return Err(IdentityError::KeyMismatch { name });
         }
+
         Ok(Self(Arc::new(Inner {
             leaf: Arc::new(leaf),
             chain,
@@ -237,6 +219,7 @@ impl Identity {
             let problem = format!("expired on {}", leaf.not_after());
             return Err(IdentityError::Validity { name, problem });
         }
+
         self.verify_chain(leaf, now)
             .map_err(|why| IdentityError::Untrusted { name, why })
     }
@@ -252,10 +235,12 @@ impl Identity {
         if record.node != *self.node() || record.cluster != *self.cluster() {
             return Err(SignError::Foreign(full_name(&record.node, &record.cluster)));
         }
+
         record.certificate = self.fingerprint();
         let payload = record.encode();
         // Decodes the record only to check every limit. Peers would refuse a record that breaks a limit.
         Record::decode(&payload)?;
+
         let signature = self.sign_with(RECORD_CONTEXT, &payload)?;
         let signed = SignedRecord { payload, signature };
         let certificate = Arc::clone(&self.0.leaf.der);
@@ -376,13 +361,15 @@ impl Identity {
     /// The list has the intermediate certificates, an empty separator, and the authority's
     /// certificates. Each entry is the DER bytes plus one byte: 1 if valid at `now`, otherwise 0.
     pub(super) fn issuers(&self, now: SystemTime) -> Vec<Vec<u8>> {
-        let fact = |it: &X509| {
-            let is_valid = validity_of(it).is_ok_and(|(from, until)| from <= now && now < until);
-            [it.to_der().unwrap_or_default(), vec![is_valid.into()]].concat()
-        };
-        let intermediates = self.chain()[1..].iter().map(fact);
-        let authority = self.0.authority.iter().map(fact);
-        intermediates.chain([Vec::new()]).chain(authority).collect()
+        let mut facts = Vec::new();
+        for certificate in self.intermediates() {
+            facts.push(issuer_fact(certificate, now));
+        }
+        facts.push(Vec::new());
+        for certificate in &self.0.authority {
+            facts.push(issuer_fact(certificate, now));
+        }
+        facts
     }
 
     /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to the authority. The chain
@@ -404,225 +391,30 @@ impl fmt::Debug for Identity {
     }
 }
 
-fn contains_all(certificates: &[X509], wanted: &[X509]) -> bool {
-    let present: Vec<Vec<u8>> = certificates
-        .iter()
-        .filter_map(|it| it.to_der().ok())
-        .collect();
-    wanted
-        .iter()
-        .all(|it| it.to_der().is_ok_and(|der| present.contains(&der)))
-}
-
-/// Returns the chain that BoringSSL has built, from the leaf to the CA.
-fn chain_of(context: &X509StoreContextRef) -> Vec<X509> {
-    context
-        .chain()
-        .into_iter()
-        .flatten()
-        .map(ToOwned::to_owned)
-        .collect()
-}
-
-/// Clears BoringSSL's error queue. Otherwise, the errors of a failed first try would fail the TLS handshake.
-fn clear_errors() {
-    let _ = ErrorStack::get();
-}
-
-/// Creates a store that trusts only these certificates.
-///
-/// These certificates need not be root certificates, so this function sets `PARTIAL_CHAIN`. For example, a
-/// cluster may trust its own intermediate authority, and not the root above it.
-fn trusting(authority: &[X509]) -> Result<X509StoreBuilder, ErrorStack> {
-    let mut store = X509StoreBuilder::new()?;
-    for certificate in authority {
-        store.add_cert(certificate)?;
-    }
-    store.try_set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
-    Ok(store)
-}
-
-/// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to a certificate in `authority`.
-/// The chain can contain certificates from `intermediates`. Without `now`, ignores all validity periods.
-///
-/// Makes the same checks as TLS clients and TLS servers, including name constraints. If the check fails,
-/// returns the reason.
-pub(crate) fn verify_chain(
-    authority: &[X509],
-    leaf: &X509Ref,
-    intermediates: &[X509],
-    now: Option<SystemTime>,
-) -> Result<(), String> {
-    let verified = || {
-        let mut others = Stack::new()?;
-        for certificate in intermediates {
-            others.push(certificate.clone())?;
-        }
-        X509StoreContext::new()?.init(&trusting(authority)?.build(), leaf, &others, |context| {
-            match now {
-                Some(now) => context.verify_param_mut().set_time(unix_seconds(now)),
-                None => context.verify_param_mut().try_set_flags(NO_CHECK_TIME)?,
-            }
-            let why = match (verify(context, authority, now), context.verify_result()) {
-                (true, _) => return Ok(serve_both_ends(context.chain(), authority)),
-                (false, Err(X509VerifyError::UNABLE_TO_GET_ISSUER_CERT_LOCALLY)) => {
-                    "the certificate of its issuer is missing"
-                }
-                (false, Err(error)) => error.error_string(),
-                (false, Ok(())) => "verification failed",
-            };
-            // Names the refused certificate in the error: either `leaf` or the certificate of an issuer.
-            let whose = context.current_cert().map(described);
-            Ok(Err(format!("{why} ({})", whose.unwrap_or_default())))
-        })
-    };
-    verified().unwrap_or_else(|failed: ErrorStack| Err(failed.to_string()))
-}
-
-fn unix_seconds(time: SystemTime) -> i64 {
-    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX)
-}
-
-/// Verifies the certificate in `context`.
-///
-/// BoringSSL tries only the first authority whose name and key identifier match the issuer. Without
-/// key identifiers, it can pick the wrong one of several authorities with the same name. So after a
-/// failure, this function tries again. It then leaves out each authority that has an issuer's name
-/// but not that issuer's key.
-fn verify(context: &mut X509StoreContextRef, authority: &[X509], now: Option<SystemTime>) -> bool {
-    let is_valid = context.verify_cert().unwrap_or(false);
-    // A wrong authority causes one of two errors: the signature does not match, or that authority's certificate has
-    // expired. Before BoringSSL reports either error, it has checked any host name and the purpose (TLS client or
-    // server). So the second try need not check them again.
-    use X509VerifyError as Error;
-    let Err(Error::CERT_SIGNATURE_FAILURE | Error::CERT_HAS_EXPIRED) = context.verify_result()
-    else {
-        return is_valid;
-    };
-    let chain = chain_of(context);
-    let is_no_namesake = |one: &&X509| {
-        let is_named = |it: &&X509| one.issued(it).is_ok() && it.issued(it).is_err();
-        let has_signed = |it: &X509| it.verify(&*one.public_key()?);
-        let mut named = chain.iter().filter(is_named);
-        named.all(|it| has_signed(it).unwrap_or(false))
-    };
-    let rest: Vec<X509> = authority.iter().filter(is_no_namesake).cloned().collect();
-    let is_valid =
-        rest.len() < authority.len() && verify_chain(&rest, &chain[0], &chain[1..], now).is_ok();
-    clear_errors();
-    is_valid
-}
-
-/// Checks that every intermediate certificate in `chain` is valid for both TLS clients and TLS
-/// servers, as a TLS handshake does. Skips the leaf, because `Leaf::parse` checks it. Stops at the
-/// first certificate that is in `authority`.
-fn serve_both_ends(chain: Option<&StackRef<X509>>, authority: &[X509]) -> Result<(), String> {
-    for issuer in chain.into_iter().flatten().skip(1) {
-        let der = issuer.to_der().map_err(|error| error.to_string())?;
-        let is_it = |known: &X509| known.to_der().is_ok_and(|known| known == der);
-        if authority.iter().any(is_it) {
-            break;
-        }
-        serves_both_ends(&der).map_err(|why| format!("an issuer {why} ({})", described(issuer)))?;
-    }
-    Ok(())
-}
-
-/// Returns a text with the subject and the issuer of a certificate.
-fn described(certificate: &X509Ref) -> String {
-    let [whose, issuer] = [certificate.subject_name(), certificate.issuer_name()]
-        .map(|name| name.print_ex(0).unwrap_or_default());
-    format!("{whose}, issued by {issuer}")
+/// Returns one entry of [`Identity::issuers`].
+fn issuer_fact(certificate: &X509, now: SystemTime) -> Vec<u8> {
+    let is_valid = validity_of(certificate).is_ok_and(|(from, until)| from <= now && now < until);
+    let mut fact = certificate.to_der().unwrap_or_default();
+    fact.push(u8::from(is_valid));
+    fact
 }
 
 /// Returns the HKDF key from which a node derives all its secrets. Refuses private keys that are not on the
 /// curve P-256.
 fn derivation(key: &PKey<Private>) -> Result<hkdf::Prk, String> {
-    let is_usable = |key: &EcKey<_>| key.group().curve_name() == Some(Nid::X9_62_PRIME256V1);
-    let key = key.ec_key().ok().filter(is_usable);
-    let key = key.ok_or("not an ECDSA P-256 key")?;
-    let secret = key.private_key().to_vec_padded(32);
-    let mut secret = secret.map_err(|error| error.to_string())?;
+    let key = match key.ec_key() {
+        Ok(key) if key.group().curve_name() == Some(Nid::X9_62_PRIME256V1) => key,
+        _ => return Err("not an ECDSA P-256 key".to_owned()),
+    };
+
+    let mut secret = key
+        .private_key()
+        .to_vec_padded(32)
+        .map_err(|error| error.to_string())?;
     let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"nodosum node key v1");
     let derivation = salt.extract(&secret);
     super::wipe(&mut secret);
     Ok(derivation)
-}
-
-/// Which PEM input is unusable (`"certificate"`, `"key"` or `"authority"`), and why.
-type Malformed = (&'static str, String);
-
-/// Reads certificates and a key. The certificate that belongs to the key comes first in the returned list,
-/// wherever it is in the PEM.
-pub(crate) fn certificates_and_key(
-    pem: &[u8],
-    key: &[u8],
-) -> Result<(Vec<X509>, PKey<Private>), Malformed> {
-    let mut found = certificates("certificate", pem)?;
-    let key = private_key(key).map_err(|why| ("key", why))?;
-    if let Some(own) = found.iter().position(|one| belongs_to(&key, one)) {
-        found.swap(0, own);
-    }
-    Ok((found, key))
-}
-
-pub(crate) fn belongs_to(key: &PKey<Private>, certificate: &X509) -> bool {
-    let public = certificate.public_key();
-    public.is_ok_and(|public| key.public_eq(&public))
-}
-
-fn private_key(text: &[u8]) -> Result<PKey<Private>, String> {
-    let mut strict = pem::normalize(text)?.into_bytes();
-    let key = PKey::private_key_from_pem(&strict).map_err(|why| unreadable(&why));
-    super::wipe(&mut strict);
-    key
-}
-
-fn certificates(what: &'static str, text: &[u8]) -> Result<Vec<X509>, Malformed> {
-    let strict = pem::normalize(text).map_err(|why| (what, why))?;
-    let found = X509::stack_from_pem(strict.as_bytes()).map_err(|why| (what, unreadable(&why)))?;
-    match found.len() {
-        0 => Err((what, "no PEM certificate in it".into())),
-        1..=MAX_PEM_CERTIFICATES => Ok(found),
-        many => Err((
-            what,
-            format!("{many} certificates, more than {MAX_PEM_CERTIFICATES}"),
-        )),
-    }
-}
-
-/// Describes a PEM error. The text is for the user who must repair the file.
-fn unreadable(error: &ErrorStack) -> String {
-    let reason = error.errors().first().and_then(|error| error.reason());
-    match reason.unwrap_or_default() {
-        "NO_START_LINE" => "no PEM key in it".into(),
-        "BAD_PASSWORD_READ" => "it has a passphrase; 'openssl pkey' writes it without one".into(),
-        reason => format!("it is damaged or cut off ({reason})"),
-    }
-}
-
-/// Reads the bytes of a PEM file, for `pem::normalize`. If `is_key` is true, refuses a file that other users can read.
-///
-/// # Errors
-///
-/// Returns [`IdentityError::Read`] or [`IdentityError::KeyReadable`].
-pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
-    let shown = || path.display().to_string();
-    let failed = |source| IdentityError::Read {
-        path: shown(),
-        source,
-    };
-    let file = File::open(path).map_err(failed)?;
-    // Reads the permissions from the open file, not by its path. Someone may have replaced the file since `open`.
-    let found = file.metadata().map_err(failed)?;
-    if is_key && !files::is_secret(&found) {
-        return Err(IdentityError::KeyReadable {
-            path: shown(),
-            mode: files::mode(&found),
-        });
-    }
-    text_file::read_bytes(file, MAX_PEM_BYTES).map_err(failed)
 }
 
 #[cfg(test)]
@@ -633,7 +425,10 @@ mod tests {
     use rcgen::{KeyPair, date_time_ymd};
 
     use super::*;
-    use crate::trust::testing::{Authority, now, record};
+    use crate::trust::{
+        load::MAX_PEM_CERTIFICATES,
+        testing::{Authority, now, record},
+    };
 
     /// A temporary directory. `Drop` removes it at the end of the test.
     struct Scratch(PathBuf);

@@ -58,6 +58,9 @@ const MAX_FIRST_GENERATION: u32 = 1 << 24;
 const ID_LABEL: &[u8] = b"nodosum group key id v1\0";
 const DIGEST_LABEL: &[u8] = b"nodosum keyring digest v1\0";
 
+/// The generation and the id of a key. Of two keys, the newer one has the higher rank.
+type Rank = (u32, KeyId);
+
 /// A secret key for gossip, which all members of the cluster share. `Debug` does not show the
 /// secret, and `Drop` overwrites it.
 ///
@@ -98,8 +101,13 @@ impl GroupKey {
         &self.secret
     }
 
-    fn rank(&self) -> (u32, KeyId) {
+    fn rank(&self) -> Rank {
         (self.generation, self.id)
+    }
+
+    /// Returns true if the key is newer than the newest removed key, or if no key was removed.
+    fn is_above(&self, floor: Option<Rank>) -> bool {
+        floor.is_none_or(|floor| self.rank() > floor)
     }
 }
 
@@ -147,7 +155,9 @@ struct KeyWire {
 
 impl Drop for KeyringWire {
     fn drop(&mut self) {
-        self.keys.iter_mut().for_each(|key| wipe(&mut key.secret));
+        for key in &mut self.keys {
+            wipe(&mut key.secret);
+        }
     }
 }
 
@@ -157,7 +167,7 @@ pub struct Keyring {
     /// The keys from the oldest to the newest, without duplicates. There are at most [`MAX_KEYS`] keys.
     keys: Vec<GroupKey>,
     /// The newest removed key. All keys in the keyring are newer. `None` if no key was removed.
-    floor: Option<(u32, KeyId)>,
+    floor: Option<Rank>,
     /// The id of the key with which this node encrypts gossip. `None` while `keys` is empty.
     send: Option<KeyId>,
     /// The highest key generation (rotation number) that this node has seen. A merge refuses keys above
@@ -182,17 +192,23 @@ impl Keyring {
     /// Returns [`CommandError::Keys`] if the newest key has the highest possible generation, or if the system gives no
     /// random numbers.
     pub fn rotate(&mut self, random: &dyn SecureRandom) -> Result<KeyId, CommandError> {
-        let failed = |why: &str| CommandError::Keys(why.to_owned());
-        let next = self.highest_generation().unwrap_or(0).checked_add(1);
-        let generation = next.ok_or_else(|| failed("generations of gossip keys are used up"))?;
+        let Some(generation) = self.highest_generation().unwrap_or(0).checked_add(1) else {
+            return Err(CommandError::Keys(
+                "generations of gossip keys are used up".to_owned(),
+            ));
+        };
         let mut secret = [0; 32];
-        let filled = random.fill(&mut secret);
-        filled.map_err(|_| failed("the system's random generator failed"))?;
+        if random.fill(&mut secret).is_err() {
+            return Err(CommandError::Keys(
+                "the system's random generator failed".to_owned(),
+            ));
+        }
+
         let key = GroupKey::new(generation, secret);
         let id = key.id;
         self.seen_generation = self.seen_generation.max(generation);
         self.keys.push(key);
-        self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
+        self.drop_excess_keys();
         self.replace_lost_send_key(None);
         Ok(id)
     }
@@ -205,7 +221,9 @@ impl Keyring {
     /// Returns [`CommandError::UnknownKey`] or [`CommandError::KeyInUse`].
     pub fn remove(&mut self, id: KeyId) -> Result<(), CommandError> {
         let removed = self.get(id).ok_or(CommandError::UnknownKey(id))?.rank();
-        if let Some(send) = self.send_key().filter(|send| send.rank() <= removed) {
+        if let Some(send) = self.send_key()
+            && send.rank() <= removed
+        {
             return Err(CommandError::KeyInUse(send.id));
         }
         self.floor = Some(removed);
@@ -226,23 +244,20 @@ impl Keyring {
         if wire.keys.len() > MAX_KEYS {
             return Err("too many keys");
         }
+
         let mut keys = Vec::with_capacity(wire.keys.len());
         for key in &wire.keys {
-            let secret = key.secret.as_slice().try_into();
-            let secret = secret.map_err(|_| "key size")?;
+            let secret = key.secret.as_slice().try_into().map_err(|_| "key size")?;
             keys.push(GroupKey::new(key.generation, secret));
         }
         sort(&mut keys);
-        let id = |bytes: &[u8], what| match (bytes.is_empty(), bytes.try_into()) {
-            (true, _) => Ok(None),
-            (false, Ok(id)) => Ok(Some(KeyId(id))),
-            (false, Err(_)) => Err(what),
-        };
-        let floor = id(&wire.floor_id, "floor")?.map(|id| (wire.floor_generation, id));
-        let send = id(&wire.send, "send key")?;
+
+        let floor = decode_id(&wire.floor_id, "floor")?.map(|id| (wire.floor_generation, id));
+        let send = decode_id(&wire.send, "send key")?;
+
         // The floor is the newest removed key. If there is a floor, the keyring must not be empty, and all
         // its keys must be newer than the floor.
-        if floor.is_some() && keys.first().map(GroupKey::rank) <= floor {
+        if floor.is_some() && !keys.first().is_some_and(|oldest| oldest.is_above(floor)) {
             return Err("no key above the floor");
         }
         if send.is_some_and(|id| keys.iter().all(|key| key.id != id)) {
@@ -262,10 +277,12 @@ impl Keyring {
     /// busy with new keyrings. The member could also raise the generation to its maximum, which would prevent all later
     /// rotations.
     pub fn moves(&self, ring: &Self) -> bool {
-        let is_new = |key: &GroupKey| Some(key.rank()) > ring.floor && !ring.keys.contains(key);
-        self.highest_generation() > Some(ring.seen_generation)
-            || self.floor > ring.floor
-            || self.keys.iter().any(is_new)
+        if self.highest_generation() > Some(ring.seen_generation) || self.floor > ring.floor {
+            return true;
+        }
+        self.keys
+            .iter()
+            .any(|key| key.is_above(ring.floor) && !ring.keys.contains(key))
     }
 
     fn highest_generation(&self) -> Option<u32> {
@@ -275,16 +292,24 @@ impl Keyring {
     /// Merges a keyring that an authenticated peer has offered. The documentation of this module explains the
     /// rules.
     pub fn merge(&mut self, offer: &Self) -> Merged {
-        let (limit, before) = (self.limit(), self.digest());
+        let limit = self.limit();
+        let before = self.digest();
         let was_empty = self.keys.is_empty();
+
         let accepted = offer.keys.iter().filter(|key| key.generation <= limit);
         self.keys.extend(accepted.cloned());
         sort(&mut self.keys);
-        if self.keys.last().map(GroupKey::rank) > offer.floor {
+
+        if self
+            .keys
+            .last()
+            .is_some_and(|newest| newest.is_above(offer.floor))
+        {
             self.floor = self.floor.max(offer.floor);
         }
-        self.keys.retain(|key| Some(key.rank()) > self.floor);
-        self.keys.drain(..self.keys.len().saturating_sub(MAX_KEYS));
+        self.keys.retain(|key| key.is_above(self.floor));
+        self.drop_excess_keys();
+
         let offered = offer.highest_generation();
         // A key whose generation is above `limit` was refused, but it still raises `seen_generation` to
         // `limit`. If the keyring was empty, only accepted keys count, because `limit` is then the very
@@ -296,6 +321,7 @@ impl Keyring {
         };
         self.seen_generation = self.seen_generation.max(seen.unwrap_or(0));
         self.replace_lost_send_key(offer.send);
+
         Merged {
             changed: self.digest() != before,
             ahead: offered > Some(limit),
@@ -316,8 +342,10 @@ impl Keyring {
     /// Notes that the member `node` has the keys `ids`, because it has sent them in a keyring. The
     /// member's earlier confirmations still count, because that keyring may be old and delayed.
     pub fn confirm_also(&mut self, node: &NodeId, ids: &[KeyId]) {
-        let known = self.confirmed_by(node).iter();
-        let known = known.filter(|id| !ids.contains(id));
+        let known = self
+            .confirmed_by(node)
+            .iter()
+            .filter(|id| !ids.contains(id));
         // The newest keys come first, because `confirm` cuts off the end of a long list.
         let all: Vec<KeyId> = ids.iter().rev().chain(known).copied().collect();
         self.confirm(node, &all);
@@ -334,8 +362,13 @@ impl Keyring {
     /// members except this node.
     pub fn select<'a>(&mut self, mut alive: impl Iterator<Item = &'a NodeId>) -> Option<KeyId> {
         let current = self.send_key()?.rank();
-        let higher = self.keys.iter().filter(|key| key.rank() > current);
-        let mut candidates: Vec<KeyId> = higher.map(GroupKey::id).collect();
+        let mut candidates: Vec<KeyId> = self
+            .keys
+            .iter()
+            .filter(|key| key.rank() > current)
+            .map(GroupKey::id)
+            .collect();
+
         // The loop does not read `alive` unless there is a newer key. This keeps the function cheap, which
         // matters because the reactor calls it whenever it has handled events.
         while !candidates.is_empty()
@@ -343,6 +376,7 @@ impl Keyring {
         {
             candidates.retain(|id| self.has_confirmed(node, *id));
         }
+
         let highest = candidates.last().copied()?;
         self.send = Some(highest);
         Some(highest)
@@ -374,7 +408,7 @@ impl Keyring {
         offer
             .keys
             .iter()
-            .filter(|key| Some(key.rank()) > self.floor)
+            .filter(|key| key.is_above(self.floor))
             .map(GroupKey::id)
             .collect()
     }
@@ -411,13 +445,16 @@ impl Keyring {
     /// Returns a hash of the keys and of the newest removed key (the floor). Two keyrings have the same hash
     /// only if they have the same keys and the same floor.
     pub fn digest(&self) -> [u8; 32] {
-        let ranks = self.keys.iter().map(GroupKey::rank);
-        let listed: Vec<u8> = self
+        let mut listed = Vec::new();
+        for (generation, id) in self
             .floor
             .into_iter()
-            .chain(ranks)
-            .flat_map(|(generation, id)| [&generation.to_be_bytes()[..], &id.0].concat())
-            .collect();
+            .chain(self.keys.iter().map(GroupKey::rank))
+        {
+            listed.extend_from_slice(&generation.to_be_bytes());
+            listed.extend_from_slice(&id.0);
+        }
+
         // The last byte shows whether `listed` begins with the floor (the newest removed key). Without this byte, a
         // keyring that has removed a key could have the same hash as a keyring that still has the key.
         sha256(&[DIGEST_LABEL, &listed, &[u8::from(self.floor.is_some())]])
@@ -426,19 +463,21 @@ impl Keyring {
     /// Encodes the keyring and its secrets for a peer. The connection must be authenticated, and the peer's
     /// certificate must not be on the deny-list.
     pub fn encode(&self) -> Vec<u8> {
-        let (floor_generation, floor_id) = self.floor.unzip();
-        let bytes = |id: Option<KeyId>| id.map_or_else(Vec::new, |id| id.0.to_vec());
-        let key = |key: &GroupKey| KeyWire {
-            generation: key.generation,
-            secret: key.secret.to_vec(),
-        };
-        KeyringWire {
-            keys: self.keys.iter().map(key).collect(),
-            floor_generation: floor_generation.unwrap_or(0),
-            floor_id: bytes(floor_id),
-            send: bytes(self.send),
+        let mut wire = KeyringWire::default();
+        for key in &self.keys {
+            wire.keys.push(KeyWire {
+                generation: key.generation,
+                secret: key.secret.to_vec(),
+            });
         }
-        .encode_to_vec()
+        if let Some((generation, id)) = self.floor {
+            wire.floor_generation = generation;
+            wire.floor_id = id.0.to_vec();
+        }
+        if let Some(id) = self.send {
+            wire.send = id.0.to_vec();
+        }
+        wire.encode_to_vec()
     }
 
     /// Returns the highest generation that the next merge accepts. The generation of a key is the number of
@@ -451,6 +490,11 @@ impl Keyring {
         }
     }
 
+    fn drop_excess_keys(&mut self) {
+        let excess = self.keys.len().saturating_sub(MAX_KEYS);
+        self.keys.drain(..excess);
+    }
+
     /// Selects another key for encryption if the keyring no longer contains the current one. The first choice is
     /// `offered`, the key that the peer uses, if the keyring contains it. The second choice is the oldest key, because
     /// most members have that key.
@@ -460,6 +504,15 @@ impl Keyring {
             self.send = offered.or_else(|| self.keys.first().map(GroupKey::id));
         }
     }
+}
+
+/// Decodes an optional id. `field` is the error if the length is wrong.
+fn decode_id(bytes: &[u8], field: &'static str) -> Result<Option<KeyId>, &'static str> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let id = bytes.try_into().map_err(|_| field)?;
+    Ok(Some(KeyId(id)))
 }
 
 /// Sorts the keys and removes duplicates. Of two keys with the same generation and id, keeps the

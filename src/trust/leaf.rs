@@ -13,7 +13,7 @@
 //! The module `identity` checks who issued the certificate.
 //!
 //! BoringSSL parses the certificate, but it does not return all fields that these rules need. So this module
-//! also has a small, strict reader for DER.
+//! also reads it with the small, strict reader in `der`.
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +30,10 @@ use boring::{
     x509::{X509, X509Ref},
 };
 
-use super::sha256;
+use super::{
+    der::{BIT_STRING, BOOLEAN, Der, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, element},
+    sha256,
+};
 use crate::names::{ClusterName, Fingerprint, NAME_SUFFIX, NodeId};
 
 /// The maximum size of a node's certificate in DER. A certificate with a P-256 key has about 500 bytes. The limit is
@@ -79,8 +82,10 @@ impl Leaf {
 
     /// Returns whether the certificate is on a deny-list; see [`is_denied`].
     pub(super) fn is_on(&self, denied: &BTreeSet<Fingerprint>) -> bool {
-        let mut prints = [Some(self.fingerprint), self.twin].into_iter().flatten();
-        prints.any(|print| denied.contains(&Fingerprint(print)))
+        denied.contains(&Fingerprint(self.fingerprint))
+            || self
+                .twin
+                .is_some_and(|twin| denied.contains(&Fingerprint(twin)))
     }
 }
 
@@ -96,8 +101,11 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
 /// of the curve. So an attacker can replace the signature of a certificate without knowing any key (signature
 /// malleability). The certificate then has another fingerprint, which the deny-list may not contain.
 pub fn is_denied(der: &[u8], denied: &BTreeSet<Fingerprint>) -> bool {
-    let is_listed = |print: [u8; 32]| denied.contains(&Fingerprint(print));
-    !denied.is_empty() && (is_listed(fingerprint(der)) || twin(der).is_some_and(is_listed))
+    if denied.is_empty() {
+        return false;
+    }
+    denied.contains(&Fingerprint(fingerprint(der)))
+        || twin(der).is_some_and(|twin| denied.contains(&Fingerprint(twin)))
 }
 
 /// Returns the certificate's second fingerprint. A certificate has two fingerprints, because its ECDSA
@@ -114,18 +122,23 @@ const CURVES: [Nid; 3] = [Nid::X9_62_PRIME256V1, Nid::SECP384R1, Nid::SECP521R1]
 fn with_other_signature(der: &[u8]) -> Option<Vec<u8>> {
     // A certificate consists of the signed part, the algorithm and the signature (RFC 5280 §4.1). The
     // signature is a bit string. The first byte of a bit string is the number of its unused bits.
-    let whole = Der(der).expect(SEQUENCE)?;
-    let mut rest = Der(whole);
+    let whole = Der::new(der).expect(SEQUENCE)?;
+    let mut rest = Der::new(whole);
     rest.expect(SEQUENCE)?;
     rest.expect(SEQUENCE)?;
-    let signed = whole.strip_suffix(rest.0)?;
+    let signed = whole.strip_suffix(rest.rest())?;
     let signature = rest.expect(BIT_STRING)?.strip_prefix(&[0])?;
     let signature = EcdsaSig::from_der(signature).ok()?;
-    let mut curves = CURVES.into_iter();
-    let other_s = curves.find_map(|curve| other_s(&signature, curve))?;
+
+    let other_s = CURVES
+        .into_iter()
+        .find_map(|curve| other_s(&signature, curve))?;
     let r = signature.r().to_owned().ok()?;
-    let other = EcdsaSig::from_private_components(r, other_s).ok()?;
-    let other = other.to_der().ok()?;
+    let other = EcdsaSig::from_private_components(r, other_s)
+        .ok()?
+        .to_der()
+        .ok()?;
+
     let bits = element(BIT_STRING, &[&[0], &other])?;
     element(SEQUENCE, &[signed, &bits])
 }
@@ -138,22 +151,13 @@ fn other_s(signature: &EcdsaSig, curve: Nid) -> Option<BigNum> {
     let mut context = BigNumContext::new().ok()?;
     let group = EcGroup::from_curve_name(curve).ok()?;
     group.order(&mut order, &mut context).ok()?;
+
+    if *signature.r() >= *order || *signature.s() >= *order {
+        return None;
+    }
     let mut other = BigNum::new().ok()?;
     other.checked_sub(&order, signature.s()).ok()?;
-    (*signature.r() < *order && *signature.s() < *order).then_some(other)
-}
-
-/// Encodes a DER element, which consists of a tag, a length and the content.
-fn element(tag: u8, content: &[&[u8]]) -> Option<Vec<u8>> {
-    let content = content.concat();
-    let [high, low] = u16::try_from(content.len()).ok()?.to_be_bytes();
-    let mut element = match (high, low) {
-        (0, 0..=0x7f) => vec![tag, low],
-        (0, _) => vec![tag, 0x81, low],
-        _ => vec![tag, 0x82, high, low],
-    };
-    element.extend(content);
-    Some(element)
+    Some(other)
 }
 
 /// Returns the node and the cluster that a node's certificate names.
@@ -179,6 +183,7 @@ fn parse_x509(der: &[u8]) -> Result<X509, String> {
             "has {bytes} bytes, more than {MAX_CERTIFICATE_BYTES}"
         ));
     }
+
     let certificate = X509::from_der(der).map_err(|_| "is not an X.509 certificate")?;
     // Accepts a certificate only in the canonical DER form. Otherwise, the same certificate could have
     // several fingerprints, because a fingerprint is a hash of the received bytes.
@@ -191,11 +196,13 @@ fn parse_x509(der: &[u8]) -> Result<X509, String> {
 
 /// Returns the start and the end of a certificate's validity: `notBefore` and `notAfter`.
 pub(crate) fn validity_of(certificate: &X509Ref) -> Result<(SystemTime, SystemTime), String> {
-    let read = |time| system_time(time).ok_or("has a validity outside the range of this system");
-    Ok((
-        read(certificate.not_before())?,
-        read(certificate.not_after())?,
-    ))
+    match (
+        system_time(certificate.not_before()),
+        system_time(certificate.not_after()),
+    ) {
+        (Some(not_before), Some(not_after)) => Ok((not_before, not_after)),
+        _ => Err("has a validity outside the range of this system".to_owned()),
+    }
 }
 
 fn system_time(time: &Asn1TimeRef) -> Option<SystemTime> {
@@ -209,12 +216,6 @@ fn system_time(time: &Asn1TimeRef) -> Option<SystemTime> {
     }
 }
 
-const SEQUENCE: u8 = 0x30;
-const OBJECT_IDENTIFIER: u8 = 0x06;
-const BOOLEAN: u8 = 0x01;
-const BIT_STRING: u8 = 0x03;
-const OCTET_STRING: u8 = 0x04;
-const INTEGER: u8 = 0x02;
 /// The DER tag of the version of a certificate (`[0]` in RFC 5280 §4.1).
 const VERSION: u8 = 0xa0;
 /// The DER tag of the extensions of a certificate (`[3]` in RFC 5280 §4.1).
@@ -226,6 +227,15 @@ const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
+
+/// The extensions that this module reads.
+const READ_EXTENSIONS: [&[u8]; 4] = [
+    KEY_USAGE,
+    SUBJECT_ALT_NAME,
+    BASIC_CONSTRAINTS,
+    EXTENDED_KEY_USAGE,
+];
+
 const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
 const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
 
@@ -249,23 +259,22 @@ impl<'a> Fields<'a> {
     }
 
     fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut outer = Der(der);
-        let mut certificate = Der(outer.expect(SEQUENCE)?);
-        outer.end()?;
-        let mut body = Der(certificate.expect(SEQUENCE)?);
+        let mut certificate = Der::new(Der::new(der).expect_last(SEQUENCE)?);
+        let mut body = Der::new(certificate.expect(SEQUENCE)?);
         // Certificates of version 1 have no version field and no extensions.
-        if body.0.first() == Some(&VERSION) {
+        if body.peek() == Some(VERSION) {
             body.next()?;
         }
         // Skips the serial number, the algorithm, the issuer, the validity and the subject.
         for tag in [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE] {
             body.expect(tag)?;
         }
+
         let mut fields = Self {
             key_info: body.expect(SEQUENCE)?,
             extensions: Vec::new(),
         };
-        while body.end().is_none() {
+        while !body.is_empty() {
             let (tag, content) = body.next()?;
             if tag == EXTENSIONS {
                 fields.read_extensions(content)?;
@@ -275,28 +284,19 @@ impl<'a> Fields<'a> {
     }
 
     fn read_extensions(&mut self, content: &'a [u8]) -> Option<()> {
-        let mut wrapper = Der(content);
-        let mut list = Der(wrapper.expect(SEQUENCE)?);
-        wrapper.end()?;
-        while list.end().is_none() {
-            let mut extension = Der(list.expect(SEQUENCE)?);
+        let mut list = Der::new(Der::new(content).expect_last(SEQUENCE)?);
+        while !list.is_empty() {
+            let mut extension = Der::new(list.expect(SEQUENCE)?);
             let id = extension.expect(OBJECT_IDENTIFIER)?;
             // Skips the flag that marks a critical extension. The flag stands in front of the value.
-            if extension.0.first() == Some(&BOOLEAN) {
+            if extension.peek() == Some(BOOLEAN) {
                 extension.next()?;
             }
-            let value = extension.expect(OCTET_STRING)?;
-            extension.end()?;
+            let value = extension.expect_last(OCTET_STRING)?;
+
             // Refuses a certificate that has the same extension twice, because the meaning would not be clear
             // (RFC 5280 §4.2). Checks only the extensions that this module reads.
-            let is_read = [
-                KEY_USAGE,
-                SUBJECT_ALT_NAME,
-                BASIC_CONSTRAINTS,
-                EXTENDED_KEY_USAGE,
-            ]
-            .contains(&id);
-            if is_read && self.extension(id).is_some() {
+            if READ_EXTENSIONS.contains(&id) && self.extension(id).is_some() {
                 return None;
             }
             self.extensions.push((id, value));
@@ -305,16 +305,19 @@ impl<'a> Fields<'a> {
     }
 
     fn extension(&self, wanted: &[u8]) -> Option<&'a [u8]> {
-        let mut extensions = self.extensions.iter();
-        extensions.find_map(|(id, value)| (*id == wanted).then_some(*value))
+        self.extensions
+            .iter()
+            .find(|(id, _)| *id == wanted)
+            .map(|(_, value)| *value)
     }
 
     fn names(&self) -> Result<(NodeId, ClusterName), String> {
         self.usable_as_node()?;
+
         // A certificate without alternative names gets the same error as one with an empty list of names.
         let alt_names = self.extension(SUBJECT_ALT_NAME).unwrap_or(&[SEQUENCE, 0]);
         let malformed = "has malformed alternative names";
-        let mut names = Der(Der(alt_names).expect(SEQUENCE).ok_or(malformed)?);
+        let mut names = Der::new(Der::new(alt_names).expect(SEQUENCE).ok_or(malformed)?);
         let Some((tag, name)) = names.next() else {
             let wanted = format!("DNS:<node>.<cluster>.{NAME_SUFFIX}");
             return Err(format!(
@@ -324,7 +327,10 @@ impl<'a> Fields<'a> {
         if names.next().is_some() {
             return Err("has more than one subject alternative name".into());
         }
-        names.end().ok_or(malformed)?;
+        if !names.is_empty() {
+            return Err(malformed.into());
+        }
+
         if tag != DNS_NAME {
             return Err("has an alternative name that is not a DNS name".into());
         }
@@ -337,20 +343,25 @@ impl<'a> Fields<'a> {
     /// Checks that the certificate meets BoringSSL's requirements for a client and for a server in TLS 1.3. Also checks
     /// that the certificate does not allow the node to issue other certificates.
     fn usable_as_node(&self) -> Result<(), String> {
-        let content = |id, tag| {
-            let value = self.extension(id)?;
-            Some(Der(value).expect(tag).unwrap_or_default())
-        };
-        let constraints = content(BASIC_CONSTRAINTS, SEQUENCE);
-        if constraints.is_some_and(|of| Der(of).expect(BOOLEAN).is_some_and(|ca| ca != [0])) {
-            return Err("is that of an authority (CA:TRUE), not of a node".into());
+        if let Some(constraints) = self.extension(BASIC_CONSTRAINTS) {
+            let constraints = Der::new(constraints).expect(SEQUENCE).unwrap_or_default();
+            if Der::new(constraints)
+                .expect(BOOLEAN)
+                .is_some_and(|is_ca| is_ca != [0])
+            {
+                return Err("is that of an authority (CA:TRUE), not of a node".into());
+            }
         }
-        // The first byte of a bit string is the number of its unused bits. In the second byte of the key
-        // usage, the highest bit stands for digitalSignature.
-        let usage = content(KEY_USAGE, BIT_STRING);
-        if usage.is_some_and(|bits| bits.get(1).is_none_or(|first| first & 0x80 == 0)) {
-            return Err("has a key usage without digitalSignature".into());
+
+        if let Some(usage) = self.extension(KEY_USAGE) {
+            // The first byte of a bit string is the number of its unused bits. In the second byte of the key
+            // usage, the highest bit stands for digitalSignature.
+            let bits = Der::new(usage).expect(BIT_STRING).unwrap_or_default();
+            if bits.get(1).is_none_or(|first| first & 0x80 == 0) {
+                return Err("has a key usage without digitalSignature".into());
+            }
         }
+
         self.serves_both_ends()
     }
 
@@ -359,7 +370,7 @@ impl<'a> Fields<'a> {
             return Ok(());
         };
         for (wanted, name) in [(SERVER_AUTH, "serverAuth"), (CLIENT_AUTH, "clientAuth")] {
-            let mut list = Der(Der(purposes).expect(SEQUENCE).unwrap_or_default());
+            let mut list = Der::new(Der::new(purposes).expect(SEQUENCE).unwrap_or_default());
             if !std::iter::from_fn(|| list.next()).any(|(_, purpose)| purpose == wanted) {
                 return Err(format!(
                     "has an extended key usage without {name}; a node is both server and client"
@@ -383,48 +394,10 @@ pub fn split_name(name: &[u8]) -> Option<(NodeId, ClusterName)> {
     let mut labels = std::str::from_utf8(name).ok()?.split('.');
     let node = NodeId::new(labels.next()?).ok()?;
     let cluster = ClusterName::new(labels.next()?).ok()?;
-    (labels.next() == Some(NAME_SUFFIX) && labels.next().is_none()).then_some((node, cluster))
-}
-
-/// A strict reader for DER, the binary form of certificates. The reader accepts only tags of one byte, and
-/// only lengths in their shortest form.
-///
-/// The methods return `None` for any other encoding. [`Der::end`] returns `None` if the reader has not
-/// reached the end of the input.
-struct Der<'a>(&'a [u8]);
-
-impl<'a> Der<'a> {
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let (&[tag, first], rest) = self.0.split_first_chunk::<2>()?;
-        if tag & 0x1f == 0x1f {
-            return None;
-        }
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            0x81 => {
-                let (&length, rest) = rest.split_first().filter(|(length, _)| **length >= 0x80)?;
-                (usize::from(length), rest)
-            }
-            // Two bytes for the length are enough for `MAX_CERTIFICATE_BYTES`.
-            0x82 => {
-                let (length, rest) = rest.split_first_chunk::<2>().filter(|(l, _)| l[0] != 0)?;
-                (usize::from(u16::from_be_bytes(*length)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((tag, content))
+    if labels.next() != Some(NAME_SUFFIX) || labels.next().is_some() {
+        return None;
     }
-
-    fn expect(&mut self, wanted: u8) -> Option<&'a [u8]> {
-        self.next()
-            .and_then(|(tag, content)| (tag == wanted).then_some(content))
-    }
-
-    fn end(&self) -> Option<()> {
-        self.0.is_empty().then_some(())
-    }
+    Some((node, cluster))
 }
 
 #[cfg(test)]

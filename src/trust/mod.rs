@@ -1,13 +1,16 @@
 //! The identities of nodes, their signatures, and the keys that encrypt gossip.
 //!
-//! This module has no clock, no thread and no socket. Only [`Identity`] reads files. No other module
+//! This module has no clock, no thread and no socket. Only `load` reads files. No other module
 //! verifies records, decrypts gossip datagrams or reads the certificates of peers.
 
 mod certificates;
+pub(crate) mod chain;
 mod checked;
+mod der;
 pub mod identity;
 mod keyring;
-mod leaf;
+pub(crate) mod leaf;
+pub(crate) mod load;
 pub mod pem;
 mod seal;
 #[cfg(test)]
@@ -40,7 +43,9 @@ const MAX_MEMBERS: usize = 16_384;
 
 fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hash = digest::Context::new(&digest::SHA256);
-    parts.iter().for_each(|part| hash.update(part));
+    for part in parts {
+        hash.update(part);
+    }
     let digest = hash.finish();
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

@@ -126,8 +126,11 @@ impl<'a> Header<'a> {
         let (node, rest) = rest.split_at_checked(usize::from(node_len))?;
         let (boot, rest) = rest.split_first_chunk()?;
         let (counter, sealed) = rest.split_first_chunk()?;
-        let name_fits = (1..=MAX_LABEL_BYTES).contains(&node.len());
-        (name_fits && sealed.len() >= TAG_BYTES).then_some(Self {
+        if node.is_empty() || node.len() > MAX_LABEL_BYTES || sealed.len() < TAG_BYTES {
+            return None;
+        }
+
+        Some(Self {
             key: KeyId(*key),
             node: std::str::from_utf8(node).ok()?,
             boot: BootId(*boot),
@@ -164,9 +167,17 @@ impl Sealer {
         self.counter = counter
             .checked_add(1)
             .expect("2^64 datagrams take longer than any process runs");
-        let (id, number) = (key.id().0, counter.to_be_bytes());
-        let header = [&[VERSION][..], &id, &self.sender, &number].concat();
-        let associated = [&header[..], &process(to.0.as_str(), to.1)].concat();
+
+        let header = [
+            &[VERSION][..],
+            &key.id().0,
+            &self.sender,
+            &counter.to_be_bytes(),
+        ]
+        .concat();
+        let (node, boot) = to;
+        let associated = [&header[..], &process(node.as_str(), boot)].concat();
+
         let mut sealed = payload.to_vec();
         sub_key(key, &self.cluster, &self.sender)
             .seal_in_place_append_tag(nonce(counter), Aad::from(associated), &mut sealed)
@@ -218,13 +229,19 @@ impl Opener {
         if header.boot != expected_boot {
             return Err(OpenError::WrongBoot(header.boot));
         }
-        let key = ring.get(header.key);
-        let key = key.ok_or(OpenError::UnknownKey(header.key))?;
+        let key = ring
+            .get(header.key)
+            .ok_or(OpenError::UnknownKey(header.key))?;
+
         let source = (header.boot, header.key);
-        let mut windows = self.senders.get(header.node).into_iter().flatten();
-        if windows.any(|(of, window)| *of == source && !window.is_fresh(header.counter)) {
+        if let Some(windows) = self.senders.get(header.node)
+            && windows
+                .iter()
+                .any(|(of, window)| *of == source && !window.is_fresh(header.counter))
+        {
             return Err(OpenError::Replay(header.counter));
         }
+
         let (head, sealed) = datagram
             .split_at_checked(header_len(header.node.len()))
             .ok_or(OpenError::Malformed)?;
@@ -235,6 +252,7 @@ impl Opener {
             .map_err(|_| OpenError::Forged)?
             .len();
         payload.truncate(length);
+
         self.note(ring, header)?;
         Ok(payload)
     }
@@ -258,6 +276,7 @@ impl Opener {
             window.mark(header.counter);
             return Ok(());
         }
+
         // Deletes the replay windows that belong to an earlier process of the sender, or to a removed key. This node
         // never again accepts datagrams from that process or with that key.
         windows.retain(|((boot, key), _)| *boot == header.boot && ring.get(*key).is_some());
@@ -281,8 +300,11 @@ struct ReplayWindow {
 
 impl ReplayWindow {
     fn is_fresh(&self, counter: u64) -> bool {
+        if counter > self.highest {
+            return true;
+        }
         let (word, bit) = Self::place(counter);
-        counter > self.highest || self.highest - counter < WINDOW && self.seen[word] & bit == 0
+        self.highest - counter < WINDOW && self.seen[word] & bit == 0
     }
 
     fn mark(&mut self, counter: u64) {

@@ -102,10 +102,16 @@ pub struct Verifier {
     /// The known certificates and the deny-list. The verifier refuses signatures from denied certificates.
     pub certificates: Certificates,
     remembered: BTreeMap<NodeId, VecDeque<Arc<VerifiedRecord>>>,
-    /// Records that wait for their certificate, from the oldest to the newest. Each entry also contains the
-    /// fingerprint of the missing certificate.
-    waiting: Vec<([u8; 32], SignedRecord)>,
+    /// Records that wait for their certificate, from the oldest to the newest.
+    waiting: Vec<WaitingRecord>,
     waiting_dropped: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct WaitingRecord {
+    /// The fingerprint of the missing certificate.
+    certificate: [u8; 32],
+    signed: SignedRecord,
 }
 
 impl Verifier {
@@ -134,12 +140,15 @@ impl Verifier {
         if self.certificates.is_denied(&record.certificate) {
             return Err(Refusal::Denied(record.node));
         }
-        let mut remembered = self.remembered.get(&record.node).into_iter().flatten();
-        if let Some(known) = remembered.find(|known| known.signed == *signed) {
+
+        if let Some(remembered) = self.remembered.get(&record.node)
+            && let Some(known) = remembered.iter().find(|known| known.signed == *signed)
+        {
             self.certificates
                 .note_signed(&record.certificate, record.incarnation);
             return Ok(Verdict::Verified(Arc::clone(known)));
         }
+
         let Some(certificate) = self.certificates.get(&record.certificate) else {
             if signed.signature.len() > MAX_ECDSA_BYTES {
                 return Err(Refusal::Forged(record.node));
@@ -153,6 +162,7 @@ impl Verifier {
                 record: record.node,
             });
         }
+
         let facts = [
             &certificate.public_key[..],
             &signed.payload,
@@ -168,6 +178,7 @@ impl Verifier {
                 certificate: Arc::clone(&certificate.der),
             })
         })?;
+
         let record = &verified.record;
         self.certificates
             .note_signed(&record.certificate, record.incarnation);
@@ -181,11 +192,14 @@ impl Verifier {
         if self.certificates.get(fingerprint).is_none() {
             return Vec::new();
         }
-        let waited = self.waiting.extract_if(.., |(of, _)| of == fingerprint);
-        let waited: Vec<_> = waited.collect();
+
+        let waited: Vec<WaitingRecord> = self
+            .waiting
+            .extract_if(.., |waiting| waiting.certificate == *fingerprint)
+            .collect();
         waited
             .iter()
-            .filter_map(|(_, signed)| self.verify(signed).into_verified())
+            .filter_map(|waiting| self.verify(&waiting.signed).into_verified())
             .collect()
     }
 
@@ -234,21 +248,33 @@ impl Verifier {
     /// Stores a record until its certificate arrives. If too many records wait for the same certificate,
     /// drops the oldest of them. If too many records wait in total, drops the oldest of all.
     fn wait(&mut self, certificate: [u8; 32], signed: &SignedRecord) {
-        let new = (certificate, signed.clone());
+        let new = WaitingRecord {
+            certificate,
+            signed: signed.clone(),
+        };
         if self.waiting.contains(&new) {
             return;
         }
-        let is_rival = |other: &([u8; 32], SignedRecord)| other.0 == certificate;
-        let rivals = self.waiting.iter().filter(|other| is_rival(other));
-        let outdated = if rivals.count() >= MAX_WAITING_PER_CERTIFICATE {
-            self.waiting.iter().position(is_rival)
+
+        let rivals = self
+            .waiting
+            .iter()
+            .filter(|other| other.certificate == certificate)
+            .count();
+        let outdated = if rivals >= MAX_WAITING_PER_CERTIFICATE {
+            self.waiting
+                .iter()
+                .position(|other| other.certificate == certificate)
+        } else if self.waiting.len() >= MAX_WAITING {
+            Some(0)
         } else {
-            (self.waiting.len() >= MAX_WAITING).then_some(0)
+            None
         };
-        if let Some(place) = outdated {
-            self.waiting.remove(place);
+        if let Some(index) = outdated {
+            self.waiting.remove(index);
             self.waiting_dropped += 1;
         }
+
         self.waiting.push(new);
     }
 

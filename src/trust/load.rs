@@ -1,0 +1,125 @@
+//! Reads certificates and private keys from PEM text and from files.
+
+use std::{fs::File, path::Path};
+
+use boring::{
+    error::ErrorStack,
+    pkey::{PKey, Private},
+    x509::X509,
+};
+
+use super::pem;
+use crate::{
+    error::IdentityError,
+    sys::{files, text_file},
+};
+
+/// The maximum size of a PEM file. Normal files are much smaller. The limit protects the memory if a path
+/// leads to a huge file by mistake.
+const MAX_PEM_BYTES: u64 = 256 * 1024;
+
+/// The maximum number of certificates in one PEM input. Each verification tries all of them, so too many
+/// certificates would make it slow.
+pub(super) const MAX_PEM_CERTIFICATES: usize = 16;
+
+/// A PEM input that is unusable.
+pub(crate) struct Malformed {
+    /// `certificate`, `key` or `authority`.
+    pub(crate) what: &'static str,
+    pub(crate) why: String,
+}
+
+impl Malformed {
+    pub(super) fn new(what: &'static str, why: impl Into<String>) -> Self {
+        Self {
+            what,
+            why: why.into(),
+        }
+    }
+
+    pub(super) fn into_error(self) -> IdentityError {
+        IdentityError::Malformed {
+            what: self.what,
+            why: self.why,
+        }
+    }
+}
+
+/// Reads certificates and a key. The certificate that belongs to the key comes first in the returned list,
+/// wherever it is in the PEM.
+pub(crate) fn certificates_and_key(
+    pem: &[u8],
+    key: &[u8],
+) -> Result<(Vec<X509>, PKey<Private>), Malformed> {
+    let mut found = certificates("certificate", pem)?;
+    let key = private_key(key).map_err(|why| Malformed::new("key", why))?;
+    if let Some(own) = found.iter().position(|one| belongs_to(&key, one)) {
+        found.swap(0, own);
+    }
+    Ok((found, key))
+}
+
+pub(crate) fn belongs_to(key: &PKey<Private>, certificate: &X509) -> bool {
+    certificate
+        .public_key()
+        .is_ok_and(|public| key.public_eq(&public))
+}
+
+fn private_key(text: &[u8]) -> Result<PKey<Private>, String> {
+    let mut strict = pem::normalize(text)?.into_bytes();
+    let key = PKey::private_key_from_pem(&strict).map_err(|why| unreadable(&why));
+    super::wipe(&mut strict);
+    key
+}
+
+pub(super) fn certificates(what: &'static str, text: &[u8]) -> Result<Vec<X509>, Malformed> {
+    let strict = pem::normalize(text).map_err(|why| Malformed::new(what, why))?;
+    let found = X509::stack_from_pem(strict.as_bytes())
+        .map_err(|error| Malformed::new(what, unreadable(&error)))?;
+
+    if found.is_empty() {
+        return Err(Malformed::new(what, "no PEM certificate in it"));
+    }
+    if found.len() > MAX_PEM_CERTIFICATES {
+        let why = format!(
+            "{} certificates, more than {MAX_PEM_CERTIFICATES}",
+            found.len()
+        );
+        return Err(Malformed::new(what, why));
+    }
+    Ok(found)
+}
+
+/// Describes a PEM error. The text is for the user who must repair the file.
+fn unreadable(error: &ErrorStack) -> String {
+    let reason = error.errors().first().and_then(|error| error.reason());
+    match reason.unwrap_or_default() {
+        "NO_START_LINE" => "no PEM key in it".into(),
+        "BAD_PASSWORD_READ" => "it has a passphrase; 'openssl pkey' writes it without one".into(),
+        reason => format!("it is damaged or cut off ({reason})"),
+    }
+}
+
+/// Reads the bytes of a PEM file, for `pem::normalize`. If `is_key` is true, refuses a file that other users can read.
+///
+/// # Errors
+///
+/// Returns [`IdentityError::Read`] or [`IdentityError::KeyReadable`].
+pub fn read_file(path: &Path, is_key: bool) -> Result<Vec<u8>, IdentityError> {
+    let read_error = |source| IdentityError::Read {
+        path: path.display().to_string(),
+        source,
+    };
+    let file = File::open(path).map_err(read_error)?;
+
+    // Reads the permissions from the open file, not by its path. Someone may have replaced the file since `open`.
+    let metadata = file.metadata().map_err(read_error)?;
+    if is_key && !files::is_secret(&metadata) {
+        return Err(IdentityError::KeyReadable {
+            path: path.display().to_string(),
+            mode: files::mode(&metadata),
+        });
+    }
+
+    text_file::read_bytes(file, MAX_PEM_BYTES).map_err(read_error)
+}
