@@ -58,9 +58,12 @@ impl UsedFences {
     }
 
     fn join_closest(&mut self) {
-        let neighbours = self.ranges.iter().zip(self.ranges.iter().skip(1));
-        let closest = neighbours.min_by_key(|((_, last), (next, _))| **next - **last);
-        let ((&lower, _), (&upper, &last)) = closest.expect("there are many ranges");
+        let ((&lower, _), (&upper, &last)) = self
+            .ranges
+            .iter()
+            .zip(self.ranges.iter().skip(1))
+            .min_by_key(|((_, last), (next, _))| **next - **last)
+            .expect("there are many ranges");
         self.ranges.remove(&upper);
         self.ranges.insert(lower, last);
     }

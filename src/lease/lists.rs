@@ -64,8 +64,11 @@ impl Lists {
     }
 
     pub(super) fn warnings(&self, config: &Config) -> Vec<LeaseWarning> {
-        let differences = self.differences.values();
-        let mut warnings: Vec<LeaseWarning> = differences.map(|it| it.warning.clone()).collect();
+        let mut warnings: Vec<LeaseWarning> = self
+            .differences
+            .values()
+            .map(|it| it.warning.clone())
+            .collect();
         if config.voters.len() == 2 {
             warnings.push(LeaseWarning::TwoVoters);
         }

@@ -334,21 +334,21 @@ fn decode_answer(wire: MessageWire) -> Answer {
     };
 
     let body = if !wire.watched.is_empty() {
-        let leases = wire.watched.iter();
-        AnswerBody::Watched(
-            leases
-                .map(|it| (it.name.clone(), decode_occupancy(it)))
-                .collect(),
-        )
+        let leases = wire
+            .watched
+            .iter()
+            .map(|it| (it.name.clone(), decode_occupancy(it)))
+            .collect();
+        AnswerBody::Watched(leases)
     } else if wire.claims.iter().any(|claim| claim.name.is_empty()) {
         AnswerBody::Ballots(wire.claims.iter().map(decode_ballot).collect())
     } else {
-        let leases = wire.claims.iter();
-        AnswerBody::List(
-            leases
-                .filter_map(|it| Some((it.name.clone(), decode_holder(it)?)))
-                .collect(),
-        )
+        let leases = wire
+            .claims
+            .iter()
+            .filter_map(|it| Some((it.name.clone(), decode_holder(it)?)))
+            .collect();
+        AnswerBody::List(leases)
     };
 
     Answer {
@@ -440,11 +440,14 @@ fn decode_occupancy(wire: &ClaimWire) -> Occupancy {
 // ---- floors
 
 fn encode_floors(report: FloorReport) -> FloorsWire {
-    let named = report.named.into_iter();
     FloorsWire {
         sent_at_micros: report.stamp.sent_at.as_micros(),
         process: report.stamp.process,
-        named: named.map(|(name, floor)| (name, floor.0)).collect(),
+        named: report
+            .named
+            .into_iter()
+            .map(|(name, floor)| (name, floor.0))
+            .collect(),
         shared: report.shared.0,
         reach_micros: micros(report.reach),
     }
@@ -455,10 +458,13 @@ fn decode_floors(wire: FloorsWire) -> Option<FloorReport> {
         return None;
     }
 
-    let named = wire.named.into_iter();
     Some(FloorReport {
         stamp: decode_stamp(wire.process, wire.sent_at_micros),
-        named: named.map(|(name, floor)| (name, Fence(floor))).collect(),
+        named: wire
+            .named
+            .into_iter()
+            .map(|(name, floor)| (name, Fence(floor)))
+            .collect(),
         shared: Fence(wire.shared),
         reach: Duration::from_micros(wire.reach_micros),
     })

@@ -121,8 +121,8 @@ impl Campaign {
         };
 
         // If the claim does not wait, the program still has the lease of this campaign.
-        let own = || LeaseError::Taken(self.leases.context().node.clone());
-        Some(state.core.obstacle(clocks(), claim).unwrap_or_else(own))
+        let obstacle = state.core.obstacle(clocks(), claim);
+        Some(obstacle.unwrap_or_else(|| LeaseError::Taken(self.leases.context().node.clone())))
     }
 }
 

@@ -172,9 +172,9 @@ impl Claims {
     /// Takes back the leases that the program has not taken out of their campaigns. The caller must drop the result
     /// without the lock.
     pub(super) fn take_unread(&self) -> Vec<CampaignEvent> {
-        let candidates = self.campaigns.values();
-        let holders = candidates.filter(|candidate| self.held.contains_key(&candidate.claim));
-        holders
+        self.campaigns
+            .values()
+            .filter(|candidate| self.held.contains_key(&candidate.claim))
             .flat_map(|holder| holder.unread.try_iter())
             .collect()
     }

@@ -91,16 +91,18 @@ pub struct LeaseList {
 
 impl LeaseList {
     pub(super) fn new(listing: Listing, warnings: Vec<LeaseWarning>) -> Self {
-        let holders = listing.holders.into_iter();
         let voting = listing
             .voters
             .values()
-            .filter(|state| **state == VoterState::Voting);
+            .filter(|state| **state == VoterState::Voting)
+            .count();
         Self {
-            leases: holders
+            leases: listing
+                .holders
+                .into_iter()
                 .map(|(name, holder)| (name, holder.into()))
                 .collect(),
-            has_quorum: 2 * voting.count() > listing.voters.len(),
+            has_quorum: 2 * voting > listing.voters.len(),
             voters: listing.voters,
             warnings,
         }

@@ -108,8 +108,10 @@ impl LeaseWatch {
 
     fn may_get_more_answers(&self) -> bool {
         let core = &self.leases.state.lock().core;
-        let mut voters = core.config().voters.iter();
-        voters.any(|voter| core.voter_state(clocks(), voter) == VoterState::NoAnswer)
+        core.config()
+            .voters
+            .iter()
+            .any(|voter| core.voter_state(clocks(), voter) == VoterState::NoAnswer)
     }
 }
 

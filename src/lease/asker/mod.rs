@@ -289,8 +289,10 @@ impl Asker {
 
     /// Returns the holder that each voter names, for those that name one.
     fn named_holders<'a>(&self, now: Now, claim: &'a Claim) -> Vec<&'a NodeId> {
-        let ballots = claim.votes.recent(now.uptime, &self.config).into_values();
-        ballots
+        claim
+            .votes
+            .recent(now.uptime, &self.config)
+            .into_values()
             .filter_map(|ballot| ballot.holder.as_ref())
             .collect()
     }
@@ -332,11 +334,10 @@ impl Asker {
 }
 
 fn most_named(holders: &[&NodeId]) -> Option<NodeId> {
-    let count = |holder: &NodeId| holders.iter().filter(|other| **other == holder).count();
     holders
         .iter()
         .copied()
-        .max_by_key(|holder| count(holder))
+        .max_by_key(|holder| holders.iter().filter(|other| *other == holder).count())
         .cloned()
 }
 

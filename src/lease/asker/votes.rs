@@ -61,8 +61,11 @@ impl Votes {
 
     /// Returns until when a quorum votes for the claim. The time may have passed.
     pub(super) fn quorum_until(&self, config: &Config) -> Option<Uptime> {
-        let records = self.voters.values();
-        let mut ends: Vec<Uptime> = records.filter_map(|it| it.reliable_until).collect();
+        let mut ends: Vec<Uptime> = self
+            .voters
+            .values()
+            .filter_map(|it| it.reliable_until)
+            .collect();
         ends.sort_unstable();
         ends.into_iter().nth_back(config.quorum() - 1)
     }

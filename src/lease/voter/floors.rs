@@ -38,8 +38,11 @@ impl Floors {
     }
 
     pub(super) fn highest(&self) -> Fence {
-        let own = self.recent.values().chain(self.older.values());
-        own.copied().fold(self.shared, Fence::max)
+        self.recent
+            .values()
+            .chain(self.older.values())
+            .copied()
+            .fold(self.shared, Fence::max)
     }
 
     /// Raises each floor to the one that another voter reports for it.

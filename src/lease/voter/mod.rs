@@ -325,16 +325,19 @@ impl Voter {
     }
 
     fn occupancy(&self, name: &str) -> Occupancy {
-        let queue = self.queues.get(name);
-        queue
+        self.queues
+            .get(name)
             .map(|queue| queue.summary().occupancy)
             .unwrap_or_default()
     }
 
     fn list(&self) -> AnswerBody {
-        let queues = self.queues.iter();
-        let held = queues.filter_map(|(name, queue)| Some((name.clone(), queue.holder()?)));
-        AnswerBody::List(held.collect())
+        let held = self
+            .queues
+            .iter()
+            .filter_map(|(name, queue)| Some((name.clone(), queue.holder()?)))
+            .collect();
+        AnswerBody::List(held)
     }
 
     fn end_silence(&mut self, now: Now, out: &mut Output) {

@@ -235,11 +235,10 @@ impl Queue {
     /// Several claims can say that they hold the lease, if a message was late or a host was paused. Only the last of
     /// them can be right.
     fn latest_holder(&self) -> Option<Fence> {
-        let holder = self
-            .entries
+        self.entries
             .iter()
-            .rfind(|(_, entry)| entry.held_since.is_some());
-        holder.map(|(fence, _)| *fence)
+            .rfind(|(_, entry)| entry.held_since.is_some())
+            .map(|(fence, _)| *fence)
     }
 
     fn first(&self) -> Option<Fence> {

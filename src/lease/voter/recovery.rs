@@ -63,8 +63,12 @@ impl Recovery {
         if !self.is_complete(config) {
             return own;
         }
-        let others = self.reports.values().map(|horizon| horizon.age(now.uptime));
-        others.min().unwrap_or(own).max(own)
+        self.reports
+            .values()
+            .map(|horizon| horizon.age(now.uptime))
+            .min()
+            .unwrap_or(own)
+            .max(own)
     }
 
     /// Returns a fence above all those before the horizon, unless clocks differed by more than a lease time.

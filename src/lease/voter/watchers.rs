@@ -35,8 +35,11 @@ impl Watchers {
 
     /// Returns the watchers of a lease, each with its latest request.
     pub(super) fn of(&self, name: &str) -> impl Iterator<Item = (&NodeId, Stamp)> {
-        let nodes = self.by_name.get(name).into_iter().flatten();
-        nodes.map(|(node, subscription)| (node, subscription.stamp))
+        self.by_name
+            .get(name)
+            .into_iter()
+            .flatten()
+            .map(|(node, subscription)| (node, subscription.stamp))
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
