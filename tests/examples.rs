@@ -7,11 +7,12 @@ mod support;
 
 use std::{
     collections::BTreeSet,
+    fs,
     io::{BufRead as _, BufReader, Write as _},
     path::Path,
     process::{Child, ChildStdin, Command, Stdio},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nodosum::crossbeam_channel::{Receiver, bounded};
@@ -68,6 +69,21 @@ impl Program {
         self.lines.recv_timeout(PATIENCE).unwrap()
     }
 
+    /// Skips lines until one begins with `prefix`, and returns it.
+    fn await_line(&self, prefix: &str) -> String {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let line = self.lines.recv_deadline(deadline).expect(prefix);
+            if line.starts_with(prefix) {
+                return line;
+            }
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     fn write(&mut self, line: &str) {
         writeln!(self.input, "{line}").unwrap();
     }
@@ -79,10 +95,41 @@ impl Program {
 
     /// Ends the program as a service manager does. It must end without an error.
     fn end(mut self) {
-        let pid = Pid::from_child(&self.child);
-        kill_process(pid, Signal::TERM).unwrap();
+        self.signal(Signal::TERM);
         assert!(self.child.wait().unwrap().success());
     }
+}
+
+#[test]
+fn a_service_reloads_its_certificate_and_leaves_gracefully() {
+    let lab = Lab::new("service");
+    let (first, seed) = Program::start(&lab, "service", "n1", None);
+    let (second, _) = Program::start(&lab, "service", "n2", Some(&seed));
+    first.await_line("n2: hello n1");
+
+    let certificate = lab.path("n1").join("node.pem");
+    let valid = fs::read(&certificate).unwrap();
+    fs::write(&certificate, "not a certificate").unwrap();
+    first.signal(Signal::HUP);
+    let line = first.await_line("certificate ");
+    assert!(line.starts_with("certificate not reloaded"), "{line}");
+
+    fs::write(&certificate, valid).unwrap();
+    first.signal(Signal::HUP);
+    assert_eq!(first.await_line("certificate "), "certificate reloaded");
+    first.await_line("n2: hello n1");
+
+    second.end();
+    first.await_line("n2 has left");
+    first.end();
+}
+
+#[test]
+fn the_manual_shows_the_code_of_the_service() {
+    let manual = include_str!("../docs/PROGRAMS.md");
+    let (_, rest) = manual.split_once("```rust\n").unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+    assert!(include_str!("../examples/service.rs").contains(code));
 }
 
 #[test]

@@ -1,0 +1,171 @@
+//! A service as it would run in production. It reads its certificate from files, remembers the cluster across
+//! restarts, serves health checks and metrics, reloads its certificate at SIGHUP, and leaves gracefully at SIGTERM.
+//! Its own work is small: each instance answers greetings, and greets another instance once a second.
+//!
+//! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal:
+//!
+//! ```sh
+//! HTTP_ADDR=127.0.0.1:7948 cargo run --example service -- target/chat/n1 127.0.0.1:7946
+//! cargo run --example service -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! ```
+//!
+//! | environment variable | meaning |
+//! |---|---|
+//! | `STATE_DIRECTORY` | where the node remembers the other members; systemd sets it for `StateDirectory=` |
+//! | `HTTP_ADDR` | where it serves `/readyz`, `/metrics` and the status page |
+//! | `RUST_LOG` | the log filter, by default `info` |
+
+#![expect(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    reason = "it prints its results, and starts its own thread"
+)]
+
+use std::{env, error::Error, net::SocketAddr, path::PathBuf, thread, time::Duration};
+
+use nodosum::{
+    App, EventKind, Identity, Node, Ready,
+    crossbeam_channel::{Receiver, bounded, select, tick},
+};
+use signal_hook::{
+    consts::{SIGHUP, SIGINT, SIGTERM},
+    iterator::Signals,
+};
+
+const HANDLER_THREADS: usize = 4;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shorter than the time after which systemd (90 s) or Kubernetes (30 s) sends SIGKILL.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+struct Config {
+    tls_dir: PathBuf,
+    bind: SocketAddr,
+    seeds: Vec<String>,
+    state_dir: Option<PathBuf>,
+    http: Option<SocketAddr>,
+}
+
+impl Config {
+    fn read() -> Result<Self, Box<dyn Error>> {
+        let mut args = env::args().skip(1);
+        let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
+            return Err("usage: service TLS-DIR IP:PORT [SEED]...".into());
+        };
+        let http = match env::var("HTTP_ADDR") {
+            Ok(addr) => Some(addr.parse()?),
+            Err(_) => None,
+        };
+
+        Ok(Self {
+            tls_dir: tls_dir.into(),
+            bind: bind.parse()?,
+            seeds: args.collect(),
+            state_dir: env::var_os("STATE_DIRECTORY").map(PathBuf::from),
+            http,
+        })
+    }
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("info"));
+    let signals = signals()?;
+    let config = Config::read()?;
+    let (node, greeter) = start(&config)?;
+    println!("{} at {}", node.id(), node.quic_addr());
+
+    let events = node.events();
+    let seconds = tick(Duration::from_secs(1));
+    let outcome = loop {
+        select! {
+            recv(seconds) -> _ => greet(&node, &greeter),
+            recv(events.receiver()) -> event => match event {
+                Ok(event) => report(&event.kind),
+                Err(_) => break Err("the node has failed".into()),
+            },
+            recv(signals) -> signal => match signal {
+                Ok(SIGHUP) => match reload_certificate(&node, &config) {
+                    Ok(()) => println!("certificate reloaded"),
+                    Err(error) => println!("certificate not reloaded: {error}"),
+                },
+                _ => break Ok(()),
+            },
+        }
+    };
+
+    // Tells the other members, and answers the requests that have already arrived.
+    let shutdown = node.shutdown(SHUTDOWN_TIMEOUT);
+    if !shutdown.threads_stuck.is_empty() {
+        log::warn!("threads still running: {:?}", shutdown.threads_stuck);
+    }
+    outcome
+}
+
+fn start(config: &Config) -> Result<(Node, App), Box<dyn Error>> {
+    let mut builder = Node::builder(Identity::from_dir(&config.tls_dir)?)
+        .bind(config.bind)
+        .seeds(&config.seeds);
+    if let Some(dir) = &config.state_dir {
+        builder = builder.state_dir(dir);
+    }
+    if let Some(addr) = config.http {
+        builder = builder.http(addr);
+    }
+
+    // The handler is set before the start, so that no request arrives too early.
+    let greeter = builder.register("greeter")?;
+    greeter.on_request(HANDLER_THREADS, |request| {
+        Ok(format!("hello {}", request.from).into_bytes())
+    })?;
+
+    let node = builder.start()?;
+    if let Err(error) = node.wait_ready(Ready::Started, JOIN_TIMEOUT) {
+        // No reason to exit: the node keeps dialling its seeds.
+        log::warn!("{error}");
+    }
+    Ok((node, greeter))
+}
+
+/// Greets the first other instance that answers. A greeting may run twice, so any error leads to the next instance.
+fn greet(node: &Node, greeter: &App) {
+    let mut others = greeter.members();
+    others.retain(|other| other != node.id());
+    if others.is_empty() {
+        return;
+    }
+
+    match greeter.request_any_idempotent(&others, "", REQUEST_TIMEOUT) {
+        Ok((other, reply)) => println!("{other}: {}", String::from_utf8_lossy(&reply)),
+        Err(error) => log::warn!("no greeting: {error}"),
+    }
+}
+
+fn report(event: &EventKind) {
+    match event {
+        EventKind::MemberUp { node } => println!("{node} is up"),
+        EventKind::MemberLeft { node, .. } => println!("{node} has left"),
+        EventKind::MemberDead { node, .. } => println!("{node} is dead"),
+        _ => {}
+    }
+}
+
+/// Peers stay connected. If the new files are invalid, the node keeps its old certificate.
+fn reload_certificate(node: &Node, config: &Config) -> Result<(), Box<dyn Error>> {
+    node.renew_identity(Identity::from_dir(&config.tls_dir)?)?;
+    Ok(())
+}
+
+/// Returns a channel with the signals that the process receives.
+fn signals() -> Result<Receiver<i32>, Box<dyn Error>> {
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
+    let (sender, receiver) = bounded(1);
+    thread::spawn(move || {
+        for signal in signals.forever() {
+            if sender.send(signal).is_err() {
+                return;
+            }
+        }
+    });
+    Ok(receiver)
+}
