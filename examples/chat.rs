@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
         return Err("usage: chat TLS-DIR IP:PORT [SEED]...".into());
     };
+
     let builder = Node::builder(Identity::from_dir(tls_dir)?)
         .bind(bind.parse()?)
         .seeds(args);
@@ -41,6 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let events = builder.events();
     let node = builder.start()?;
     let chat = node.register("chat")?;
+
     let lines = stdin_lines()?;
     println!(
         "{} at {}; type, or end with Ctrl-D",
@@ -68,6 +70,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             },
         }
     }
+
     node.shutdown(Duration::from_secs(5));
     Ok(())
 }

@@ -44,6 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
         return Err("usage: leader TLS-DIR IP:PORT [SEED]...".into());
     };
+
     let store = Path::new(&tls_dir).with_file_name("count");
     let node = Node::builder(Identity::from_dir(tls_dir)?)
         .bind(bind.parse()?)
@@ -53,7 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .start()?;
     println!("{} at {}", node.id(), node.quic_addr());
 
-    let (sender, ended) = bounded(1);
+    let (sender, stop) = bounded(1);
     thread::spawn(move || sender.send(signals.forever().next()));
 
     // The leader works: it answers requests as long as it holds the lease.
@@ -89,7 +90,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 Ok(number) => println!("{number}"),
                 Err(error) => eprintln!("no number: {error}"),
             },
-            recv(ended) -> _ => break,
+            recv(stop) -> _ => break,
         }
     }
 
@@ -112,20 +113,25 @@ fn next_number(app: &App, leader: &LeaseWatch) -> Result<String, Box<dyn Error>>
 ///
 /// A leader can be stopped after `is_held` and before this function. Another one then leads. So the store also keeps
 /// the highest fencing token, and refuses leaders with a lower one.
-fn count(store: &Path, fence: u64) -> io::Result<u64> {
-    let mut options = File::options();
-    let options = options.read(true).write(true).create(true).truncate(false);
-    let mut file = options.open(store)?;
+fn count(store: &Path, token: u64) -> io::Result<u64> {
+    let mut file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(store)?;
     flock(&file, FlockOperation::LockExclusive)?;
+
     let mut text = String::new();
     file.read_to_string(&mut text)?;
     let mut numbers = text.split_whitespace().map_while(|it| it.parse().ok());
     let highest: u64 = numbers.next().unwrap_or(0);
     let count: u64 = numbers.next().unwrap_or(0) + 1;
-    if fence < highest {
+
+    if token < highest {
         return Err(io::Error::other("another node leads now"));
     }
     file.rewind()?;
-    writeln!(file, "{fence} {count}")?;
+    writeln!(file, "{token} {count}")?;
     Ok(count)
 }

@@ -31,9 +31,9 @@ use signal_hook::{
 };
 
 /// The number of nodes that keep each value.
-const COPIES: usize = 2;
+const REPLICAS: usize = 2;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
@@ -41,9 +41,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
         return Err("usage: sharded_cache TLS-DIR IP:PORT [SEED]...".into());
     };
+
     let builder = Node::builder(Identity::from_dir(tls_dir)?)
         .bind(bind.parse()?)
         .seeds(args);
+
     let cache = builder.register("cache")?;
     let values = Mutex::new(BTreeMap::new());
     // A request is `KEY=VALUE`, which stores a value, or `KEY`, which returns it.
@@ -54,44 +56,46 @@ fn main() -> Result<(), Box<dyn Error>> {
             values.insert(key.to_owned(), value.to_owned());
             return Ok(Vec::new());
         }
-        let value = values.get(&*text).cloned();
-        value
-            .map(String::into_bytes)
-            .ok_or_else(|| "not here".to_owned())
+        match values.get(&*text) {
+            Some(value) => Ok(value.clone().into_bytes()),
+            None => Err("not here".to_owned()),
+        }
     })?;
+
     let node = builder.start()?;
     println!("{} at {}", node.id(), node.quic_addr());
 
-    let asks = node.clone();
+    let client = node.clone();
     thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
             match line.split_once('=') {
-                Some((key, _)) => put(&asks, &cache, key, &line),
-                None => get(&asks, &cache, &line),
+                Some((key, _)) => put(&client, &cache, key, &line),
+                None => get(&client, &cache, &line),
             }
         }
     });
+
     signals.forever().next();
-    node.shutdown(PATIENCE);
+    node.shutdown(TIMEOUT);
     Ok(())
 }
 
 /// Stores a value on all nodes that own its key. One of them can be this node itself.
 fn put(node: &Node, cache: &App, key: &str, line: &str) {
-    let owners = node.owners(key, COPIES, |_| true);
-    let stored = owners.iter().filter(|owner| {
-        let outcome = cache.request(owner, line, PATIENCE);
-        outcome
-            .inspect_err(|error| eprintln!("{key}: {error}"))
-            .is_ok()
-    });
-    println!("{key}: {} copies", stored.count());
+    let mut copies = 0;
+    for owner in node.owners(key, REPLICAS, |_| true) {
+        match cache.request(&owner, line, TIMEOUT) {
+            Ok(_) => copies += 1,
+            Err(error) => eprintln!("{key}: {error}"),
+        }
+    }
+    println!("{key}: {copies} copies");
 }
 
 /// Asks the owners of the key, one after the other. An owner that is new does not have the value yet.
 fn get(node: &Node, cache: &App, key: &str) {
-    let owners = node.owners(key, COPIES, |_| true);
-    match cache.request_any_idempotent(&owners, key, PATIENCE) {
+    let owners = node.owners(key, REPLICAS, |_| true);
+    match cache.request_any_idempotent(&owners, key, TIMEOUT) {
         Ok((owner, value)) => println!("{key}={} from {owner}", String::from_utf8_lossy(&value)),
         Err(error) => eprintln!("{key}: {error}"),
     }

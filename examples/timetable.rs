@@ -36,18 +36,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
         return Err("usage: timetable TLS-DIR IP:PORT [SEED]...".into());
     };
+
     let node = Node::builder(Identity::from_dir(tls_dir)?)
         .bind(bind.parse()?)
         .seeds(args)
         .start()?;
     println!("{} at {}", node.id(), node.quic_addr());
 
-    let (sender, ended) = bounded(1);
+    let (sender, stop) = bounded(1);
     thread::spawn(move || sender.send(signals.forever().next()));
+
     let seconds = tick(Duration::from_secs(1));
     loop {
         select! {
-            recv(ended) -> _ => break,
+            recv(stop) -> _ => break,
             recv(seconds) -> _ => {
                 for job in JOBS.iter().filter(|job| is_mine(&node, job)) {
                     println!("{job}");
@@ -55,6 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
         }
     }
+
     node.shutdown(Duration::from_secs(5));
     Ok(())
 }

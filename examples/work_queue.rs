@@ -1,4 +1,4 @@
-//! A work queue. Every node does jobs, and every node gives out the jobs that it reads from its
+//! A work queue. Every node does jobs, and every node dispatches the jobs that it reads from its
 //! standard input. If a worker dies, another one does its job.
 //!
 //! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal, and type
@@ -27,8 +27,8 @@ use signal_hook::{
 /// The number of jobs that a node does at the same time.
 const WORKERS: usize = 2;
 
-/// The number of jobs that a node gives out at the same time.
-const GIVERS: usize = 8;
+/// The number of jobs that a node dispatches at the same time.
+const DISPATCHERS: usize = 8;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
@@ -36,27 +36,31 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
         return Err("usage: work_queue TLS-DIR IP:PORT [SEED]...".into());
     };
+
     let builder = Node::builder(Identity::from_dir(tls_dir)?)
         .bind(bind.parse()?)
         .seeds(args);
+
     // The handler exists before the node starts. So the first job cannot come too early.
     let jobs = builder.register("jobs")?;
     jobs.on_request(WORKERS, |job| {
         let number = String::from_utf8_lossy(&job.payload);
         let number: u64 = number
             .parse()
-            .map_err(|_| format!("{number:?} is no number"))?;
+            .map_err(|_| format!("{number:?} is not a number"))?;
         Ok(smallest_factor(number).to_string().into_bytes())
     })?;
+
     let node = builder.start()?;
     println!("{} at {}", node.id(), node.quic_addr());
 
-    let (sender, lines) = bounded::<String>(GIVERS);
-    for giver in 0..GIVERS {
-        let (jobs, lines) = (jobs.clone(), lines.clone());
+    let (sender, lines) = bounded::<String>(DISPATCHERS);
+    for dispatcher in 0..DISPATCHERS {
+        let jobs = jobs.clone();
+        let lines = lines.clone();
         thread::spawn(move || {
             for (round, line) in lines.iter().enumerate() {
-                give_out(&jobs, line.trim(), giver + round);
+                dispatch(&jobs, line.trim(), dispatcher + round);
             }
         });
     }
@@ -67,15 +71,16 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
         }
     });
+
     signals.forever().next();
     node.shutdown(Duration::from_secs(5));
     Ok(())
 }
 
-/// Finds a worker for the job and prints the result. Each turn begins with another worker.
-fn give_out(jobs: &App, job: &str, turn: usize) {
+/// Finds a worker for the job and prints the result. Each round begins with another worker.
+fn dispatch(jobs: &App, job: &str, round: usize) {
     let mut workers = jobs.members();
-    let first = turn % workers.len().max(1);
+    let first = round % workers.len().max(1);
     workers.rotate_left(first);
     // If a worker dies, nobody knows whether it has done the job. But it does no harm to do this job twice.
     match jobs.request_any_idempotent(&workers, job, Duration::from_secs(60)) {
@@ -85,8 +90,8 @@ fn give_out(jobs: &App, job: &str, turn: usize) {
 }
 
 fn smallest_factor(number: u64) -> u64 {
-    let mut candidates = (2..).take_while(|candidate| candidate * candidate <= number);
-    candidates
+    (2..)
+        .take_while(|candidate| candidate * candidate <= number)
         .find(|candidate| number.is_multiple_of(*candidate))
         .unwrap_or(number)
 }
