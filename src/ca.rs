@@ -1,22 +1,22 @@
-//! The certificate authority of a cluster. This module creates and loads authorities. An authority issues the
+//! The certificate authority (CA) of a cluster. This module creates and loads CAs. A CA issues the
 //! certificates of the nodes.
 //!
-//! An authority issues certificates for only one cluster. Its certificate is a self-signed root certificate.
-//! A new authority can sign certificates of nodes, but not certificates of other authorities (path length 0). A
-//! critical name constraint limits the authority to names under `<cluster>.nodosum`. Certificates for other
-//! names are invalid. The common name of the root certificate is the cluster's name. So a loaded authority
+//! A CA issues certificates for only one cluster. Its certificate is a self-signed root certificate.
+//! A new CA can sign certificates of nodes, but not certificates of other CAs (path length 0). A
+//! critical name constraint limits the CA to names under `<cluster>.nodosum`. Certificates for other
+//! names are invalid. The common name of the root certificate is the cluster's name. So a loaded CA
 //! knows its cluster.
 //!
 //! A node's certificate has exactly one name, `<node>.<cluster>.nodosum`. The node can use it as a TLS client
 //! and as a TLS server. All keys are ECDSA P-256, because such keys make small certificates and fast
 //! handshakes.
 //!
-//! When this module loads an authority, it first tests the authority with two new certificates. The
+//! When this module loads a CA, it first tests the CA with two new certificates. The
 //! certificate for a name inside the cluster must be valid. The certificate for a name outside the cluster
 //! must be invalid. This test detects a root certificate that has expired, has no name constraint, or does
-//! not belong to an authority.
+//! not belong to a CA.
 //!
-//! Keep the authority's key on the operator's machine. Never copy it to a node.
+//! Keep the CA's key on the operator's machine. Never copy it to a node.
 
 use std::{
     fmt,
@@ -47,10 +47,10 @@ const BACKDATED: Duration = Duration::from_secs(5 * 60);
 /// The last second that an X.509 time can represent: 9999-12-31T23:59:59Z (RFC 5280 §4.1.2.5).
 const LAST_SECOND: u64 = 253_402_300_799;
 
-/// The organization name in the certificate of an authority.
+/// The organization name in the certificate of a CA.
 const ORGANIZATION: &str = "nodosum authority";
 
-/// The reason why this module could not create or load an authority, or could not issue a certificate.
+/// The reason why this module could not create or load a CA, or could not issue a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CaError {
@@ -62,8 +62,8 @@ pub enum CaError {
         /// Why the certificate or the key is not usable.
         why: String,
     },
-    /// The certificate and the key are readable, but they do not form the authority of one cluster.
-    #[error("not the authority of a cluster: {0}")]
+    /// The certificate and the key are readable, but they do not form the CA of one cluster.
+    #[error("not the CA of a cluster: {0}")]
     NotAnAuthority(String),
     /// The requested validity is zero, or it lies outside the years 1970 to 9999.
     #[error("validity: {0}")]
@@ -81,7 +81,7 @@ pub struct Issued {
     pub certificate_pem: String,
     /// The key in PEM (PKCS #8). It is a secret, so write it to a file with mode 0600.
     pub key_pem: String,
-    /// When the certificate expires. The authority expires at the same time or later.
+    /// When the certificate expires. The CA expires at the same time or later.
     pub not_after: SystemTime,
 }
 
@@ -98,15 +98,19 @@ impl fmt::Debug for Issued {
 /// The certificate authority of one cluster, with its key. All clones share the same data, so a clone needs
 /// little memory.
 #[derive(Debug, Clone)]
-pub struct Authority {
+pub struct CertificateAuthority {
     cluster: ClusterName,
     certificate_pem: Arc<str>,
     not_after: SystemTime,
     issuer: Arc<Issuer<'static, KeyPair>>,
 }
 
-impl Authority {
-    /// Creates an authority for `cluster`. The authority expires after `valid_for`.
+/// The earlier name of [`CertificateAuthority`].
+#[doc(hidden)]
+pub type Authority = CertificateAuthority;
+
+impl CertificateAuthority {
+    /// Creates a CA for `cluster`. The CA expires after `valid_for`.
     ///
     /// # Errors
     ///
@@ -138,9 +142,9 @@ impl Authority {
         })
     }
 
-    /// Loads an authority from its certificate and its key, both in PEM. The certificates of other authorities may
+    /// Loads a CA from its certificate and its key, both in PEM. The certificates of other CAs may
     /// follow the first certificate. [`certificate_pem`](Self::certificate_pem) returns them too, so that nodes also
-    /// trust those authorities.
+    /// trust those CAs.
     ///
     /// # Errors
     ///
@@ -156,7 +160,9 @@ impl Authority {
                 .map_err(|error| malformed(error.what, error.why))?;
         let certificate = &certificates[0];
         if !belongs_to(&key, certificate) {
-            return Err(CaError::NotAnAuthority("the key is not its own".into()));
+            return Err(CaError::NotAnAuthority(
+                "the key does not belong to the certificate".into(),
+            ));
         }
 
         let key_der = key.private_key_to_der_pkcs8().map_err(crypto)?;
@@ -175,24 +181,24 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Returns the cluster for which the authority issues certificates.
+    /// Returns the cluster for which the CA issues certificates.
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// Returns the certificate of the authority in PEM. Every node of the cluster needs this certificate.
+    /// Returns the certificate of the CA in PEM. Every node of the cluster needs this certificate.
     pub fn certificate_pem(&self) -> String {
         self.certificate_pem.to_string()
     }
 
-    /// Returns the key of the authority in PEM (PKCS #8). It is a secret. Anyone who has this key can create
+    /// Returns the key of the CA in PEM (PKCS #8). It is a secret. Anyone who has this key can create
     /// a certificate for any node of the cluster.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Issues a certificate to `node` and returns the node's identity. This function writes no files. Use it
-    /// in tests, in examples, and in programs that contain their own authority.
+    /// in tests, in examples, and in programs that contain their own CA.
     ///
     /// # Errors
     ///
@@ -208,7 +214,7 @@ impl Authority {
     }
 
     /// Issues a certificate with a new key to `node`. The certificate expires after `valid_for`. If the
-    /// authority expires earlier, the certificate expires at the same time as the authority.
+    /// CA expires earlier, the certificate expires at the same time as the CA.
     ///
     /// # Errors
     ///
@@ -253,7 +259,7 @@ impl Authority {
         })
     }
 
-    /// Tests the authority with two new certificates. The one for a name inside the cluster must be valid. The one for
+    /// Tests the CA with two new certificates. The one for a name inside the cluster must be valid. The one for
     /// a name outside the cluster must be invalid.
     fn self_test(&self, certificate: &X509) -> Result<(), CaError> {
         const MINUTE: Duration = Duration::from_secs(60);
@@ -262,7 +268,7 @@ impl Authority {
         let inside = self.sign(&self.params("probe", cluster.as_str(), MINUTE)?)?;
         verify(&inside, certificate).map_err(CaError::NotAnAuthority)?;
 
-        // If the authority is limited to its own cluster, a certificate for `not_{cluster}` is invalid.
+        // If the CA is limited to its own cluster, a certificate for `not_{cluster}` is invalid.
         // No real cluster has this name, because cluster names contain no underscore.
         let outside = self.sign(&self.params("probe", &format!("not_{cluster}"), MINUTE)?)?;
         if verify(&outside, certificate).is_ok() {
@@ -297,12 +303,16 @@ fn validity(valid_for: Duration) -> Result<(SystemTime, SystemTime), CaError> {
         reason = "certificates are made by tools, outside of any clock-free core"
     )]
     let Ok(now) = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH) else {
-        return Err(CaError::Validity("it lies before 1970".into()));
+        return Err(CaError::Validity(
+            "the clock shows a time before 1970".into(),
+        ));
     };
     let start = now.as_secs().saturating_sub(BACKDATED.as_secs());
     let end = now.as_secs().saturating_add(valid_for.as_secs());
     if end > LAST_SECOND {
-        return Err(CaError::Validity("it ends after the year 9999".into()));
+        return Err(CaError::Validity(
+            "it would expire after the year 9999".into(),
+        ));
     }
 
     Ok((
@@ -315,7 +325,7 @@ fn cluster_of(certificate: &X509) -> Result<ClusterName, CaError> {
     let mut names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
     let (Some(name), None) = (names.next(), names.next()) else {
         return Err(CaError::NotAnAuthority(
-            "its certificate has not one common name".into(),
+            "its certificate does not have exactly one common name".into(),
         ));
     };
 
@@ -324,7 +334,7 @@ fn cluster_of(certificate: &X509) -> Result<ClusterName, CaError> {
         .as_utf8()
         .map_err(|error| malformed("certificate", error))?;
     ClusterName::new(&name).map_err(|error| {
-        CaError::NotAnAuthority(format!("its common name is no cluster's name: {error}"))
+        CaError::NotAnAuthority(format!("its common name is not a cluster name: {error}"))
     })
 }
 
@@ -351,11 +361,11 @@ mod tests {
         NodeId::new(name).unwrap()
     }
 
-    fn authority() -> Authority {
-        Authority::new(&cluster("prod"), 10 * DAY).unwrap()
+    fn authority() -> CertificateAuthority {
+        CertificateAuthority::new(&cluster("prod"), 10 * DAY).unwrap()
     }
 
-    fn root(authority: &Authority) -> X509 {
+    fn root(authority: &CertificateAuthority) -> X509 {
         X509::from_pem(authority.certificate_pem().as_bytes()).unwrap()
     }
 
@@ -373,7 +383,7 @@ mod tests {
     #[test]
     fn the_longest_names_fit_in_a_certificate_of_two_kibibytes() {
         let longest = "x".repeat(63);
-        let authority = Authority::new(&cluster(&longest), DAY).unwrap();
+        let authority = CertificateAuthority::new(&cluster(&longest), DAY).unwrap();
         let issued = authority.issue(&node(&longest), DAY).unwrap();
         assert_eq!(verify(&issued, &root(&authority)), Ok(()));
         let leaf = X509::from_pem(issued.certificate_pem.as_bytes()).unwrap();
@@ -409,7 +419,8 @@ mod tests {
     #[test]
     fn a_loaded_authority_knows_its_cluster_and_issues_what_the_first_one_would() {
         let made = authority();
-        let loaded = Authority::from_pem(&made.certificate_pem(), &made.key_pem()).unwrap();
+        let loaded =
+            CertificateAuthority::from_pem(&made.certificate_pem(), &made.key_pem()).unwrap();
         assert_eq!(loaded.cluster(), made.cluster());
         assert_eq!(loaded.not_after, made.not_after);
         assert_eq!(
@@ -432,7 +443,7 @@ mod tests {
         let leaf = authority.issue(&node("n1"), DAY).unwrap();
         let refused = |certificate: &str, key: &str| {
             matches!(
-                Authority::from_pem(certificate, key),
+                CertificateAuthority::from_pem(certificate, key),
                 Err(CaError::NotAnAuthority(_))
             )
         };
@@ -442,14 +453,14 @@ mod tests {
         );
         assert!(refused(&leaf.certificate_pem, &leaf.key_pem), "a leaf");
         assert!(matches!(
-            Authority::from_pem("garbage", &authority.key_pem()),
+            CertificateAuthority::from_pem("garbage", &authority.key_pem()),
             Err(CaError::Malformed {
                 what: "certificate",
                 ..
             })
         ));
         assert!(matches!(
-            Authority::from_pem(&authority.certificate_pem(), "garbage"),
+            CertificateAuthority::from_pem(&authority.certificate_pem(), "garbage"),
             Err(CaError::Malformed { what: "key", .. })
         ));
     }
@@ -462,7 +473,7 @@ mod tests {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(&key).unwrap().pem();
-        let error = Authority::from_pem(&certificate, &key.serialize_pem()).unwrap_err();
+        let error = CertificateAuthority::from_pem(&certificate, &key.serialize_pem()).unwrap_err();
         assert!(
             error.to_string().contains("not limited to prod.nodosum"),
             "{error}"
@@ -476,7 +487,7 @@ mod tests {
             Duration::from_secs(300_000_000_000),
             Duration::MAX,
         ] {
-            let made = Authority::new(&cluster("prod"), valid_for);
+            let made = CertificateAuthority::new(&cluster("prod"), valid_for);
             assert!(matches!(made, Err(CaError::Validity(_))), "{valid_for:?}");
         }
     }

@@ -64,7 +64,7 @@ pub enum IdentityError {
         /// The permission bits of the file.
         mode: u32,
     },
-    /// The PEM text of the certificate, the key or the authority is damaged. Or the text does not
+    /// The PEM text of the certificate, the key or the CA is damaged. Or the text does not
     /// contain the expected item.
     #[error("{what} is not usable: {why}")]
     Malformed {
@@ -99,7 +99,7 @@ pub enum IdentityError {
     },
     /// The given certificate authority did not issue the certificate. Or the certificate is only for
     /// TLS clients or only for TLS servers, but a node must act as both.
-    #[error("certificate of {name} does not lead to the given authority: {why}")]
+    #[error("certificate of {name} does not lead to the given CA: {why}")]
     Untrusted {
         /// The name in the certificate.
         name: String,
@@ -123,7 +123,7 @@ pub enum IdentityError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The node did not become ready within the time-out.
+    /// The node did not become ready within the timeout.
     #[error("not ready after {waited:?}: {}", missing.join("; "))]
     Timeout {
         /// The time that the call waited.
@@ -157,8 +157,8 @@ pub enum SendErrorKind {
     /// There is no connection to the peer.
     #[error("no connection to {0}")]
     NotConnected(NodeId),
-    /// The operation did not finish within the time-out, usually because the peer reads too slowly.
-    #[error("{0} did not take the message in time")]
+    /// The operation did not finish within the timeout, usually because the peer reads too slowly.
+    #[error("{0} did not accept the message within the timeout")]
     Timeout(NodeId),
     /// The message is larger than the limit.
     #[error("message of {bytes} bytes is larger than {max}")]
@@ -192,7 +192,7 @@ pub enum SendErrorKind {
         app: String,
     },
     /// Too many streams to the peer are already open, so this node cannot open another one.
-    #[error("{max} streams to {peer} are open already")]
+    #[error("{max} streams to {peer} are already open")]
     TooManyStreams {
         /// The peer.
         peer: NodeId,
@@ -220,7 +220,7 @@ pub enum SendErrorKind {
     /// This thread cannot wait for the peer's acknowledgements, because it may have to read them
     /// itself; see [`RequestError::WouldDeadlock`]. The messages are still on their way to the
     /// peer.
-    #[error("waiting for {0} here would wait for ever: this thread reads what peers send")]
+    #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
     /// The node is shut down.
     #[error("node is shut down")]
@@ -254,7 +254,7 @@ pub enum DatagramError {
     },
     /// Too many datagrams to the peer are already waiting. This node sends them faster than the
     /// network can carry them.
-    #[error("too many datagrams to {0} wait")]
+    #[error("the queue of datagrams to {0} is full")]
     Full(NodeId),
     /// The node is shut down.
     #[error("node is shut down")]
@@ -269,16 +269,16 @@ pub enum RequestError {
     /// send the request.
     #[error("no connection to {0}")]
     NotConnected(NodeId),
-    /// No reply came before the time-out. The peer has possibly carried out the request.
-    #[error("no reply from {peer} within {timeout:?}; it may have been carried out")]
+    /// No reply came before the timeout. The peer has possibly executed the request.
+    #[error("no reply from {peer} within {timeout:?}; it may have been executed")]
     Timeout {
         /// The peer.
         peer: NodeId,
-        /// The time-out of the call.
+        /// The timeout of the call.
         timeout: Duration,
     },
-    /// The connection ended before a reply came. The peer has possibly carried out the request.
-    #[error("connection to {peer} ended before the reply: {reason}; it may have been carried out")]
+    /// The connection ended before a reply came. The peer has possibly executed the request.
+    #[error("connection to {peer} ended before the reply: {reason}; it may have been executed")]
     Disconnected {
         /// The peer.
         peer: NodeId,
@@ -297,7 +297,7 @@ pub enum RequestError {
     /// The peer has no application with this name, or the application does not handle requests. The
     /// application may have existed earlier: it ends when the peer drops its last
     /// [`App`](crate::App) handle.
-    #[error("{peer} has no application {app:?} that takes requests")]
+    #[error("{peer} has no application {app:?} that handles requests")]
     NoHandler {
         /// The peer.
         peer: NodeId,
@@ -320,13 +320,13 @@ pub enum RequestError {
     ///
     /// If [`App::request`](crate::App::request) returns this error, the node has not sent the
     /// request. If [`PendingReply::wait`](crate::PendingReply::wait) returns this error, the peer
-    /// has possibly carried out the request.
-    #[error("waiting for {0} here would wait for ever: this thread reads what peers send")]
+    /// has possibly executed the request.
+    #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
     /// Too many requests to the peer are already waiting for a reply. Or the send queue is full,
     /// and the caller is an inline handler, which cannot wait for room. The node did not send the
     /// request.
-    #[error("too many requests to {0} are waiting")]
+    #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
     /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
     /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
@@ -347,7 +347,7 @@ pub enum RequestError {
     )]
     PeerFull(NodeId),
     /// [`App::request_any`](crate::App::request_any) got an empty list of candidates.
-    #[error("there is nobody to ask")]
+    #[error("the list of candidates is empty")]
     NoCandidate,
     /// [`Node::ping`](crate::Node::ping) was called with the name of this node. A node cannot ping
     /// itself.
@@ -359,7 +359,7 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Returns true if the peer has possibly carried out the request. If this function returns false, no handler
+    /// Returns true if the peer has possibly executed the request. If this function returns false, no handler
     /// has seen the request, so you can safely send it to another node.
     ///
     /// The result is also true for [`Remote`](Self::Remote), because the peer's handler may have done a part of its
@@ -390,14 +390,14 @@ impl RequestError {
 pub enum RegisterError {
     /// This node already has an application or a query handler with this name, or the library
     /// itself uses the name.
-    #[error("application {0:?} is registered already")]
+    #[error("application {0:?} is already registered")]
     Taken(String),
     /// The name is invalid. A name has 1 to 64 characters: `a-z`, `A-Z`, `0-9`, `.`, `_` and `-`.
     #[error("{0:?} is not an application name: 1 to 64 of letters, digits, '.', '_' and '-'")]
     Invalid(String),
     /// The application already has a handler of this kind. Two handlers would compete for the same
     /// messages or requests.
-    #[error("application {0:?} has a handler for these already")]
+    #[error("application {0:?} already has a handler of this kind")]
     HasHandler(String),
     /// The node already has the maximum number of applications or query handlers.
     #[error("more than {0} applications")]
@@ -414,7 +414,7 @@ impl From<SendErrorKind> for RequestError {
     fn from(kind: SendErrorKind) -> Self {
         match kind {
             SendErrorKind::TooManyStreams { peer, .. } => Self::Busy(peer),
-            // The node did not send the request, so the peer cannot have carried it out.
+            // The node did not send the request, so the peer cannot have executed it.
             SendErrorKind::NotConnected(peer) | SendErrorKind::Disconnected { peer, .. } => {
                 Self::NotConnected(peer)
             }
@@ -460,7 +460,7 @@ pub enum CommandError {
     /// No seed answered. A seed is the address of another node. The list says why each seed failed.
     #[error("no seed answered: {}", .0.join("; "))]
     JoinFailed(Vec<String>),
-    /// This node did not complete the call before the time-out. It may still carry out the
+    /// This node did not complete the call before the timeout. It may still execute the
     /// call later.
     #[error("not done within {0:?}")]
     Timeout(Duration),
@@ -475,7 +475,9 @@ pub enum CommandError {
     ///
     /// First call [`Node::rotate_key`](crate::Node::rotate_key), and wait until all members have
     /// the new key. Then remove the old keys.
-    #[error("gossip key {0} is in use, and older keys go with newer ones; rotate first")]
+    #[error(
+        "gossip key {0} is in use, and removing a key also removes all older ones; rotate first"
+    )]
     KeyInUse(KeyId),
     /// The new list of denied certificates is too long. Remove the expired certificates from the
     /// list, because a node refuses them anyway.
@@ -493,7 +495,7 @@ pub enum CommandError {
 }
 
 /// The reason why replacing a node's certificate failed. The node keeps its old certificate, unless the error is a
-/// time-out. After a time-out, the node may use either certificate.
+/// timeout. After a timeout, the node may use either certificate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RenewError {
@@ -535,19 +537,19 @@ pub enum EventError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The query's time-out is shorter than 1 ms or longer than the maximum. The value is the maximum.
-    #[error("answers can be waited for between 1 ms and {0:?}")]
+    /// The query's timeout is shorter than 1 ms or longer than the maximum. The value is the maximum.
+    #[error("the timeout of a query must be between 1 ms and {0:?}")]
     InvalidTimeout(Duration),
     /// Too many earlier events of this node are waiting to be sent. Try again later.
-    #[error("{0} events of this node are still on their way")]
+    #[error("{0} events of this node are still queued")]
     QueueFull(usize),
     /// Too many queries of this node are waiting for answers. Try again later.
-    #[error("{0} queries of this node are under way")]
+    #[error("{0} queries of this node are in flight")]
     TooManyQueries(usize),
     /// The node could not sign the event. For example, the operating system gave no random numbers.
     #[error("{0}")]
     System(String),
-    /// This node's reactor thread did not answer before the time-out. It may still send the event
+    /// This node's reactor thread did not answer before the timeout. It may still send the event
     /// or the query later.
     #[error("not done within {0:?}")]
     Timeout(Duration),

@@ -306,7 +306,7 @@ fn inline_handlers_of_oneself_never_run_on_the_thread_that_sends() {
         seen.lock().unwrap().iter().copied().eq(0..=200)
     });
     let error = app.request(node.id(), "x", PATIENCE).unwrap_err();
-    assert!(error.to_string().contains("would wait for ever"), "{error}");
+    assert!(error.to_string().contains("would deadlock"), "{error}");
     app.close();
     shut_down(&[node]);
 }

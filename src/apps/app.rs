@@ -34,7 +34,7 @@ use crate::{
 /// Received messages wait in an inbox of 1 MiB. If the inbox is full, the node reads no more messages for this
 /// application, so the senders must wait. A full inbox does not delay requests or other applications.
 ///
-/// **Missing connections.** If a member is alive but not connected, a call with a time-out waits while the node dials
+/// **Missing connections.** If a member is alive but not connected, a call with a timeout waits while the node dials
 /// that member. If the member is dead, has left or is unknown, the call fails at once. In a large cluster, the node
 /// connects to most members only when you send something to them; see
 /// [`max_connections`](crate::Builder::max_connections).
@@ -144,9 +144,9 @@ impl App {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// let app = node.register("orders")?;
     /// assert_eq!(app.members(), [node.id().clone()]);
@@ -154,7 +154,7 @@ impl App {
     /// ```
     ///
     /// The result also contains the peers that have not announced their applications, because they may have this one. A
-    /// peer announces its applications shortly after it has connected. A peer that runs the first release of nodosum
+    /// peer announces its applications shortly after it has connected. A peer that speaks protocol version 1
     /// never announces them. If a listed peer does not have the application, a request to it returns
     /// [`RequestError::NoHandler`].
     pub fn members(&self) -> Vec<NodeId> {
@@ -229,9 +229,9 @@ impl App {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// let app = node.register("orders")?;
     /// app.send_confirmed(node.id(), "sold", Duration::from_secs(5))?;
@@ -272,7 +272,7 @@ impl App {
     /// - [`SendErrorKind::NotConnected`] if there was no connection to the peer in time.
     /// - [`SendErrorKind::NoApplication`] if the peer has no application with this name.
     /// - [`SendErrorKind::Disconnected`] if messages were lost because their connection ended.
-    /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still under way.
+    /// - [`SendErrorKind::WouldDeadlock`] in an inline handler, if messages are still in flight.
     ///
     /// A `flush` that is waiting when messages are lost reports the loss. If no `flush` is waiting, the first `flush`
     /// after the peer has reconnected reports it. Later calls do not report the same loss again.
@@ -301,14 +301,14 @@ impl App {
         })
     }
 
-    /// Sends a request to the application with the same name on the node `to`, which can also be this node itself.
+    /// Sends a request (RPC) to the application with the same name on the node `to`, which can also be this node itself.
     /// Waits for the reply. This call also waits for a connection; see [`App`]. But it never sends the request twice:
     /// if the connection ends before the reply, it returns [`RequestError::Disconnected`].
     ///
     /// # Errors
     ///
     /// [`RequestError`], for example [`RequestError::NotConnected`] if there was no connection in time. After some
-    /// errors, the peer may have carried out the request; see [`RequestError::may_have_run`].
+    /// errors, the peer may have executed the request; see [`RequestError::may_have_run`].
     pub fn request(
         &self,
         to: &NodeId,
@@ -346,7 +346,7 @@ impl App {
     /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
     ///
     /// This function asks the candidates in order. It asks the next one only if the previous one has certainly not
-    /// carried out the request; see [`RequestError::may_have_run`]. So at most one node carries out the request.
+    /// executed the request; see [`RequestError::may_have_run`]. So at most one node executes the request.
     ///
     /// The whole call takes at most `timeout`. If a candidate is alive but not connected, this function waits for the
     /// connection, but not for the whole time: with three candidates and a `timeout` of 3 s, the first one has 1 s to
@@ -354,13 +354,13 @@ impl App {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// let app = node.register("orders")?;
     /// app.on_request(1, |_| Ok(b"done".to_vec()))?;
-    /// // Nobody knows the first candidate, so it cannot have carried out the request.
+    /// // Nobody knows the first candidate, so it cannot have executed the request.
     /// let candidates = ["stranger".parse()?, node.id().clone()];
     /// let error = app.request(&candidates[0], "x", Duration::from_secs(5)).unwrap_err();
     /// assert!(!error.may_have_run());
@@ -382,7 +382,7 @@ impl App {
     }
 
     /// Does the same as [`request_any`](Self::request_any), but goes on to the next candidate after every error. So
-    /// several nodes may carry out the request. Use this function if that does no harm, for example for a request that
+    /// several nodes may execute the request. Use this function if that does no harm, for example for a request that
     /// only reads.
     ///
     /// The candidates share the time: with three candidates and a `timeout` of 3 s, the first one has 1 s to reply.
@@ -465,35 +465,35 @@ impl App {
         Ok(PendingReply(pending))
     }
 
-    /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `then`
+    /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `callback`
     /// once, with the reply or with an error. This call may wait for room in the send queue, and for the peer to
     /// reconnect; see [`App`].
     ///
-    /// Normally, `then` runs on the thread that reads from the peer. While `then` is running, the node reads nothing
-    /// else from this peer. So `then` must not block; see [`on_request_inline`](Self::on_request_inline).
+    /// Normally, `callback` runs on the thread that reads from the peer. While `callback` is running, the node reads nothing
+    /// else from this peer. So `callback` must not block; see [`on_request_inline`](Self::on_request_inline).
     ///
-    /// `then` can send messages and requests, but it cannot wait for a reply. If `then` calls
+    /// `callback` can send messages and requests, but it cannot wait for a reply. If `callback` calls
     /// [`request`](Self::request), that call returns the error [`WouldDeadlock`](RequestError::WouldDeadlock).
     ///
-    /// Several replies from a peer can arrive together. The node then calls several `then` functions, one after the
-    /// other. Afterwards, it sends all messages and requests of these functions to the peer together. This saves time.
+    /// Several replies from a peer can arrive together. The node then calls several callbacks, one after the
+    /// other. Afterwards, it sends all messages and requests of these callbacks to the peer together. This saves time.
     ///
     /// # Errors
     ///
-    /// [`RequestError`] if the node could not send the request. In this case, the node does not call `then`.
+    /// [`RequestError`] if the node could not send the request. In this case, the node does not call `callback`.
     pub fn request_then(
         &self,
         to: &NodeId,
         payload: impl AsRef<[u8]>,
         timeout: Duration,
-        then: impl FnOnce(Result<Vec<u8>, RequestError>) + Send + 'static,
+        callback: impl FnOnce(Result<Vec<u8>, RequestError>) + Send + 'static,
     ) -> Result<(), RequestError> {
         let payload = payload.as_ref();
         let context = self.context();
         let terms = Terms::new(self.inbox(), timeout);
         let inbox = Arc::clone(self.inbox());
         let then: Then = Box::new(move |outcome| {
-            catch_panic(&inbox, || then(outcome));
+            catch_panic(&inbox, || callback(outcome));
         });
 
         if *to == context.node {
@@ -520,7 +520,7 @@ impl App {
     /// The peer's application gets the stream from [`streams`](Self::streams), even before you have written to it.
     ///
     /// This call waits only for a connection, for at most `timeout`; see [`App`]. Reads and writes have their own
-    /// time-outs. A stream to this node itself arrives at once.
+    /// timeouts. A stream to this node itself arrives at once.
     ///
     /// # Errors
     ///
@@ -624,7 +624,7 @@ impl App {
 }
 
 /// A reply that you have not read yet. If you drop this value, the node no longer waits for the reply. The peer may
-/// still carry out the request.
+/// still execute the request.
 #[must_use = "nobody waits for the reply after this value is dropped"]
 pub struct PendingReply(Pending);
 
@@ -644,7 +644,7 @@ impl fmt::Debug for PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for the reply until the request times out. The time-out started when you called [`App::request_async`].
+    /// Waits for the reply until the request times out. The timeout started when you called [`App::request_async`].
     ///
     /// # Errors
     ///

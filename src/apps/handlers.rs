@@ -48,7 +48,7 @@ impl App {
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
     ///
     /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
-    /// and must assume that the request may have been carried out. So if your handler refuses a request before it does
+    /// and must assume that the request may have been executed. So if your handler refuses a request before it does
     /// anything, return an `Ok` reply that says so. The node logs and counts each panic.
     ///
     /// If the handler contains a clone of this `App`, the clone keeps the application registered. In that case, call
@@ -83,9 +83,9 @@ impl App {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// let app = node.register("slow")?;
     /// app.on_request_later(1, |request, responder| {

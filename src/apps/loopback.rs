@@ -51,7 +51,7 @@ enum Job {
     /// A request for an inline handler. The job keeps the inbox alive, because the last `App` may be dropped before the
     /// handler runs. The handler itself has only a weak reference to the inbox.
     Request(Arc<InlineRequests>, Arc<Inbox>, PendingRequest),
-    /// Tells the thread to fail the request with a time-out if there is no reply by this deadline.
+    /// Tells the thread to fail the request with a timeout if there is no reply by this deadline.
     Watch(Instant, Weak<Call>),
     /// Calls an application's callback with the outcome of its request. The replying thread does not
     /// call the callback itself, because that thread may hold a lock that the callback needs.
@@ -114,7 +114,7 @@ impl Loopback {
     }
 
     /// Waits until all requests of this node to itself are over, but not longer than `deadline`. Ignores requests that
-    /// begin after this call. Returns true if at least one request was under way when the call began.
+    /// begin after this call. Returns true if at least one request was in flight when the call began.
     pub(crate) fn await_idle(&self, deadline: Instant) -> bool {
         let mut tokens = self.tokens.lock();
         let current = std::mem::take(&mut tokens.current);

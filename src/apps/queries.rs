@@ -3,7 +3,7 @@
 //! **Asking.** Gossip spreads the question, so it also reaches members without a connection to the
 //! asking node. The node expects an answer from each member that is alive at the start and matches
 //! the caller's filter. The iterator [`Answers`] ends when all these members have answered or
-//! refused, or at the time-out.
+//! refused, or at the timeout.
 //!
 //! **Answering.** Each handler has its own thread and its own channel for questions. So a slow
 //! handler does not delay other work. The thread sends the answer as a request to the internal
@@ -152,14 +152,14 @@ impl Slot {
     fn take(&self, from: &NodeId, outcome: Outcome) -> Result<(), &'static str> {
         let mut state = self.state.lock();
         if state.answered.contains(from) || state.refused.contains_key(from) {
-            return Err("answered before");
+            return Err("already answered");
         }
 
         match outcome {
             Outcome::Answer(answer) => {
                 let bytes = answer.len() + ANSWER_OVERHEAD_BYTES;
                 if state.bytes + bytes > MAX_WAITING_BYTES {
-                    return Err("too many answers wait");
+                    return Err("too many answers are unread");
                 }
                 state.bytes += bytes;
                 state.answered.insert(from.clone());
@@ -183,9 +183,9 @@ impl Slot {
     }
 }
 
-/// An iterator over the answers to a query. To end the query before its time-out, drop this value.
+/// An iterator over the answers to a query. To end the query before its timeout, drop this value.
 ///
-/// The iterator ends when all asked nodes have answered or refused. It also ends at the time-out,
+/// The iterator ends when all asked nodes have answered or refused. It also ends at the timeout,
 /// and when this node stops. After the end, call [`report`](Self::report) to see which nodes have
 /// answered.
 #[derive(Debug)]
@@ -359,7 +359,7 @@ impl Queries {
             let query = refused.into_inner().query;
             self.counters.unanswered.fetch_add(1, Relaxed);
             log::debug!(target: "node", name = query.name.as_str(), from:% = query.from;
-                "query not answered: too many wait");
+                "query dropped: the queue of its handler is full");
         }
     }
 
@@ -413,7 +413,7 @@ impl Queries {
                 && let Some(queries) = queries.upgrade()
             {
                 queries.counters.answers_lost.fetch_add(1, Relaxed);
-                log::debug!(target: "node", name = name.as_str(), to:% = asker, error:%; "answer not taken");
+                log::debug!(target: "node", name = name.as_str(), to:% = asker, error:%; "answer to a query not delivered");
             }
         };
 
@@ -437,7 +437,7 @@ impl Queries {
         }
         let answer = AnswerWire::decode(&*request.payload).map_err(|_| "malformed answer")?;
         if BootId::from_slice(&answer.boot) != Some(self.boot) {
-            return Err("an earlier life asked".to_owned());
+            return Err("the query came from an earlier process".to_owned());
         }
         let outcome = answer.outcome.ok_or("malformed answer")?;
 
@@ -446,7 +446,7 @@ impl Queries {
             .lock()
             .get(&answer.number)
             .and_then(Weak::upgrade)
-            .ok_or("no such query any more")?;
+            .ok_or("the query has ended")?;
         slot.take(&request.from, outcome)?;
         Ok(Vec::new())
     }
@@ -572,11 +572,11 @@ mod tests {
         let refused = |request: Request| queries.take_answer(&request).unwrap_err();
         assert_eq!(
             refused(request("a", 1, 8, answer(b"x"))),
-            "no such query any more"
+            "the query has ended"
         );
         assert_eq!(
             refused(request("a", 2, 7, answer(b"x"))),
-            "an earlier life asked"
+            "the query came from an earlier process"
         );
         assert_eq!(refused(request("a", 1, 7, None)), "malformed answer");
         let large = vec![0; MAX_ANSWER_BYTES + MAX_ENVELOPE_BYTES + 1];
@@ -587,11 +587,14 @@ mod tests {
         queries
             .take_answer(&request("a", 1, 7, answer(b"x")))
             .unwrap();
-        assert_eq!(refused(request("a", 1, 7, answer(b"x"))), "answered before");
+        assert_eq!(
+            refused(request("a", 1, 7, answer(b"x"))),
+            "already answered"
+        );
         drop(answers);
         assert_eq!(
             refused(request("b", 1, 7, answer(b"x"))),
-            "no such query any more"
+            "the query has ended"
         );
     }
 
@@ -604,7 +607,7 @@ mod tests {
             let request = request(&format!("n{i}"), 1, 1, answer(&whole));
             queries.take_answer(&request).err()
         });
-        assert_eq!(refused.as_deref(), Some("too many answers wait"));
+        assert_eq!(refused.as_deref(), Some("too many answers are unread"));
         assert!(answers.next().is_some());
         assert!(
             queries

@@ -194,10 +194,10 @@ impl Events {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// use std::ops::ControlFlow;
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// let events = node.events();
     /// node.shutdown(Duration::from_secs(5));
@@ -214,7 +214,7 @@ impl Events {
         }
     }
 
-    /// Waits for the next event, but not longer than `timeout`. Returns `None` after the time-out.
+    /// Waits for the next event, but not longer than `timeout`. Returns `None` after the timeout.
     /// Also returns `None` if the node has stopped and there are no more events. To tell the two cases
     /// apart, use [`next_within`](Self::next_within).
     pub fn recv_timeout(&self, timeout: Duration) -> Option<Event> {

@@ -13,9 +13,9 @@ pub enum LeaseError {
     /// Another node holds the lease.
     #[error("{0} holds the lease")]
     Taken(NodeId),
-    /// This node did not get the votes of a majority. The string lists the voters whose votes are
+    /// This node did not get the votes of a quorum. The string lists the voters whose votes are
     /// missing, each with the reason.
-    #[error("no majority of the voters votes: {0}")]
+    #[error("no quorum of the voters: {0}")]
     NoMajority(String),
     /// The name of the lease is empty, or longer than 128 bytes.
     #[error("the name of a lease has 1 to 128 bytes")]

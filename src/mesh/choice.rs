@@ -156,12 +156,12 @@ impl Mesh {
         let peer = self.peers.get(node).map_or(&unknown, Box::as_ref);
         let contact = peer.contact();
         if peer.is_connected() && contact.superseded.contains(&boot) {
-            let reason = "a past life of the node answered";
+            let reason = "an earlier process of the node answered";
             return Some(Refusal::new(CloseCode::Superseded, reason));
         }
         let is_other_process = contact.boot.is_some_and(|known| known != boot);
         if is_other_process && contact.met.is_some_and(|met| connection <= met) {
-            let reason = "another life of the node was met meanwhile";
+            let reason = "another process of the node has connected meanwhile";
             return Some(Refusal::new(CloseCode::Duplicate, reason));
         }
 
@@ -343,10 +343,10 @@ impl Mesh {
         }
     }
 
-    /// Notes whether a peer that has just finished its handshake runs an old version of nodosum.
+    /// Notes whether a peer that has just finished its handshake speaks protocol version 1.
     ///
     /// A node with too many connections ends some of them; see [`give_way`](Self::give_way). It never
-    /// picks a peer with an old version, because that peer would redial even without need.
+    /// picks such a peer, because it would redial even without need.
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
         if is_old {
             self.old_peers.insert(node.clone());
@@ -355,8 +355,8 @@ impl Mesh {
         }
     }
 
-    /// Returns true if [`handle_version`](Self::handle_version) has noted that the peer runs an old
-    /// version of nodosum.
+    /// Returns true if [`handle_version`](Self::handle_version) has noted that the peer speaks protocol
+    /// version 1.
     pub fn is_old(&self, node: &NodeId) -> bool {
         self.old_peers.contains(node)
     }

@@ -344,7 +344,7 @@ impl Mesh {
     }
 
     /// Returns true if `count` connections reach the limit `max_connections`. Peers in `old_peers` do not
-    /// count towards the limit. They run an old version, which redials whenever this node disconnects.
+    /// count towards the limit. They speak protocol version 1, and redial whenever this node disconnects.
     pub(super) fn is_too_many(&self, count: usize) -> bool {
         let max = self.config.max_connections;
         if count < max {

@@ -2,7 +2,7 @@
 //!
 //! This module has no socket, thread or clock. The caller reports which nodes belong to the
 //! cluster, and which connections began or ended. The module answers with [`Action`]s, such as
-//! "dial this address". The caller carries them out.
+//! "dial this address". The caller executes them.
 //!
 //! - `peers` stores the nodes that this node knows, and why it knows them.
 //! - `dialling` decides when this node dials another node.
@@ -108,7 +108,7 @@ impl Default for Config {
     }
 }
 
-/// An action that the caller must carry out, because [`Mesh`] has no socket.
+/// An action that the caller must execute, because [`Mesh`] has no socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Resolve the host name in the address of a seed. Report the result with
@@ -280,7 +280,7 @@ pub struct Mesh {
     /// The number of members that are alive. This node is not counted.
     living: usize,
     near: Near,
-    /// The peers that speak an old version of the protocol, which wants a connection to every member. Their connections do not
+    /// The peers that speak protocol version 1, which wants a connection to every member. Their connections do not
     /// count towards `max_connections` and are not closed to make room, because these peers would just dial again.
     /// Outsiders cannot fill this set, because each peer needs a certificate of the cluster.
     old_peers: BTreeSet<NodeId>,
@@ -462,7 +462,7 @@ impl Mesh {
 
     // ---- outputs
 
-    /// Returns the next action to carry out.
+    /// Returns the next action to execute.
     pub fn poll_action(&mut self) -> Option<Action> {
         pure::pop(&mut self.actions)
     }

@@ -301,7 +301,7 @@ impl Mesh {
             self.schedule(now, &node, Pace::Backoff);
         }
 
-        // A near member (always connected) may have become far (connected on demand). If there are too
+        // A near member (always connected) may have become an on-demand one. If there are too
         // many connections, this node may now close the one to that member.
         self.make_room();
     }

@@ -35,7 +35,7 @@ use crate::{
 /// node multiplies this time by the number of nodes to get its own mean pause.
 pub const SEED_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The time limit for the look-up of a seed's host name. After this time, the attempt to reach the
+/// The time limit for the lookup of a seed's host name. After this time, the attempt to reach the
 /// seed has failed.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -86,7 +86,7 @@ struct Seed {
     jitter: u64,
     /// The addresses that this node has not dialled yet in the current attempt.
     untried: VecDeque<SocketAddr>,
-    /// True if the last look-up has found no address.
+    /// True if the last lookup has found no address.
     is_unknown: bool,
     /// True if the current attempt has already found a node.
     is_reached: bool,
@@ -189,7 +189,7 @@ impl Mesh {
         if self.stopped {
             round.fail_all(STOPPING);
         } else if self.seeds.rounds.len() >= MAX_ROUNDS {
-            round.fail_all("too many joins are under way");
+            round.fail_all("too many joins are in progress");
         }
 
         let names = round.waiting.clone();
@@ -221,14 +221,14 @@ impl Mesh {
                 continue;
             }
             for round in &mut self.seeds.rounds {
-                round.fail(name, "is no seed any more");
+                round.fail(name, "is no longer a seed");
             }
         }
         self.end_exhausted_rounds();
     }
 
-    /// Handles the result of the look-up of a seed's host name. If the look-up has already timed out,
-    /// this node still dials the addresses. Otherwise, it could never reach a seed whose look-up is
+    /// Handles the result of the lookup of a seed's host name. If the lookup has already timed out,
+    /// this node still dials the addresses. Otherwise, it could never reach a seed whose lookup is
     /// always slow.
     pub fn handle_resolved(
         &mut self,
@@ -327,7 +327,7 @@ impl Mesh {
             .min()
     }
 
-    /// Returns when the next attempt to reach the seed begins, or when the look-up of its name
+    /// Returns when the next attempt to reach the seed begins, or when the lookup of its name
     /// times out. The pause between two attempts changes with the number of connected peers.
     fn seed_due(&self, seed: &Seed) -> Option<Instant> {
         if self.stopped {
@@ -343,7 +343,7 @@ impl Mesh {
             SeedState::Waiting if self.up == 0 && !self.has_prospects() => {
                 let pause = backoff(&mut rng, seed.failures.saturating_sub(1));
                 // The pause stays short while the host name has no address. The name can get one at
-                // any time, and a look-up costs the other nodes nothing.
+                // any time, and a lookup costs the other nodes nothing.
                 if seed.is_unknown {
                     pause.min(UNKNOWN_RETRY)
                 } else {

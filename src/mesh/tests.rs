@@ -1333,11 +1333,11 @@ fn a_seed_that_is_dropped_ends_its_join_and_nothing_that_still_comes_revives_it(
     let dial = story.dials()[0].0;
     let names = ["a:1", "b:1", "c:1", "never:1"].map(str::to_owned);
     story.mesh.forget_seeds(&names);
-    let failed = ["a:1", "b:1", "c:1"].map(|seed| format!("{seed}: is no seed any more"));
+    let failed = ["a:1", "b:1", "c:1"].map(|seed| format!("{seed}: is no longer a seed"));
     let failed = failed.each_ref().map(String::as_str);
     assert_eq!(story.events(), [over(1, 0, &failed)]);
     assert_eq!(story.mesh.seeds().count(), 0);
-    // The mesh has forgotten these seeds. So it ignores the late look-up result for `a:1`, and the
+    // The mesh has forgotten these seeds. So it ignores the late lookup result for `a:1`, and the
     // failure of the dial for `b:1`.
     story.resolved("a:1", &[addr(3)]);
     story.down(dial, CloseReason::Refused);
@@ -1740,7 +1740,7 @@ fn a_seed_that_accepts_and_closes_at_once_is_dialled_with_a_growing_backoff() {
     story.up(connection, "z", 1, Side::Dialed);
     story.pass(40 * SECOND);
     assert_eq!(story.mesh.seeds().next().unwrap().failures, 0);
-    // A look-up of the seed may still be running. The test makes it fail, so that a new look-up can
+    // A lookup of the seed may still be running. The test makes it fail, so that a new lookup can
     // start below.
     let nothing = Err("no answer".to_owned());
     story.mesh.handle_resolved(story.now, "s:1", nothing);

@@ -189,7 +189,7 @@ impl Builder {
     /// connection waits until one becomes idle. At its timeout, it fails with
     /// [`TooManyConnections`](crate::SendErrorKind::TooManyConnections).
     ///
-    /// Connections to nodes that run the first release of nodosum do not count towards the limit, because those nodes
+    /// Connections to nodes that speak protocol version 1 do not count towards the limit, because those nodes
     /// insist on a connection to every member.
     ///
     /// A `count` below 3 is raised to 3, with a warning. If `count` is below 24, the permanent connections leave little
@@ -217,7 +217,7 @@ impl Builder {
         self
     }
 
-    /// Denies these certificates. The node refuses other nodes that use them, even if the cluster's certificate
+    /// Revokes these certificates, by a deny-list. The node refuses other nodes that use them, even if the cluster's certificate
     /// authority issued the certificates. [`Node::set_denied`] changes the list while the node is running. Default:
     /// none.
     pub fn denied(mut self, certificates: impl IntoIterator<Item = Fingerprint>) -> Self {
@@ -279,9 +279,9 @@ impl Builder {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let identity = authority.identity(&"n1".parse()?, hour)?;
     /// let builder = Node::builder(identity);
     /// let app = builder.register("orders")?;
@@ -305,7 +305,7 @@ impl Builder {
     /// has its own thread, and all other connections share two threads. Default: 0.
     ///
     /// The default is best for up to about eight busy peers. For dozens of busy peers, shared threads are faster and
-    /// need less memory. In that case, set `workers` to 1 or to the number of processors. The drawback is that a
+    /// need less memory. In that case, set `workers` to 1 or to the number of CPUs. The drawback is that a
     /// handler from [`App::on_request_inline`](crate::App::on_request_inline) then delays all connections that share
     /// its thread.
     pub fn workers(mut self, workers: usize) -> Self {
@@ -316,10 +316,10 @@ impl Builder {
     /// Sets whether the node uses the post-quantum key exchange X25519MLKEM768 for its connections. It protects against
     /// somebody who records a connection now and decrypts it with a quantum computer later.
     ///
-    /// With `false`, the node uses only X25519, which needs less computing time. Two nodes with different settings also
+    /// With `false`, the node uses only X25519, which needs less CPU time. Two nodes with different settings also
     /// use only X25519. Default: true.
-    pub fn post_quantum(mut self, wanted: bool) -> Self {
-        self.transport.post_quantum = wanted;
+    pub fn post_quantum(mut self, enabled: bool) -> Self {
+        self.transport.post_quantum = enabled;
         self
     }
 

@@ -142,7 +142,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`RenewError`]. After a time-out, the node may already use the new certificate. After any other error, the node
+    /// [`RenewError`]. After a timeout, the node may already use the new certificate. After any other error, the node
     /// keeps the old certificate.
     pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
         let shared = Arc::clone(&self.handle.shared);
@@ -168,7 +168,7 @@ impl Node {
             .map_err(RenewError::Command)
     }
 
-    /// Replaces the list of denied certificates. Use this call if somebody has stolen the key of a node or has broken
+    /// Replaces the deny-list, with which this node revokes certificates. Use this call if somebody has stolen the key of a node or has broken
     /// into its host. This node then refuses the certificates in the list, even if the cluster's certificate authority
     /// issued them.
     ///

@@ -17,9 +17,9 @@ impl Node {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let identity = authority.identity(&"n1".parse()?, hour)?;
     /// let node = Node::builder(identity).tag("role", "store").start()?;
     /// let is_store = |member: &nodosum::MemberInfo| member.tags.get("role").is_some_and(|role| role == "store");
@@ -60,9 +60,9 @@ impl Node {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::Authority};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
     /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = Authority::new(&"test".parse()?, hour)?;
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// node.wait_ready(nodosum::Ready::Started, Duration::from_secs(5))?;
     /// let owners = node.owners("nightly report", 1, |_| true);

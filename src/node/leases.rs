@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// Follows who holds the lease `name`, without competing for it. The voters report each change at once. Voters that
-    /// run the first release are asked five times in each lease time instead.
+    /// speak protocol version 1 are asked five times in each lease time instead.
     ///
     /// # Errors
     ///

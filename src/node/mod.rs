@@ -55,7 +55,7 @@ pub use stop::ShutdownReport;
 /// A handler that runs on this node must not own a clone of the `Node`, because the last clone would then never be
 /// dropped. Give the handler a [`WeakNode`].
 ///
-/// Every function of `Node` that waits has a time-out.
+/// Every function of `Node` that waits has a timeout.
 #[derive(Clone)]
 #[must_use = "the node shuts down when the last `Node` is dropped"]
 pub struct Node {
@@ -67,9 +67,9 @@ pub struct Node {
 ///
 /// ```
 /// # use std::time::Duration;
-/// # use nodosum::{Node, WeakNode, ca::Authority};
+/// # use nodosum::{Node, WeakNode, ca::CertificateAuthority};
 /// # let hour = Duration::from_secs(3_600);
-/// # let authority = Authority::new(&"test".parse()?, hour)?;
+/// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
 /// # let identity = authority.identity(&"n1".parse()?, hour)?;
 /// let node = Node::builder(identity).start()?;
 /// let app = node.register("members")?;
@@ -206,8 +206,14 @@ impl Node {
     ///
     /// Timing the requests of applications has a small cost. So a node does that only if it serves metrics over HTTP.
     /// On other nodes, the result contains no request durations, and the number of open requests is 0.
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> Figures {
         self.handle.shared.figures()
+    }
+
+    /// The earlier name of [`stats`](Self::stats).
+    #[doc(hidden)]
+    pub fn figures(&self) -> Figures {
+        self.stats()
     }
 
     /// Returns the round-trip times that this node and its connected peers have measured. The first key is the node

@@ -304,7 +304,7 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
     }
 }
 
-/// Breaks the connection between two nodes under load. The time-outs are long enough for a
+/// Breaks the connection between two nodes under load. The timeouts are long enough for a
 /// reconnect. So a call may fail only if it was in flight when the connection broke. Its error must
 /// then say that the connection ended.
 #[test]

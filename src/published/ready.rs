@@ -193,7 +193,7 @@ impl Snapshot {
         let error = row
             .as_ref()
             .and_then(|row| row.peer.as_ref()?.last_error.as_deref())
-            .unwrap_or("none was made yet");
+            .unwrap_or("not connected yet");
         format!("no connection to {node}: {error}")
     }
 }
@@ -210,7 +210,7 @@ fn is_reachable(member: &MemberInfo) -> bool {
 /// or has no peer.
 pub(crate) fn seeds_in_words(seeds: &[SeedInfo]) -> Vec<String> {
     if seeds.is_empty() {
-        return vec!["the first join round is under way".to_owned()];
+        return vec!["the first join round is in progress".to_owned()];
     }
     seeds.iter().map(ToString::to_string).collect()
 }

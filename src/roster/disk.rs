@@ -79,9 +79,9 @@ impl StateDir {
     /// it.
     pub(crate) fn open(path: &Path) -> Result<Self, StartError> {
         files::create_private_dir(path)
-            .map_err(|error| refuse(path, format!("cannot make it: {error}")))?;
+            .map_err(|error| refuse(path, format!("cannot create it: {error}")))?;
         let metadata = fs::metadata(path)
-            .map_err(|error| refuse(path, format!("cannot look at it: {error}")))?;
+            .map_err(|error| refuse(path, format!("cannot read its metadata: {error}")))?;
         files::check_private_dir(&metadata).map_err(|why| refuse(path, why))?;
 
         let lock = files::lock(&path.join(LOCK)).map_err(|error| match error {
@@ -118,7 +118,7 @@ impl StateDir {
             Ok(image) => image,
             Err(error) => {
                 log::warn!(target: "node", path:% = path.display(), error:%;
-                    "the roster cannot be used; going on without it");
+                    "the roster cannot be used; starting without it");
                 return Ok(None);
             }
         };
@@ -263,7 +263,7 @@ fn write(images: &Receiver<Image>, counters: &Counters, dir: StateDir) {
                 counters.failed.fetch_add(1, Relaxed);
                 if !is_failing {
                     log::warn!(target: "node", path:% = dir.path.display(), error:%;
-                        "cannot save the roster; the old one stays, and it is tried again");
+                        "cannot save the roster; keeping the old one, and retrying");
                 }
                 is_failing = true;
             }

@@ -166,7 +166,7 @@ fn checked_frames(bytes: &[u8]) -> Result<&[u8], DecodeError> {
         return Err(malformed("too large"));
     }
     if !bytes.starts_with(MAGIC) {
-        return Err(malformed("its first bytes are others"));
+        return Err(malformed("wrong magic number"));
     }
 
     let (content, hash) = bytes.split_last_chunk::<HASH_BYTES>().ok_or_else(damaged)?;
@@ -209,7 +209,7 @@ fn malformed(why: &str) -> DecodeError {
 }
 
 fn damaged() -> DecodeError {
-    DecodeError("damaged: its checksum does not hold".into())
+    DecodeError("damaged: its checksum does not match".into())
 }
 
 /// Returns the next frame, or `None` if no bytes are left.

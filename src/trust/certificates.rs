@@ -92,7 +92,7 @@ impl Certificates {
         certificates
     }
 
-    /// Adds this node's new certificate. From now on, the table trusts only the authority in `identity`.
+    /// Adds this node's new certificate. From now on, the table trusts only the CA in `identity`.
     ///
     /// If a CA is no longer trusted, the caller must pass the stored certificates to [`recheck`](Self::recheck).
     pub fn renew(&mut self, identity: &Identity) {
@@ -125,7 +125,7 @@ impl Certificates {
         self.insert(leaf, Origin::Proven)
     }
 
-    /// Adds a certificate that another node has passed on. The authority must have issued the certificate,
+    /// Adds a certificate that another node has passed on. The CA must have issued the certificate,
     /// and the certificate must be valid at `now`. Returns the certificate's fingerprint.
     ///
     /// # Errors

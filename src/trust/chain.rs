@@ -68,9 +68,9 @@ fn verify_or_explain(
 
 /// Verifies the certificate in `context`.
 ///
-/// BoringSSL tries only the first authority whose name and key identifier match the issuer. Without
-/// key identifiers, it can pick the wrong one of several authorities with the same name. So after a
-/// failure, this function tries again. It then leaves out each authority that has an issuer's name
+/// BoringSSL tries only the first CA whose name and key identifier match the issuer. Without
+/// key identifiers, it can pick the wrong one of several CAs with the same name. So after a
+/// failure, this function tries again. It then leaves out each CA that has an issuer's name
 /// but not that issuer's key.
 pub(super) fn verify(
     context: &mut X509StoreContextRef,
@@ -78,7 +78,7 @@ pub(super) fn verify(
     now: Option<SystemTime>,
 ) -> bool {
     let is_valid = context.verify_cert().unwrap_or(false);
-    // A wrong authority causes one of two errors: the signature does not match, or that authority's certificate has
+    // A wrong CA causes one of two errors: the signature does not match, or that CA's certificate has
     // expired. Before BoringSSL reports either error, it has checked any host name and the purpose (TLS client or
     // server). So the second try need not check them again.
     let may_be_wrong_authority = matches!(
@@ -135,7 +135,7 @@ fn serve_both_ends(chain: Option<&StackRef<X509>>, authority: &[X509]) -> Result
 /// Creates a store that trusts only these certificates.
 ///
 /// These certificates need not be root certificates, so this function sets `PARTIAL_CHAIN`. For example, a
-/// cluster may trust its own intermediate authority, and not the root above it.
+/// cluster may trust its own intermediate CA, and not the root above it.
 pub(super) fn trusting(authority: &[X509]) -> Result<X509StoreBuilder, ErrorStack> {
     let mut store = X509StoreBuilder::new()?;
     for certificate in authority {

@@ -6,7 +6,7 @@
 //! it must belong to the certificate.
 //!
 //! When a node starts, it calls [`Identity::check`] with the current time. This function checks that the
-//! certificate is valid and that the authority has issued it.
+//! certificate is valid and that the CA has issued it.
 //!
 //! A node uses its private key for three purposes:
 //!
@@ -50,7 +50,7 @@ pub(super) const RECORD_CONTEXT: &[u8] = b"nodosum record v1\0";
 pub(super) const STATEMENT_CONTEXT: &[u8] = b"nodosum statement v1\0";
 pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
 
-/// The certificate, the private key and the authority of a node. Cloning an identity is cheap.
+/// The certificate, the private key and the CA of a node. Cloning an identity is cheap.
 #[derive(Clone)]
 pub struct Identity(Arc<Inner>);
 
@@ -81,7 +81,7 @@ impl Identity {
     ///
     /// `certificate` contains the node's certificate and any intermediate certificates. `key` contains the
     /// node's ECDSA P-256 key, as PKCS#8 or SEC 1. `authority` contains the certificates of one or more
-    /// authorities. The order of the PEM blocks does not matter. This function skips all content that it does
+    /// CAs. The order of the PEM blocks does not matter. This function skips all content that it does
     /// not need.
     ///
     /// # Errors
@@ -200,7 +200,7 @@ impl Identity {
     }
 
     /// Checks the identity at the time `now`. A peer makes the same checks. The certificate must be valid at
-    /// this time. The authority must have issued it for TLS clients and for TLS servers.
+    /// this time. The CA must have issued it for TLS clients and for TLS servers.
     ///
     /// # Errors
     ///
@@ -300,7 +300,7 @@ impl Identity {
         &self.0.private_key
     }
 
-    /// Returns a certificate store that trusts only the authority.
+    /// Returns a certificate store that trusts only the CA.
     pub(crate) fn trust_store(&self) -> Result<X509StoreBuilder, ErrorStack> {
         trusting(&self.0.authority)
     }
@@ -358,7 +358,7 @@ impl Identity {
     /// Lists the issuer certificates that [`verify_chain`](Self::verify_chain) can use. This list and
     /// the leaf certificate form the key under which that function's result is cached.
     ///
-    /// The list has the intermediate certificates, an empty separator, and the authority's
+    /// The list has the intermediate certificates, an empty separator, and the CA's
     /// certificates. Each entry is the DER bytes plus one byte: 1 if valid at `now`, otherwise 0.
     pub(super) fn issuers(&self, now: SystemTime) -> Vec<Vec<u8>> {
         let mut facts = Vec::new();
@@ -372,7 +372,7 @@ impl Identity {
         facts
     }
 
-    /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to the authority. The chain
+    /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to the CA. The chain
     /// can contain this node's intermediate certificates. If the check fails, returns the reason.
     pub(super) fn verify_chain(&self, leaf: &X509Ref, now: SystemTime) -> Result<(), String> {
         verify_chain(&self.0.authority, leaf, self.intermediates(), Some(now))

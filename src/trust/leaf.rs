@@ -349,7 +349,7 @@ impl<'a> Fields<'a> {
                 .expect(BOOLEAN)
                 .is_some_and(|is_ca| is_ca != [0])
             {
-                return Err("is that of an authority (CA:TRUE), not of a node".into());
+                return Err("is that of a certificate authority (CA:TRUE), not of a node".into());
             }
         }
 

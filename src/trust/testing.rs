@@ -1,4 +1,4 @@
-//! Test authorities, test identities and damaged bytes for the tests of `trust`.
+//! Test CAs, test identities and damaged bytes for the tests of `trust`.
 
 use std::{
     net::SocketAddr,
@@ -59,7 +59,7 @@ pub(super) struct Issued {
 }
 
 impl Authority {
-    /// Creates an authority that may issue certificates only for the cluster `test`.
+    /// Creates a CA that may issue certificates only for the cluster `test`.
     pub(crate) fn new() -> Self {
         Self::root(Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("test.nodosum".into())],
@@ -124,7 +124,7 @@ impl Authority {
         self.identity_that_trusts(node, [self])
     }
 
-    /// Issues a certificate like [`Self::identity`], for a node that trusts these authorities.
+    /// Issues a certificate like [`Self::identity`], for a node that trusts these CAs.
     pub(crate) fn identity_that_trusts<const N: usize>(
         &self,
         node: &str,

@@ -89,7 +89,7 @@ pub enum Refusal {
         certificate: NodeId,
     },
     /// The signature is not valid for the key in the certificate.
-    #[error("signature of {0} does not hold")]
+    #[error("signature of {0} is invalid")]
     Forged(NodeId),
     /// This node knows no certificate of the signer.
     #[error("no certificate of {0} is known")]
@@ -116,7 +116,7 @@ struct WaitingRecord {
 
 impl Verifier {
     /// Creates a verifier. At first, the verifier knows only the certificate of this node. The verifier
-    /// trusts the same authority as this node.
+    /// trusts the same CA as this node.
     pub fn new(identity: &Identity) -> Self {
         Self {
             certificates: Certificates::new(identity),

@@ -73,7 +73,8 @@ impl Lease {
         self.fence.0
     }
 
-    /// Returns the [`fencing_token`](Self::fencing_token).
+    /// The earlier name of [`fencing_token`](Self::fencing_token).
+    #[doc(hidden)]
     pub fn fence(&self) -> u64 {
         self.fencing_token()
     }

@@ -267,7 +267,7 @@ impl Leases {
         self.stop();
     }
 
-    /// Calls `change` under the lock, and then carries out what the core has decided.
+    /// Calls `change` under the lock, and then executes what the core has decided.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State, Now) -> T) -> T {
         let mut state = self.state.lock();
         let outcome = change(&mut state, clocks());
