@@ -14,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::{
     job::{Job, PATIENCE},
-    measure::{Control, Meter, Outcome, Tally},
+    measure::{Control, Meter, Outcome, Tally, Window, tell},
 };
 
 /// Tries an operation on a socket until it succeeds. It repeats the attempt for the time `spin`,
@@ -138,6 +138,46 @@ impl Lanes {
         let (_control, window) = joined(watch)?;
         Outcome::of_tally(job, &window, &total)
     }
+}
+
+/// Measures how many messages a second arrive. `send` sends as many messages as it is told. The time ends when the
+/// server has received them all.
+pub(crate) fn measure_messages(
+    job: &Job,
+    mut control: Control,
+    mut send: impl FnMut(u64) -> io::Result<()>,
+) -> io::Result<Outcome> {
+    /// The number of messages between two readings of the clock.
+    const BATCH: u64 = 1_000;
+
+    let mut sent = 0;
+    let mut send_for = |duration, control: &mut Control| {
+        let started_at = Instant::now();
+        while started_at.elapsed() < duration {
+            send(BATCH)?;
+            sent += BATCH;
+        }
+
+        let deadline = Instant::now() + PATIENCE;
+        while control.ask("received")?.parse() != Ok(sent) {
+            if Instant::now() > deadline {
+                return Err(io::Error::other("the server did not receive what was sent"));
+            }
+        }
+        Ok(sent)
+    };
+
+    let before = send_for(job.warm_up(), &mut control)?;
+    tell("measuring");
+    let begin = control.snapshot()?;
+    let after = send_for(job.measured(), &mut control)?;
+    let end = control.snapshot()?;
+    let window = Window {
+        begin,
+        end,
+        seconds: (end.at - begin.at).as_secs_f64(),
+    };
+    Ok(Outcome::of_messages(&window, after - before))
 }
 
 pub(crate) fn joined<T>(thread: JoinHandle<io::Result<T>>) -> io::Result<T> {

@@ -41,6 +41,10 @@ pub(crate) enum Work {
     Bulk { datagram_bytes: usize },
     /// Sends one request at a time. Each process has its own processor core.
     PingPong { spin: bool },
+    /// Several threads send requests to the same peer. Each waits for its reply.
+    Callers { threads: usize },
+    /// One thread sends messages as fast as possible, and one thread of the peer takes them.
+    Messages,
     /// Keeps [`OUTSTANDING`] requests under way on one connection.
     Pipelined { payload_bytes: usize },
     /// Sends one request at a time on each connection. If `shared` is set, nodosum uses one thread for all connections
@@ -142,7 +146,7 @@ const fn handshakes(name: &'static str, at_once: usize, about: &'static str) -> 
     }
 }
 
-pub(crate) const WORKLOADS: [Workload; 17] = [
+pub(crate) const WORKLOADS: [Workload; 20] = [
     bulk(
         "bulk_1350",
         DATAGRAM_BYTES,
@@ -163,6 +167,24 @@ pub(crate) const WORKLOADS: [Workload; 17] = [
         true,
         "the same, callers on both sides spin for 100 µs before they sleep: p50",
     ),
+    requests(
+        "callers_1",
+        Work::Callers { threads: 1 },
+        "one thread sends requests of 64 bytes, and waits for each reply",
+    ),
+    requests(
+        "callers_16",
+        Work::Callers { threads: 16 },
+        "16 such threads, all with the same peer",
+    ),
+    Workload {
+        name: "messages_64",
+        work: Work::Messages,
+        unit: "messages/s",
+        per: "message",
+        lower_is_better: false,
+        about: "messages of 64 bytes from one thread to another: `send` to `messages()`",
+    },
     requests(
         "pipelined_64",
         Work::Pipelined { payload_bytes: 64 },
@@ -238,10 +260,14 @@ pub(crate) struct Candidate {
 }
 
 /// The candidates, in the order in which they run.
-pub(crate) const CANDIDATES: [Candidate; 10] = [
+pub(crate) const CANDIDATES: [Candidate; 12] = [
     Candidate {
         name: "nodosum",
-        about: "this library, by its public interface",
+        about: "this library, by its public interface; requests are answered inline",
+    },
+    Candidate {
+        name: "nodosum_threads",
+        about: "the same, but requests are answered by `on_request(4, …)`",
     },
     Candidate {
         name: "quiche",
@@ -270,6 +296,10 @@ pub(crate) const CANDIDATES: [Candidate; 10] = [
     Candidate {
         name: "tcp_tls",
         about: "TCP and rustls with aws-lc, a blocking thread for each connection",
+    },
+    Candidate {
+        name: "nats",
+        about: "core NATS through a nats-server, with mutual TLS",
     },
     Candidate {
         name: "udp",

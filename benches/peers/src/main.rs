@@ -12,14 +12,17 @@ mod job;
 #[path = "../../scaling/machine.rs"]
 mod machine;
 mod measure;
+mod paths;
 mod plot;
 mod quic;
 mod report;
 mod tcp_tls;
 mod udp;
+mod with_nats;
 mod with_nodosum;
 mod with_quiche;
 mod with_quinn;
+#[cfg(feature = "s2n")]
 mod with_s2n;
 
 use std::{
@@ -55,6 +58,7 @@ usage: ./run bench peers [OPTIONS]
   --svg FILE        draw the ratios
 
 ./run bench cost counts what a blocking request takes, in instructions and system calls.
+./run bench paths measures on paths with delay, a bottleneck and loss.
 
 example: ./run bench peers --workload bulk_1350 --workload pingpong_64 --svg /tmp/peers.svg
 ";
@@ -68,6 +72,31 @@ enum Format {
     Table,
     Json,
     Markdown,
+}
+
+impl Format {
+    fn named(name: &str) -> Result<Self, String> {
+        match name {
+            "table" => Ok(Self::Table),
+            "json" => Ok(Self::Json),
+            "markdown" => Ok(Self::Markdown),
+            other => Err(format!("there is no output {other:?}")),
+        }
+    }
+}
+
+fn parse_runs(text: &str) -> Result<usize, String> {
+    match text.parse() {
+        Ok(runs @ 1..=1_000) => Ok(runs),
+        _ => Err("--runs wants a number from 1 to 1000".to_owned()),
+    }
+}
+
+fn parse_seconds(text: &str) -> Result<f64, String> {
+    match text.parse() {
+        Ok(seconds @ 0.2..=600.0) => Ok(seconds),
+        _ => Err("--seconds wants a number from 0.2 to 600".to_owned()),
+    }
 }
 
 struct Arguments {
@@ -116,26 +145,9 @@ fn arguments(mut words: impl Iterator<Item = String>) -> Result<Arguments, Strin
                 }
                 out.candidates.push(name);
             }
-            "--runs" => {
-                let runs = value()?
-                    .parse()
-                    .ok()
-                    .filter(|runs| (1..=1_000).contains(runs));
-                out.runs = runs.ok_or("--runs wants a number from 1 to 1000")?;
-            }
-            "--seconds" => {
-                let seconds = value()?.parse().ok();
-                let seconds = seconds.filter(|seconds| (0.2..=600.0).contains(seconds));
-                out.seconds = seconds.ok_or("--seconds wants a number from 0.2 to 600")?;
-            }
-            "-o" => {
-                out.format = match value()?.as_str() {
-                    "table" => Format::Table,
-                    "json" => Format::Json,
-                    "markdown" => Format::Markdown,
-                    other => return Err(format!("there is no output {other:?}")),
-                }
-            }
+            "--runs" => out.runs = parse_runs(&value()?)?,
+            "--seconds" => out.seconds = parse_seconds(&value()?)?,
+            "-o" => out.format = Format::named(&value()?)?,
             "--svg" => out.svg = Some(value()?.into()),
             "--help" | "-h" => return Err(String::new()),
             other => return Err(format!("unknown argument {other:?}")),
@@ -150,6 +162,7 @@ fn main() -> ExitCode {
         Some((role, rest)) if role == "--serve" => return ended(serve(rest)),
         Some((role, rest)) if role == "--client" => return ended(client(rest)),
         Some((role, [])) if role == "cost" => return cost::main(),
+        Some((role, rest)) if role == "paths" => return paths::main(rest),
         _ => {}
     }
     let arguments = match arguments(words.into_iter()) {
@@ -163,7 +176,12 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match compare(&arguments) {
+    exit_code(compare(&arguments))
+}
+
+/// Converts the result of a comparison, which says whether all its runs succeeded.
+fn exit_code(result: io::Result<bool>) -> ExitCode {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => {
             eprintln!("some runs failed; see above");
@@ -199,8 +217,10 @@ fn serve(words: &[String]) -> io::Result<()> {
     let job = Job::parse(words).map_err(io::Error::other)?;
     settle(&job)?;
     match job.candidate.as_str() {
-        "nodosum" => with_nodosum::serve(&job),
+        "nodosum" | with_nodosum::THREADED => with_nodosum::serve(&job),
+        with_nats::NAME => with_nats::serve(&job),
         "quiche" => with_quiche::serve(&job),
+        #[cfg(feature = "s2n")]
         "s2n_quic" => with_s2n::serve(&job),
         "tcp_tls" => tcp_tls::serve(&job),
         "udp" | "limit" => udp::serve(&job),
@@ -217,8 +237,10 @@ fn client(words: &[String]) -> io::Result<()> {
     measure::tell("setting up");
     let control = Control::connect(addr.parse().map_err(io::Error::other)?)?;
     let outcome = match job.candidate.as_str() {
-        "nodosum" => with_nodosum::client(&job, control)?,
+        "nodosum" | with_nodosum::THREADED => with_nodosum::client(&job, control)?,
+        with_nats::NAME => with_nats::client(&job, control)?,
         "quiche" => with_quiche::client(&job, control)?,
+        #[cfg(feature = "s2n")]
         "s2n_quic" => with_s2n::client(&job, control)?,
         "tcp_tls" => tcp_tls::client(&job, control)?,
         "udp" | "limit" => udp::client(&job, control)?,
@@ -231,8 +253,17 @@ fn client(words: &[String]) -> io::Result<()> {
 /// Returns why a candidate cannot run a workload, or `None` if it can.
 fn cannot(candidate: &str, work: Work) -> Option<&'static str> {
     match candidate {
-        "nodosum" | "quiche" | "tcp_tls" => None,
+        "nodosum" => None,
+        with_nodosum::THREADED => with_nodosum::threaded_cannot(work),
+        with_nats::NAME => with_nats::cannot(work),
+        _ if matches!(work, Work::Callers { .. } | Work::Messages) => {
+            Some("it has no requests or messages of its own")
+        }
+        "quiche" | "tcp_tls" => None,
+        #[cfg(feature = "s2n")]
         "s2n_quic" => with_s2n::cannot(work),
+        #[cfg(not(feature = "s2n"))]
+        "s2n_quic" => Some("this program was built without the feature `s2n`"),
         "udp" | "limit" => udp::cannot(work),
         _ => with_quinn::cannot(candidate, work),
     }
@@ -287,7 +318,7 @@ fn compare(arguments: &Arguments) -> io::Result<bool> {
     let mut progress = Progress::new(total);
     match arguments.format {
         Format::Table => println!("{}\n", machine.line()),
-        Format::Json => println!("{}", report::machine_json(&machine.fields)),
+        Format::Json => println!("{}", report::machine_json("peers", &machine.fields)),
         Format::Markdown => println!("Measured on: {}.\n", machine.line()),
     }
     let mut all = Vec::new();
@@ -407,6 +438,11 @@ fn play_under(watchers: [&[String]; 2], job: &Job) -> Result<Outcome, String> {
     let on = |core| Job {
         core,
         ..job.clone()
+    };
+    let _broker = if job.candidate == with_nats::NAME {
+        Some(with_nats::start_broker(&job.dir, deadline)?)
+    } else {
+        None
     };
     let mut server = start(watchers[0], "--serve", &[], &on(server_core)).map_err(words)?;
     let said = first_line(&mut server, deadline)?;

@@ -308,7 +308,7 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    fn set(&mut self, key: &str, value: f64) {
+    pub(crate) fn set(&mut self, key: &str, value: f64) {
         self.fields.push((key.to_owned(), value));
     }
 
@@ -342,6 +342,14 @@ impl Outcome {
         out.set("value", gigabytes * 8.0 / window.seconds);
         out.set("lost_fraction", lost);
         out.usage(window, gigabytes);
+        out
+    }
+
+    /// Returns the result of a run that sent messages.
+    pub(crate) fn of_messages(window: &Window, messages: u64) -> Self {
+        let mut out = Self::default();
+        out.set("value", messages as f64 / window.seconds);
+        out.usage(window, messages as f64);
         out
     }
 

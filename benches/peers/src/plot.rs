@@ -16,8 +16,9 @@ const GAP: f64 = 20.0;
 
 /// The colour of each candidate. nodosum has the strongest one. People who confuse red and green can tell all colours
 /// apart.
-const COLOURS: [(&str, &str); 10] = [
+const COLOURS: [(&str, &str); 13] = [
     ("nodosum", "#0b5fa5"),
+    ("nodosum_threads", "#3f87c2"),
     ("quiche", "#7fb2d9"),
     ("quinn", "#c8500a"),
     ("quinn_single", "#e39a6b"),
@@ -25,11 +26,13 @@ const COLOURS: [(&str, &str); 10] = [
     ("quinn_default", "#f0c9ac"),
     ("s2n_quic", "#8a3ffc"),
     ("tcp_tls", "#5b8c1a"),
+    ("tcp", "#5b8c1a"),
+    ("nats", "#009d9a"),
     ("udp", "#9a9a9a"),
     ("limit", "#5f5f5f"),
 ];
 
-fn colour(candidate: &str) -> &'static str {
+pub(crate) fn colour(candidate: &str) -> &'static str {
     COLOURS
         .iter()
         .find(|(name, _)| *name == candidate)
@@ -45,7 +48,7 @@ fn base_of(measured: &Measured) -> Option<&'static str> {
     })
 }
 
-fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }
 

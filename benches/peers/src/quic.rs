@@ -106,6 +106,7 @@ pub(crate) async fn client<D: Dialer>(
         Work::PingPong { .. } => lanes(dialer, job, control, 1, 1).await,
         Work::Pipelined { .. } => lanes(dialer, job, control, 1, OUTSTANDING).await,
         Work::FanOut { connections, .. } => lanes(dialer, job, control, connections, 1).await,
+        Work::Callers { .. } | Work::Messages => Err(io::ErrorKind::Unsupported.into()),
         Work::Idle { connections } => idle(dialer, job, control, connections).await,
         Work::Handshakes { at_once } => handshakes(dialer, job, control, at_once).await,
     }

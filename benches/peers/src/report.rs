@@ -4,7 +4,9 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 /// The candidates that all others are compared with.
-pub(crate) const BASES: [&str; 5] = ["quinn", "tcp_tls", "quiche", "udp", "limit"];
+pub(crate) const BASES: [&str; 7] = [
+    "quinn", "tcp_tls", "quiche", "udp", "limit", "nats", "nodosum",
+];
 
 /// The figures of one run, each with its name. The figure `value` is the main result of the
 /// workload.
@@ -24,7 +26,7 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    fn values(&self, key: &str) -> Vec<f64> {
+    pub(crate) fn values(&self, key: &str) -> Vec<f64> {
         let runs = self.rounds.iter().flatten();
         runs.filter_map(|run| run.get(key).copied())
             .filter(|value| value.is_finite())
@@ -45,13 +47,45 @@ impl Series {
     /// median of these ratios. The runs of a round follow each other closely. Therefore slow
     /// changes on the machine do not distort a ratio.
     pub(crate) fn ratio_to(&self, base: &Self) -> Option<f64> {
-        let rounds = self.rounds.iter().zip(&base.rounds);
-        let value = |run: &Option<Run>| run.as_ref()?.get("value").copied();
-        let ratios = rounds.filter_map(|(run, base)| {
-            let ratio = value(run)? / value(base)?;
-            ratio.is_finite().then_some(ratio)
-        });
-        median(ratios.collect())
+        median(self.ratios(base, "value"))
+    }
+
+    /// Returns the ratio to `base` for each round in which both runs succeeded.
+    pub(crate) fn ratios(&self, base: &Self, key: &str) -> Vec<f64> {
+        self.rounds
+            .iter()
+            .zip(&base.rounds)
+            .filter_map(|(run, base)| Some(run.as_ref()?.get(key)? / base.as_ref()?.get(key)?))
+            .filter(|ratio| ratio.is_finite())
+            .collect()
+    }
+}
+
+/// The median and the range of several runs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Spread {
+    pub(crate) median: f64,
+    pub(crate) min: f64,
+    pub(crate) max: f64,
+}
+
+impl Spread {
+    pub(crate) fn of(values: Vec<f64>) -> Option<Self> {
+        let (min, max) = range(&values)?;
+        let median = median(values)?;
+        Some(Self { median, min, max })
+    }
+
+    pub(crate) fn show(self, format: fn(f64) -> String) -> String {
+        let [median, min, max] = [self.median, self.min, self.max].map(format);
+        if min == max {
+            return median;
+        }
+        format!("{median} ({min}..{max})")
+    }
+
+    pub(crate) fn show_as_ratio(self) -> String {
+        self.show(|ratio| format!("{ratio:.2}"))
     }
 }
 
@@ -198,8 +232,10 @@ impl Measured {
                 }),
             ];
             for base in &bases {
-                let base = self.of(base).and_then(|base| series.ratio_to(base));
-                row.push(base.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}")));
+                let ratio = self
+                    .of(base)
+                    .and_then(|base| Spread::of(series.ratios(base, "value")));
+                row.push(ratio.map_or_else(|| "-".to_owned(), Spread::show_as_ratio));
             }
             if latency {
                 row.push(scaled(series.median("p50_seconds"), 1e6));
@@ -261,13 +297,7 @@ impl Measured {
 
     pub(crate) fn markdown(&self) -> String {
         let mut out = format!("### `{}`: {}\n\n", self.workload, self.about);
-        let cells = self.cells();
-        for (place, row) in cells.iter().enumerate() {
-            let _ = writeln!(out, "| {} |", row.join(" | "));
-            if place == 0 {
-                let _ = writeln!(out, "|---|{}", "---:|".repeat(row.len() - 1));
-            }
-        }
+        out.push_str(&markdown_table(&self.cells()));
         out.push('\n');
         for remark in self.remarks() {
             let _ = writeln!(out, "- {remark}");
@@ -312,7 +342,7 @@ fn measure(unit: &str, value: Option<f64>) -> String {
 }
 
 /// Formats a number with about three significant digits.
-fn digits(value: f64) -> String {
+pub(crate) fn digits(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),
@@ -325,6 +355,18 @@ fn number(value: Option<f64>) -> String {
     value
         .filter(|value| value.is_finite())
         .map_or_else(|| "null".to_owned(), |value| format!("{value}"))
+}
+
+/// Formats a table as Markdown. The first row is its head.
+pub(crate) fn markdown_table(rows: &[Vec<String>]) -> String {
+    let mut out = String::new();
+    for (place, row) in rows.iter().enumerate() {
+        let _ = writeln!(out, "| {} |", row.join(" | "));
+        if place == 0 {
+            let _ = writeln!(out, "|---|{}", "---:|".repeat(row.len() - 1));
+        }
+    }
+    out
 }
 
 /// Aligns the columns of a table. The first column is aligned left, the others right.
@@ -350,13 +392,13 @@ pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
 }
 
 /// Formats the description of the machine as a JSON object.
-pub(crate) fn machine_json(fields: &[(&str, String)]) -> String {
+pub(crate) fn machine_json(bench: &str, fields: &[(&str, String)]) -> String {
     let members: Vec<String> = fields
         .iter()
         .map(|(key, value)| format!("\"{key}\":{}", quoted(value)))
         .collect();
     format!(
-        "{{\"schema\":1,\"bench\":\"peers\",\"machine\":{{{}}}}}",
+        "{{\"schema\":1,\"bench\":\"{bench}\",\"machine\":{{{}}}}}",
         members.join(",")
     )
 }

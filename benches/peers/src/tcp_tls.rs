@@ -98,6 +98,7 @@ pub(crate) fn client(job: &Job, mut control: Control) -> io::Result<Outcome> {
         Work::PingPong { .. } => lanes(addr, &config, job, control, 1, 1)?,
         Work::Pipelined { .. } => lanes(addr, &config, job, control, 1, OUTSTANDING)?,
         Work::FanOut { connections, .. } => lanes(addr, &config, job, control, connections, 1)?,
+        Work::Callers { .. } | Work::Messages => return Err(io::ErrorKind::Unsupported.into()),
         Work::Idle { connections } => idle(addr, config, job, control, connections)?,
         Work::Handshakes { at_once } => handshakes(addr, &config, job, control, at_once)?,
     };

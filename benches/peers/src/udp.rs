@@ -343,6 +343,7 @@ pub(crate) fn client(job: &Job, mut control: Control) -> io::Result<Outcome> {
         Work::Bulk { datagram_bytes } => bulk(job, control, addrs[0], datagram_bytes)?,
         Work::Pipelined { .. } => pipelined(job, control, addrs[0])?,
         Work::PingPong { .. } | Work::FanOut { .. } => single(job, control, &addrs)?,
+        Work::Callers { .. } | Work::Messages => return Err(io::ErrorKind::Unsupported.into()),
         Work::Idle { .. } | Work::Handshakes { .. } => {
             return Err(io::Error::other("this candidate has no connections"));
         }

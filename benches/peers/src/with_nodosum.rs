@@ -4,9 +4,9 @@
 //! nodes in each process have 64 connections between the two processes. The connections within a process stay idle. The
 //! nodes use the slow timers of [`Profile::Wan`]. So they rarely probe each other, which saves CPU time.
 //!
-//! The server answers each request on the thread that read it. On the client, a thread usually sends one request and
-//! waits for the reply. With many requests on few threads, each reply triggers the next request instead. Bulk data
-//! travels on a stream.
+//! The server answers each request on the thread that read it, except for the candidate [`THREADED`]. On the client, a
+//! thread usually sends one request and waits for the reply. With many requests on few threads, each reply triggers the
+//! next request instead. Bulk data travels on a stream.
 //!
 //! A handshake here is the whole life of a node: it starts, joins, sends one request and shuts down. The shutdown
 //! happens on another thread, and the measured time does not include it. There are many servers, each in a cluster of
@@ -35,13 +35,19 @@ use nodosum::{
 };
 
 use crate::{
-    blocking::{Lanes, dial_all, joined},
+    blocking::{Lanes, dial_all, joined, measure_messages},
     frames::payload,
     job::{CHUNK_BYTES, Job, OUTSTANDING, PATIENCE, STREAM_WINDOW_BYTES, Work, workload},
     measure::{self, Control, Meter, Outcome, Tally, Window, tell},
 };
 
-const APP: &str = "bench";
+/// The candidate whose handler has threads of its own.
+pub(crate) const THREADED: &str = "nodosum_threads";
+
+/// The number of those threads, as in the README.
+pub(crate) const HANDLER_THREADS: usize = 4;
+
+pub(crate) const APP: &str = "bench";
 const CERTIFICATE: &str = "nodosum-ca.pem";
 const KEY: &str = "nodosum-ca.key";
 
@@ -49,7 +55,7 @@ const KEY: &str = "nodosum-ca.key";
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// How long the certificates are valid. This is longer than any run.
-const VALID_FOR: Duration = Duration::from_secs(86_400);
+pub(crate) const VALID_FOR: Duration = Duration::from_secs(86_400);
 
 /// How long a cluster of 64 nodes may take until every node is connected to every other.
 const FORM_WITHIN: Duration = Duration::from_secs(90);
@@ -81,6 +87,20 @@ pub(crate) fn make_authority(dir: &Path) -> io::Result<()> {
     fs::write(dir.join(KEY), authority.key_pem())
 }
 
+pub(crate) fn read_authority(dir: &Path) -> io::Result<Authority> {
+    let certificate = fs::read_to_string(dir.join(CERTIFICATE))?;
+    let key = fs::read_to_string(dir.join(KEY))?;
+    Authority::from_pem(&certificate, &key).map_err(io::Error::other)
+}
+
+/// Returns why [`THREADED`] does not run a workload, or `None` if it does.
+pub(crate) fn threaded_cannot(work: Work) -> Option<&'static str> {
+    match work {
+        Work::PingPong { .. } | Work::Callers { .. } | Work::Pipelined { .. } => None,
+        _ => Some("it takes part only in requests on one connection"),
+    }
+}
+
 struct Nodes {
     authority: Authority,
     config: Config,
@@ -88,9 +108,7 @@ struct Nodes {
 
 impl Nodes {
     fn new(job: &Job) -> io::Result<Self> {
-        let read = |name| fs::read_to_string(job.dir.join(name));
-        let authority =
-            Authority::from_pem(&read(CERTIFICATE)?, &read(KEY)?).map_err(io::Error::other)?;
+        let authority = read_authority(&job.dir)?;
         let stream_window = u64::from(STREAM_WINDOW_BYTES);
         let defaults = Config::default();
         let config = Config {
@@ -163,9 +181,16 @@ pub(crate) fn serve(job: &Job) -> io::Result<()> {
         let seed = first.filter(|_| is_cluster(job));
         let node = nodes.start(nodes.identity(&name('s', number)?)?, seed)?;
         let app = node.register(APP).map_err(io::Error::other)?;
-        app.on_request_inline(|request| Ok(request.payload.clone()));
-        if let Work::Bulk { .. } = job.work() {
-            take_bulk(&app, &received);
+        if job.candidate == THREADED {
+            app.on_request(HANDLER_THREADS, |request| Ok(request.payload.clone()))
+                .map_err(io::Error::other)?;
+        } else {
+            app.on_request_inline(|request| Ok(request.payload.clone()));
+        }
+        match job.work() {
+            Work::Bulk { .. } => take_bulk(&app, &received),
+            Work::Messages => take_messages(&app, &received),
+            _ => {}
         }
         servers.push((node, app));
     }
@@ -192,9 +217,20 @@ fn take_bulk(app: &App, received: &Arc<AtomicU64>) {
     });
 }
 
+fn take_messages(app: &App, received: &Arc<AtomicU64>) {
+    let messages = app.messages().clone();
+    let received = Arc::clone(received);
+    thread::spawn(move || {
+        for _message in messages {
+            received.fetch_add(1, Relaxed);
+        }
+    });
+}
+
 // ---- the client ------------------------------------------------------------------------------
 
 /// A connection, seen from the client.
+#[derive(Clone)]
 struct Link {
     /// The node stops when its last handle is dropped, so this handle keeps it running.
     node: Node,
@@ -247,6 +283,11 @@ pub(crate) fn client(job: &Job, mut control: Control) -> io::Result<Outcome> {
             }
         }
         Work::PingPong { .. } => lanes(linked(nodes, &addrs)?, job, control)?,
+        Work::Callers { threads } => {
+            let link = linked(nodes, &addrs)?.remove(0);
+            lanes(vec![link; threads], job, control)?
+        }
+        Work::Messages => messages(&linked(nodes, &addrs)?[0], job, control)?,
         Work::Pipelined { .. } => {
             let links = linked(nodes, &addrs)?;
             chained(links, vec![0; OUTSTANDING], job, control)?
@@ -329,7 +370,19 @@ fn bulk(link: &Link, job: &Job, mut control: Control) -> io::Result<Outcome> {
     Ok(Outcome::of_bytes(&window, sent - before, 0.0))
 }
 
-/// Starts a thread for each connection. Each thread sends a request, waits for the reply, and begins again.
+fn messages(link: &Link, job: &Job, control: Control) -> io::Result<Outcome> {
+    let text = payload(job.work().payload_bytes());
+    measure_messages(job, control, |count| {
+        for _ in 0..count {
+            link.app
+                .send(&link.peer, text.as_slice(), PATIENCE)
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
+    })
+}
+
+/// Starts a thread for each link. Each thread sends a request, waits for the reply, and begins again.
 fn lanes(links: Vec<Link>, job: &Job, control: Control) -> io::Result<Outcome> {
     let mut lanes = Lanes::new(links.len());
     let text = payload(job.work().payload_bytes());

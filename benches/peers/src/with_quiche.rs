@@ -487,6 +487,7 @@ pub(crate) fn client(job: &Job, mut control: Control) -> io::Result<Outcome> {
         )?,
         Work::PingPong { .. } | Work::FanOut { .. } => lanes(job, control, addrs, 1)?,
         Work::Pipelined { .. } => lanes(job, control, addrs, OUTSTANDING)?,
+        Work::Callers { .. } | Work::Messages => return Err(io::ErrorKind::Unsupported.into()),
         Work::Idle { .. } => idle(job, control, addrs)?,
         Work::Handshakes { .. } => handshakes(job, control, addrs)?,
     };

@@ -1,0 +1,226 @@
+//! The paths, workloads and candidates, and the arguments that describe one run to a process.
+
+use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
+
+pub(super) const SERVER_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+pub(super) const CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
+
+pub(super) const LARGE_REQUEST_BYTES: usize = 8 << 20;
+pub(super) const SMALL_REQUEST_BYTES: usize = 64;
+pub(super) const MESSAGE_BYTES: usize = 1_024;
+
+/// How long data flows before it counts. Slow start takes most of this time on the longest path.
+pub(super) const WARM_UP: Duration = Duration::from_secs(1);
+
+/// If a single call takes longer than this, the run has failed.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A network path. Both directions have the same properties.
+#[derive(Debug)]
+pub(super) struct Path {
+    pub(super) name: &'static str,
+    pub(super) round_trip: Duration,
+    /// The rate of the bottleneck in Mbit/s, counted in IP packets.
+    pub(super) mbit: u32,
+    /// The size of the drop-tail queue in front of the bottleneck.
+    pub(super) queue_bytes: u32,
+    /// The fraction of packets that is lost at random.
+    pub(super) loss: f64,
+}
+
+impl Path {
+    pub(super) fn describe(&self) -> String {
+        let mut text = format!(
+            "{} ms, {} Mbit/s, queue {} KB",
+            self.round_trip.as_millis(),
+            self.mbit,
+            self.queue_bytes / 1_000
+        );
+        if self.loss > 0.0 {
+            text.push_str(&format!(", {} % loss", self.loss * 100.0));
+        }
+        text
+    }
+}
+
+pub(super) static PATHS: [Path; 5] = [
+    Path {
+        name: "zones",
+        round_trip: Duration::from_millis(2),
+        mbit: 1_000,
+        queue_bytes: 500_000,
+        loss: 0.0,
+    },
+    Path {
+        name: "regions",
+        round_trip: Duration::from_millis(20),
+        mbit: 500,
+        queue_bytes: 1_250_000,
+        loss: 0.0,
+    },
+    Path {
+        name: "continents",
+        round_trip: Duration::from_millis(80),
+        mbit: 300,
+        queue_bytes: 3_000_000,
+        loss: 0.0,
+    },
+    Path {
+        name: "shallow",
+        round_trip: Duration::from_millis(20),
+        mbit: 200,
+        queue_bytes: 64_000,
+        loss: 0.0,
+    },
+    Path {
+        name: "lossy",
+        round_trip: Duration::from_millis(40),
+        mbit: 100,
+        queue_bytes: 500_000,
+        loss: 0.005,
+    },
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Workload {
+    Stream,
+    Request,
+    Messages,
+    Shared,
+}
+
+/// One result of a workload.
+#[derive(Debug)]
+pub(super) struct Metric {
+    pub(super) key: &'static str,
+    pub(super) title: &'static str,
+}
+
+pub(super) const STREAM_RATE: Metric = Metric {
+    key: "stream_mbit",
+    title: "One stream, Mbit/s",
+};
+pub(super) const SMALL_REQUEST_TIME: Metric = Metric {
+    key: "small_request_ms",
+    title: "A request of 64 bytes beside that stream, ms",
+};
+pub(super) const LARGE_REQUEST_TIME: Metric = Metric {
+    key: "large_request_ms",
+    title: "A request of 8 MiB on a new connection, ms",
+};
+pub(super) const MESSAGE_RATE: Metric = Metric {
+    key: "messages_mbit",
+    title: "Messages of 1 KiB, Mbit/s",
+};
+pub(super) const SHARE: Metric = Metric {
+    key: "share_percent",
+    title: "One stream beside a TCP stream, percent of what both carry",
+};
+
+impl Workload {
+    pub(super) const ALL: [Self; 4] = [Self::Stream, Self::Request, Self::Messages, Self::Shared];
+
+    pub(super) fn named(name: &str) -> Result<Self, String> {
+        Self::ALL
+            .into_iter()
+            .find(|workload| workload.name() == name)
+            .ok_or_else(|| format!("there is no workload {name:?}"))
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Stream => "stream",
+            Self::Request => "request",
+            Self::Messages => "messages",
+            Self::Shared => "shared",
+        }
+    }
+
+    pub(super) fn about(self) -> &'static str {
+        match self {
+            Self::Stream => "the rate of one stream, and the time of small requests beside it",
+            Self::Request => "the time of one request of 8 MiB on a new connection",
+            Self::Messages => "the rate of messages of 1 KiB, each sent with its own call",
+            Self::Shared => "the share of one stream that competes with a TCP stream",
+        }
+    }
+
+    pub(super) fn metrics(self) -> &'static [Metric] {
+        match self {
+            Self::Stream => &[STREAM_RATE, SMALL_REQUEST_TIME],
+            Self::Request => &[LARGE_REQUEST_TIME],
+            Self::Messages => &[MESSAGE_RATE],
+            Self::Shared => &[SHARE],
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Candidate {
+    Nodosum,
+    Tcp,
+    Quinn,
+}
+
+impl Candidate {
+    pub(super) const ALL: [Self; 3] = [Self::Nodosum, Self::Tcp, Self::Quinn];
+
+    pub(super) fn named(name: &str) -> Result<Self, String> {
+        Self::ALL
+            .into_iter()
+            .find(|candidate| candidate.name() == name)
+            .ok_or_else(|| format!("there is no candidate {name:?}"))
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Nodosum => "nodosum",
+            Self::Tcp => "tcp",
+            Self::Quinn => "quinn",
+        }
+    }
+
+    pub(super) fn about(self) -> &'static str {
+        match self {
+            Self::Nodosum => "this library with its default settings",
+            Self::Tcp => "plain TCP with the defaults of this kernel, without TLS",
+            Self::Quinn => "quinn with its default settings",
+        }
+    }
+}
+
+/// The description of one run, for its two processes.
+#[derive(Debug, Clone)]
+pub(super) struct Job {
+    pub(super) candidate: Candidate,
+    pub(super) workload: Workload,
+    pub(super) duration: Duration,
+    /// The directory with the certificates.
+    pub(super) dir: PathBuf,
+}
+
+impl Job {
+    pub(super) fn arguments(&self) -> [String; 4] {
+        [
+            self.candidate.name().to_owned(),
+            self.workload.name().to_owned(),
+            self.duration.as_millis().to_string(),
+            self.dir.display().to_string(),
+        ]
+    }
+
+    pub(super) fn parse(words: &[String]) -> Result<Self, String> {
+        let [candidate, workload, milliseconds, dir] = words else {
+            return Err("a job wants a candidate, a workload, milliseconds, a directory".into());
+        };
+        let milliseconds = milliseconds
+            .parse()
+            .map_err(|_| "milliseconds want a number")?;
+        Ok(Self {
+            candidate: Candidate::named(candidate)?,
+            workload: Workload::named(workload)?,
+            duration: Duration::from_millis(milliseconds),
+            dir: dir.into(),
+        })
+    }
+}

@@ -1,0 +1,43 @@
+//! Plain TCP. The only setting is `TCP_NODELAY`, which requests need.
+
+use std::{
+    io,
+    net::{TcpListener, TcpStream},
+    thread,
+};
+
+use super::{
+    byte_streams::{self, Duplex},
+    plan::{SERVER_IP, TIMEOUT},
+};
+
+const PORT: u16 = 7_000;
+
+pub(super) fn serve() -> io::Result<()> {
+    let listener = TcpListener::bind((SERVER_IP, PORT))?;
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            // Nobody reads the thread's result, because the client reports errors.
+            thread::spawn(move || {
+                stream.set_nodelay(true)?;
+                byte_streams::answer(stream)
+            });
+        }
+    });
+    Ok(())
+}
+
+pub(super) fn open() -> io::Result<Box<dyn Duplex>> {
+    let stream = TcpStream::connect((SERVER_IP, PORT))?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    Ok(Box::new(stream))
+}
+
+/// Returns the name of the kernel's congestion control, on which TCP's results depend most.
+pub(super) fn congestion_control() -> String {
+    match std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control") {
+        Ok(name) => name.trim().to_owned(),
+        Err(_) => "unknown".to_owned(),
+    }
+}
