@@ -1,9 +1,41 @@
-//! Functions that use the operating system: threads, UDP sockets, waiting for sockets, name
-//! resolution and text files.
+//! Functions that use the operating system: threads, clocks, UDP sockets, waiting for sockets, name resolution and
+//! files. No other module of the library names an operating system or contains `unsafe` code.
+//!
+//! Sockets and waiting have two back ends with the same functions. `linux` uses epoll and the kernel's offloads.
+//! `portable` serves all other systems. What comes from `/proc` and `/sys` is simply unknown there.
 
 use std::io;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
+
+/// Implements [`AsFd`] for a type by the socket in one of its fields.
+macro_rules! lend_socket {
+    ($owner:ty, $field:ident) => {
+        #[cfg(unix)]
+        impl std::os::fd::AsFd for $owner {
+            fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
+                std::os::fd::AsFd::as_fd(&self.$field)
+            }
+        }
+
+        #[cfg(windows)]
+        impl std::os::windows::io::AsSocket for $owner {
+            fn as_socket(&self) -> std::os::windows::io::BorrowedSocket<'_> {
+                std::os::windows::io::AsSocket::as_socket(&self.$field)
+            }
+        }
+    };
+}
+
+#[cfg_attr(
+    all(target_os = "linux", not(feature = "portable")),
+    path = "linux/mod.rs"
+)]
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "portable"),
+    path = "portable/mod.rs"
+)]
+mod backend;
 
 pub(crate) mod address;
 #[allow(dead_code, unreachable_pub)]
@@ -15,6 +47,7 @@ pub(crate) mod interfaces;
 #[cfg(feature = "http")]
 pub(crate) mod process;
 pub(crate) mod resolver;
+mod socket_options;
 #[cfg(feature = "srv")]
 mod srv;
 pub mod text_file;

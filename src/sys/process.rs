@@ -1,4 +1,4 @@
-//! Information from `/proc` about this process and its threads.
+//! Information from `/proc` about this process and its threads. Only Linux has it.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
@@ -44,9 +44,18 @@ fn ticks(process: &str, field: usize) -> Option<Duration> {
     // third field begins after the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let ticks: u64 = fields.split_whitespace().nth(field - 3)?.parse().ok()?;
-    let nanos = u128::from(ticks) * 1_000_000_000;
-    let nanos = nanos / u128::from(rustix::param::clock_ticks_per_second().max(1));
+
+    let nanos = u128::from(ticks) * 1_000_000_000 / u128::from(ticks_per_second().max(1));
     Some(Duration::from_nanos(u64::try_from(nanos).ok()?))
+}
+
+#[cfg(unix)]
+use rustix::param::clock_ticks_per_second as ticks_per_second;
+
+/// Under Wine, `/proc` is that of the Linux host, whose ticks are hundredths of a second.
+#[cfg(windows)]
+fn ticks_per_second() -> u64 {
+    100
 }
 
 /// A nodosum thread in this process.
@@ -98,11 +107,11 @@ fn role(name: &str) -> &'static str {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn this_process_has_memory_descriptors_and_time() {
         assert!(open_fds().unwrap() > 2);
         assert!(resident_bytes().unwrap() > 100_000);

@@ -70,6 +70,9 @@ pub(crate) fn is_srv(seed: &str) -> bool {
 
 /// Returns the addresses of the hosts in the SRV records of `name`, ordered by SRV priority and weight.
 pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
+    if cfg!(windows) {
+        return Err("SRV records need /etc/resolv.conf, which Windows does not have".into());
+    }
     let text = resolv_conf(Path::new("/etc/resolv.conf"));
     let targets = targets(&servers(&text), &names(name, &text), PATIENCE)?;
     let mut addrs = Vec::new();

@@ -1,7 +1,6 @@
 //! Starts the threads of the library, and waits for their end.
 
 use std::{
-    ffi::CString,
     fs, io,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
@@ -59,10 +58,17 @@ pub(crate) fn in_process() -> Option<usize> {
 }
 
 /// Changes the name that the operating system shows for this thread. Panic messages still use the first name.
+#[cfg(target_os = "linux")]
 pub(crate) fn show_as(name: String) {
-    // Ignores an error, because the thread works under any name.
-    let _ = CString::new(name).map(|name| rustix::thread::set_name(&name));
+    if let Ok(name) = std::ffi::CString::new(name) {
+        // Ignores an error, because the thread works under any name.
+        let _ = rustix::thread::set_name(&name);
+    }
 }
+
+/// Does nothing. The thread keeps its first name.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn show_as(_name: String) {}
 
 /// Waits until `deadline` for a thread to end. If the thread is still running then, returns the name of the thread.
 ///

@@ -1,7 +1,7 @@
 //! Lets a thread sleep until a socket is ready or until another thread wakes it.
 //!
 //! The reactor calls [`sleep`] with a short list of descriptors. A thread that waits for many sockets uses a
-//! [`PollSet`], which is an epoll set. A [`Poller`] adds one socket and one waker to a `PollSet`.
+//! [`PollSet`]. A [`Poller`] adds one socket and one waker to a `PollSet`.
 //!
 //! While a worker sleeps, another thread may read the worker's socket. That thread first takes the socket out of the
 //! set with [`Poller::watch`], so that the worker stays asleep when data arrives.
@@ -9,39 +9,17 @@
 use std::{
     cell::Cell,
     io,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
+use rustix::{
+    event::{PollFd, Timespec, poll},
+    fd::BorrowedFd,
+    io::Errno,
+};
 
-/// Wakes one thread through an eventfd. If the thread is not sleeping, its next sleep ends immediately.
-#[derive(Debug)]
-pub(crate) struct Waker(OwnedFd);
-
-impl Waker {
-    pub(crate) fn new() -> io::Result<Self> {
-        let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
-        Ok(Self(eventfd(0, flags)?))
-    }
-
-    pub(crate) fn wake(&self) {
-        // The write fails only if the eventfd's counter is full. The thread then wakes anyway.
-        let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
-    }
-
-    /// Cancels all earlier calls of [`wake`](Self::wake), so that they do not end the next sleep.
-    pub(crate) fn clear(&self) {
-        let _ = rustix::io::read(&self.0, &mut [0; 8]);
-    }
-}
-
-impl AsFd for Waker {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
-    }
-}
+pub(crate) use super::backend::poll::{Interest, PollSet, Poller, Waker};
+use super::backend::poll::{LONGEST_SLEEP, poll_flags};
 
 /// The reason why a sleep ended.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +31,16 @@ pub(crate) struct Woken {
 }
 
 impl Woken {
+    pub(super) const BY_SOCKET: Self = Self {
+        by_socket: true,
+        by_waker: false,
+    };
+
+    pub(super) const BY_WAKER: Self = Self {
+        by_socket: false,
+        by_waker: true,
+    };
+
     /// The value for a thread that has not slept yet. Both flags are true, so that the thread checks both the socket
     /// and the waker.
     pub(crate) const BY_ALL: Self = Self {
@@ -91,7 +79,7 @@ pub(crate) fn rest_after(error: &io::Error) {
 
 /// Pauses this thread if it has failed to read a socket several times in a row. A thread calls this function each time
 /// before it waits for its sockets.
-fn rest() {
+pub(super) fn rest() {
     if HAS_FAILED.take() {
         let rest = NEXT_REST.get();
         NEXT_REST.set((rest + REST).min(LONGEST_REST));
@@ -103,111 +91,23 @@ fn rest() {
     }
 }
 
-/// An epoll set with all descriptors that can wake one thread. Each descriptor has a key, which identifies its
-/// connection.
-#[derive(Debug, Clone)]
-pub(crate) struct PollSet(Arc<OwnedFd>);
-
-/// The maximum number of events that one sleep returns. The next sleep returns the other events.
-const MAX_READY: usize = 16;
-
 impl PollSet {
-    pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self(Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?)))
-    }
-
-    /// Sleeps until a descriptor is ready. For each ready descriptor, calls `ready` with the descriptor's key: the
-    /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
-    /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
-    pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
-        rest();
-        let mut events = [epoll::Event {
-            flags: epoll::EventFlags::empty(),
-            data: epoll::EventData::new_u64(0),
-        }; MAX_READY];
-        let count = match epoll::wait(&self.0, &mut events[..], None) {
-            Ok(count) => count,
-            Err(rustix::io::Errno::INTR) => 0,
-            Err(error) => return Err(error.into()),
-        };
-        for event in &events[..count] {
-            let data = event.data.u64();
-            let by_socket = data & 1 == 1;
-            let woken = Woken {
-                by_socket,
-                by_waker: !by_socket,
-            };
-            ready(data >> 1, woken);
-        }
-        Ok(())
-    }
-
     /// Sleeps until `waker` or the socket is ready. This set must contain only the waker and the socket
     /// of one connection.
     pub(crate) fn sleep_for(&self, waker: &Waker) -> io::Result<Woken> {
         let mut woken = Woken::default();
         self.sleep(|_, by| {
-            woken.by_socket |= by.by_socket;
-            woken.by_waker |= by.by_waker;
+            if by.by_socket {
+                woken.by_socket = true;
+            }
+            if by.by_waker {
+                woken.by_waker = true;
+            }
         })?;
         if woken.by_waker {
             waker.clear();
         }
         Ok(woken)
-    }
-}
-
-/// Returns the data that epoll stores for a descriptor. The lowest bit is 1 for a socket and 0 for a waker. The other
-/// bits contain the key.
-fn data(key: u64, is_socket: bool) -> epoll::EventData {
-    epoll::EventData::new_u64(key << 1 | u64::from(is_socket))
-}
-
-/// The registration of one connection's waker and socket in a [`PollSet`]. With
-/// [`watch`](Self::watch), any thread can choose whether the socket wakes the set's thread.
-#[derive(Debug)]
-pub(crate) struct Poller {
-    /// `None` after [`leave`](Self::leave).
-    set: Option<PollSet>,
-    key: u64,
-    /// The socket events that wake the thread that waits on `set`. If there are none, the socket is not in the set.
-    interest: Interest,
-}
-
-impl Poller {
-    /// Adds `waker` to `set` with the key `key`. The first call of [`watch`](Self::watch) adds the socket.
-    pub(crate) fn new(set: PollSet, key: u64, waker: &Waker) -> io::Result<Self> {
-        epoll::add(&set.0, waker, data(key, false), Interest::IN)?;
-        let (set, interest) = (Some(set), Interest::empty());
-        Ok(Self { set, key, interest })
-    }
-
-    /// Sets which events of the socket end a sleep. Returns `false` if the kernel refuses, for example because it is
-    /// out of memory. The caller must then try again.
-    ///
-    /// If `interest` is empty, the socket leaves the set. If it stayed there without events, the kernel would still
-    /// visit the set for each datagram that is sent or received.
-    pub(crate) fn watch(&mut self, socket: BorrowedFd<'_>, interest: Interest) -> bool {
-        let Some(set) = self.set.as_ref().filter(|_| self.interest != interest) else {
-            return true;
-        };
-        let done = match (self.interest.is_empty(), interest.is_empty()) {
-            (_, true) => epoll::delete(&set.0, socket),
-            (true, _) => epoll::add(&set.0, socket, data(self.key, true), interest),
-            _ => epoll::modify(&set.0, socket, data(self.key, true), interest),
-        };
-        done.map(|()| self.interest = interest).is_ok()
-    }
-
-    /// Removes the waker and the socket from the set for good. Closing them is not enough, because the kernel keeps a
-    /// closed descriptor in the set while a duplicate of it is open.
-    pub(crate) fn leave(&mut self, waker: &Waker, socket: Option<BorrowedFd<'_>>) {
-        if let Some(set) = self.set.take() {
-            for fd in [Some(waker.as_fd()), socket].into_iter().flatten() {
-                // Ignores the error, which only means that the set does not contain the descriptor.
-                let _ = epoll::delete(&set.0, fd);
-            }
-        }
     }
 }
 
@@ -220,34 +120,32 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Returns `now + timeout`, but at most ten years after `now`. Callers use very long time-outs to wait forever.
+/// Returns `now + timeout`, but at most ten years after `now`. Callers use very long timeouts to wait forever.
 /// Without the limit, the addition could overflow.
 pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     const YEARS: Duration = Duration::from_secs(10 * 365 * 86_400);
     now.checked_add(timeout.min(YEARS)).unwrap_or(now)
 }
 
-/// The events of a descriptor that can end a sleep: `IN` (readable), `OUT` (writable), or both.
-pub(crate) use epoll::EventFlags as Interest;
-
-/// Sleeps until one of the descriptors is ready, or until `deadline`. The deadline has nanosecond precision.
+/// Sleeps until one of the descriptors is ready, or until `deadline`. The deadline has nanosecond precision on Linux.
+/// Other systems round it up to milliseconds, or to their timer tick. The sleep can end early, for example by a signal.
 pub(crate) fn sleep(
     fds: &[(BorrowedFd<'_>, Interest)],
     now: Instant,
     deadline: Option<Instant>,
 ) -> io::Result<()> {
     rest();
-    let polled = fds.iter().map(|(fd, interest)| {
-        // On Linux, flags such as "readable" have the same bit values for `poll` and for `epoll`.
-        let flags = PollFlags::from_bits_truncate(interest.bits() as _);
-        PollFd::from_borrowed_fd(*fd, flags)
-    });
-    let mut polled: Vec<PollFd<'_>> = polled.collect();
-    let timeout = deadline.map(|deadline| deadline.saturating_duration_since(now));
-    // If the time-out is too long for a `Timespec`, the thread sleeps without a time-out.
-    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    let mut polled: Vec<PollFd<'_>> = fds
+        .iter()
+        .map(|(fd, interest)| PollFd::from_borrowed_fd(*fd, poll_flags(*interest)))
+        .collect();
+    // If the timeout is too long for a `Timespec`, the thread sleeps without a timeout.
+    let timeout = deadline
+        .map(|deadline| deadline.saturating_duration_since(now).min(LONGEST_SLEEP))
+        .and_then(|timeout| Timespec::try_from(timeout).ok());
+
     match poll(&mut polled, timeout.as_ref()) {
-        Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+        Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
@@ -255,6 +153,7 @@ pub(crate) fn sleep(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sys::AsFd as _;
 
     #[test]
     fn a_wake_before_the_sleep_is_not_lost_and_is_taken_once() {
@@ -316,23 +215,11 @@ mod tests {
         // A call of `watch` after `leave` has no effect.
         poller.watch(socket.as_fd(), Interest::empty());
         poller.watch(socket.as_fd(), Interest::IN);
-        Poller::new(set.clone(), 8, &waker).unwrap();
+        let _other = Poller::new(set.clone(), 8, &waker).unwrap();
         waker.wake();
         let mut keys = Vec::new();
         set.sleep(|key, _| keys.push(key)).unwrap();
         assert_eq!(keys, [8]);
-    }
-
-    #[test]
-    fn a_watch_that_the_kernel_refuses_is_told_and_can_be_tried_again() {
-        let (waker, set) = (Waker::new().unwrap(), PollSet::new().unwrap());
-        let mut poller = Poller::new(set.clone(), 7, &waker).unwrap();
-        // The kernel refuses this descriptor, because the set already contains it.
-        assert!(!poller.watch(waker.as_fd(), Interest::IN));
-        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
-        assert!(poller.watch(socket.as_fd(), Interest::IN));
-        assert!(set.sleep_for(&waker).unwrap().by_socket);
     }
 
     #[test]
@@ -350,6 +237,10 @@ mod tests {
         members[0].0.wake();
         let to = members[2].1.local_addr().unwrap();
         members[0].1.send_to(b"x", to).unwrap();
+        // On some systems, even loopback takes a moment.
+        members[2].1.peek_from(&mut [0]).unwrap();
+        sleep(&[(members[0].0.as_fd(), Interest::IN)], now(), None).unwrap();
+
         let mut woken = Vec::new();
         set.sleep(|key, by| woken.push((key, by.by_waker))).unwrap();
         woken.sort();
