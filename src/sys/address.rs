@@ -35,8 +35,8 @@ pub fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
 /// cannot use the address, because it is a loopback address or an IPv6 link-local address. Instead of a temporary IPv6
 /// address, returns the stable one.
 pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
-    let own = connected(peer).and_then(|socket| socket.local_addr());
-    match own.ok()?.ip() {
+    let socket = connected(peer).ok()?;
+    match socket.local_addr().ok()?.ip() {
         ip if ip.is_loopback() => None,
         IpAddr::V6(ip) if ip.is_unicast_link_local() => None,
         IpAddr::V6(ip) => Some(interfaces::stable(ip).into()),
@@ -50,11 +50,12 @@ pub(crate) fn towards(peer: SocketAddr) -> Option<IpAddr> {
 pub(crate) fn guess(any: IpAddr, seeds: &[String]) -> IpAddr {
     let seeds = seeds.iter().filter_map(|seed| seed.parse().ok());
     let far_away = FAR_AWAY.map(|ip| SocketAddr::new(ip, 9));
-    let found = seeds
+    seeds
         .chain(far_away)
         .chain(networks())
-        .find_map(|peer| towards(peer).filter(|ip| ip.is_ipv4() || any.is_ipv6()));
-    found.unwrap_or_else(|| Ipv4Addr::LOCALHOST.into())
+        .filter_map(towards)
+        .find(|ip| ip.is_ipv4() || any.is_ipv6())
+        .unwrap_or_else(|| Ipv4Addr::LOCALHOST.into())
 }
 
 /// Returns an address in each IPv4 network to which this host has a route. `guess` needs them for a host without a
@@ -70,6 +71,8 @@ fn networks() -> impl Iterator<Item = SocketAddr> {
 
 /// Returns true if `ip` is a local address of this host, so that a socket can bind to it.
 pub fn is_here(ip: IpAddr) -> bool {
-    let socket = UdpSocket::bind((ip, 0));
-    !socket.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    match UdpSocket::bind((ip, 0)) {
+        Ok(_) => true,
+        Err(error) => error.kind() != io::ErrorKind::AddrNotAvailable,
+    }
 }

@@ -1,6 +1,6 @@
 //! Information from `/proc` about this process and its threads. Only Linux has it.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 /// The maximum number of threads of this process that [`threads`] looks at. If a process has more threads, most of them
 /// usually do the same work. So it is enough to show some of them.
@@ -8,6 +8,11 @@ const MAX_THREADS: usize = 512;
 
 /// The first part of the name of every nodosum thread.
 const PREFIX: &str = "nd-";
+
+// The numbers of fields in `/proc/PROCESS/stat`, from proc(5).
+const USER_TIME: usize = 14;
+const SYSTEM_TIME: usize = 15;
+const START_TIME: usize = 22;
 
 pub(crate) fn open_fds() -> Option<u64> {
     let entries = fs::read_dir("/proc/self/fd").ok()?.count();
@@ -17,8 +22,9 @@ pub(crate) fn open_fds() -> Option<u64> {
 
 pub(crate) fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    let mut lines = status.lines();
-    let line = lines.find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kibibytes.checked_mul(1_024)
 }
@@ -26,14 +32,14 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 /// Returns the CPU time of a process: the time in user mode plus the time in system mode. `process` is a process id, or
 /// `self`.
 pub fn cpu_time(process: &str) -> Option<Duration> {
-    Some(ticks(process, 14)? + ticks(process, 15)?)
+    Some(ticks(process, USER_TIME)? + ticks(process, SYSTEM_TIME)?)
 }
 
 /// Returns the start time of this process, in seconds since the Unix epoch.
 pub(crate) fn started_at() -> Option<f64> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
     let boot = stat.lines().find_map(|line| line.strip_prefix("btime "))?;
-    Some(boot.trim().parse::<f64>().ok()? + ticks("self", 22)?.as_secs_f64())
+    Some(boot.trim().parse::<f64>().ok()? + ticks("self", START_TIME)?.as_secs_f64())
 }
 
 /// Reads a field of `/proc/PROCESS/stat` that counts clock ticks, and converts it to a duration.
@@ -72,19 +78,25 @@ pub(crate) fn threads() -> BTreeMap<u32, Thread> {
     let Ok(entries) = fs::read_dir("/proc/self/task") else {
         return BTreeMap::new();
     };
-    let threads = entries.take(MAX_THREADS).filter_map(|entry| {
-        let path = entry.ok()?.path();
-        let id: u32 = path.file_name()?.to_str()?.parse().ok()?;
-        let name = fs::read_to_string(path.join("comm")).ok()?;
-        let name = name.trim_end().to_owned();
-        let role = role(name.strip_prefix(PREFIX)?);
-        // The first number in this file is the CPU time of the thread in nanoseconds.
-        let schedule = fs::read_to_string(path.join("schedstat")).ok()?;
-        let nanos: u64 = schedule.split_whitespace().next()?.parse().ok()?;
-        let cpu = Duration::from_nanos(nanos);
-        Some((id, Thread { name, role, cpu }))
-    });
-    threads.collect()
+    entries
+        .take(MAX_THREADS)
+        .filter_map(|entry| read_thread(&entry.ok()?.path()))
+        .collect()
+}
+
+/// Reads a directory of `/proc/self/task`, and returns the thread with its id. Returns `None` for a thread that is not
+/// nodosum's, or that has exited.
+fn read_thread(dir: &Path) -> Option<(u32, Thread)> {
+    let id = dir.file_name()?.to_str()?.parse().ok()?;
+    let comm = fs::read_to_string(dir.join("comm")).ok()?;
+    let name = comm.trim_end().to_owned();
+    let role = role(name.strip_prefix(PREFIX)?);
+
+    // The first number in this file is the CPU time of the thread in nanoseconds.
+    let schedule = fs::read_to_string(dir.join("schedstat")).ok()?;
+    let nanos = schedule.split_whitespace().next()?.parse().ok()?;
+    let cpu = Duration::from_nanos(nanos);
+    Some((id, Thread { name, role, cpu }))
 }
 
 fn role(name: &str) -> &'static str {
@@ -102,8 +114,10 @@ fn role(name: &str) -> &'static str {
         ("admin", "admin socket"),
         ("log", "lines of the log"),
     ];
-    let known = roles.iter().find(|(start, _)| name.starts_with(start));
-    known.map_or("other", |(_, role)| role)
+    roles
+        .iter()
+        .find(|(start, _)| name.starts_with(start))
+        .map_or("other", |(_, role)| role)
 }
 
 #[cfg(test)]

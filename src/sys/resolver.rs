@@ -1,6 +1,6 @@
 //! Looks up the addresses of seeds. A *seed* is another node's address, which can contain a host name.
 //!
-//! A look-up can take half a minute. The reactor must not wait that long. So each look-up has its own thread. If too
+//! A lookup can take half a minute. The reactor must not wait that long. So each lookup has its own thread. If too
 //! many are running, further names wait in a queue. Two threads never look up the same name at the same time.
 
 use std::{
@@ -13,15 +13,15 @@ use crossbeam_channel::{Receiver, Sender};
 
 use crate::sys::{threads, waker::Waker};
 
-/// The maximum number of look-ups that are running or waiting. It equals the maximum number of seeds. A look-up over
+/// The maximum number of lookups that are running or waiting. It equals the maximum number of seeds. A lookup over
 /// this limit fails immediately, and the node tries again later.
 pub(crate) const CAPACITY: usize = 256;
 
-/// The maximum number of look-ups at the same time. Usually, one or two name servers know all names of a cluster. If
+/// The maximum number of lookups at the same time. Usually, one or two name servers know all names of a cluster. If
 /// these servers do not answer, more threads do not help.
 const MAX_THREADS: usize = 4;
 
-/// The answer to a look-up: the name of the seed, and either its addresses or an error message for users.
+/// The answer to a lookup: the name of the seed, and either its addresses or an error message for users.
 pub(crate) type Resolved = (String, Result<Vec<SocketAddr>, String>);
 
 type LookUp = fn(&str) -> Result<Vec<SocketAddr>, String>;
@@ -32,31 +32,34 @@ pub(crate) struct Resolver {
     /// The names that wait for a thread.
     waiting: VecDeque<String>,
     in_flight: BTreeSet<String>,
-    answers: (Sender<Resolved>, Receiver<Resolved>),
+    answer_sender: Sender<Resolved>,
+    answers: Receiver<Resolved>,
 }
 
 impl Resolver {
     pub(crate) fn new(waker: Arc<Waker>) -> Self {
+        // One half of the queue is for the results of lookup threads. The other half is for immediate answers, such as
+        // for a seed that is already an IP address.
+        let (answer_sender, answers) = crossbeam_channel::bounded(2 * CAPACITY);
         Self {
             waker,
             look_up,
             waiting: VecDeque::new(),
             in_flight: BTreeSet::new(),
-            // One half of the queue is for the results of look-up threads. The other half is for immediate answers,
-            // such as for a seed that is already an IP address.
-            answers: crossbeam_channel::bounded(2 * CAPACITY),
+            answer_sender,
+            answers,
         }
     }
 
     /// Starts to look up `seed`, the configured address of another node. [`poll`](Self::poll) returns the answer later.
-    /// An IP address with a port needs no look-up, so its answer is ready immediately.
+    /// An IP address with a port needs no lookup, so its answer is ready immediately.
     pub(crate) fn resolve(&mut self, seed: String) {
         if let Ok(addr) = seed.parse() {
             self.answer(seed, Ok(vec![addr]));
         } else if self.in_flight.contains(&seed) || self.waiting.contains(&seed) {
-            // A look-up of this name is already running or waiting. Its answer serves this call too.
+            // A lookup of this name is already running or waiting. Its answer serves this call too.
         } else if self.in_flight.len() + self.waiting.len() >= CAPACITY {
-            self.answer(seed, Err("too many look-ups are waiting".into()));
+            self.answer(seed, Err("too many lookups are waiting".into()));
         } else {
             self.waiting.push_back(seed);
             self.start();
@@ -65,35 +68,40 @@ impl Resolver {
 
     fn answer(&self, seed: String, result: Result<Vec<SocketAddr>, String>) {
         // The channel `answers` is never full, because it has more slots than there are seeds.
-        let _ = self.answers.0.try_send((seed, result));
+        let _ = self.answer_sender.try_send((seed, result));
         self.waker.wake();
     }
 
     pub(crate) fn poll(&mut self) -> Option<Resolved> {
-        let answer = self.answers.1.try_recv().ok()?;
-        self.in_flight.remove(&answer.0);
+        let (seed, result) = self.answers.try_recv().ok()?;
+        self.in_flight.remove(&seed);
         self.start();
-        Some(answer)
+        Some((seed, result))
     }
 
-    /// Starts look-ups for waiting names, up to `MAX_THREADS` at a time. Nobody joins the threads: if the resolver is
-    /// dropped, each thread still finishes its look-up and then ends.
+    /// Starts lookups for waiting names, up to `MAX_THREADS` at a time. Nobody joins the threads: if the resolver is
+    /// dropped, each thread still finishes its lookup and then ends.
     fn start(&mut self) {
         while self.in_flight.len() < MAX_THREADS
             && let Some(seed) = self.waiting.pop_front()
         {
-            let (name, look_up) = (seed.clone(), self.look_up);
-            let (answers, waker) = (self.answers.0.clone(), Arc::clone(&self.waker));
+            let name = seed.clone();
+            let look_up = self.look_up;
+            let answers = self.answer_sender.clone();
+            let waker = Arc::clone(&self.waker);
             let started = threads::spawn("nd-resolve", move || {
                 let result = look_up(&name);
                 // Uses `send` and not `try_send`, because a lost answer would leave the name in `in_flight` forever.
                 let _ = answers.send((name, result));
                 waker.wake();
             });
+
             match started {
-                Ok(_) => drop(self.in_flight.insert(seed)),
+                Ok(_) => {
+                    self.in_flight.insert(seed);
+                }
                 Err(error) => {
-                    let why = format!("cannot start the look-up thread: {error}");
+                    let why = format!("cannot start the lookup thread: {error}");
                     self.answer(seed, Err(why));
                 }
             }
@@ -136,6 +144,7 @@ fn look_up(seed: &str) -> Result<Vec<SocketAddr>, String> {
     if is_srv(seed) {
         return crate::sys::srv::look_up(seed);
     }
+
     let found = seed.to_socket_addrs().map_err(|error| error.to_string())?;
     let mut addrs: Vec<SocketAddr> = found.collect();
     addrs.dedup();
@@ -178,7 +187,6 @@ mod tests {
             resolver.resolve(name.clone());
             let (seed, result) = resolver
                 .answers
-                .1
                 .recv_timeout(Duration::from_secs(30))
                 .expect("another thread answers");
             assert_eq!(seed, name);

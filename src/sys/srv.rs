@@ -3,7 +3,7 @@
 //! A name such as `_nodosum._udp.example.org` has SRV records. Each record contains a host and a port. The system's
 //! resolver finds only the addresses of hosts, not SRV records. So this module itself asks the name servers in
 //! `/etc/resolv.conf` for the SRV records. It asks over UDP first. If the answer is truncated, it asks again over TCP.
-//! The system's resolver then looks up the addresses of the hosts. All these steps run on a look-up thread, because
+//! The system's resolver then looks up the addresses of the hosts. All these steps run on a lookup thread, because
 //! they can take long.
 //!
 //! Three answers are final: a list of records, "no records" and "no such name". If a server does not answer or sends
@@ -36,7 +36,7 @@ const MAX_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 6;
 
 /// The maximum time to wait for an answer over UDP. Each step over TCP has the same limit.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum size of an answer over UDP, in bytes. Each query with EDNS tells the server this limit. On normal paths,
 /// this size avoids IP fragmentation (DNS Flag Day 2020).
@@ -60,12 +60,15 @@ pub(crate) fn is_srv(seed: &str) -> bool {
     let mut labels = seed.split('.');
     let service = labels.next().unwrap_or_default();
     let protocol = labels.next().unwrap_or_default();
-    let is_label = |label: &str| label.len() > 1 && label.starts_with('_');
-    is_label(service)
-        && is_label(protocol)
+    is_underscore_label(service)
+        && is_underscore_label(protocol)
         && labels.next().is_some_and(|domain| !domain.is_empty())
         && !seed.contains(':')
         && Name::new(seed).is_ok()
+}
+
+fn is_underscore_label(label: &str) -> bool {
+    label.len() > 1 && label.starts_with('_')
 }
 
 /// Returns the addresses of the hosts in the SRV records of `name`, ordered by SRV priority and weight.
@@ -73,19 +76,24 @@ pub(crate) fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     if cfg!(windows) {
         return Err("SRV records need /etc/resolv.conf, which Windows does not have".into());
     }
+
     let text = resolv_conf(Path::new("/etc/resolv.conf"));
-    let targets = targets(&servers(&text), &names(name, &text), PATIENCE)?;
+    let targets = targets(&servers(&text), &names(name, &text), TIMEOUT)?;
+
     let mut addrs = Vec::new();
     let mut error = "the name has no records".to_owned();
     for (host, port) in targets {
-        // `host` ends with a dot. If the look-up fails, this code tries the host again without the dot. The second
+        // `host` ends with a dot. If the lookup fails, this code tries the host again without the dot. The second
         // attempt succeeds if the host is an IP address or a name in `/etc/hosts`, because neither has a final dot.
-        let found = (host.as_str(), port).to_socket_addrs();
-        match found.or_else(|_| (trimmed(&host), port).to_socket_addrs()) {
+        let found = (host.as_str(), port)
+            .to_socket_addrs()
+            .or_else(|_| (trimmed(&host), port).to_socket_addrs());
+        match found {
             Ok(found) => addrs.extend(found),
             Err(why) => error = format!("{host}: {why}"),
         }
     }
+
     if addrs.is_empty() {
         return Err(error);
     }
@@ -105,34 +113,46 @@ fn resolv_conf(path: &Path) -> String {
 /// Returns `name`, and then `name` with each search domain appended. A name with a final dot is absolute, and gets no
 /// search domain. If several lines list search domains, only the last one counts, as resolv.conf(5) defines.
 fn names(name: &str, resolv_conf: &str) -> Vec<String> {
-    let mut lines = resolv_conf.lines().rev().map(str::split_whitespace);
-    let domains = lines.find_map(|mut words| {
-        let is_search = matches!(words.next()?, "search" | "domain");
-        is_search.then_some(words)
-    });
-    let domains = domains.into_iter().flatten().take(MAX_SEARCHES);
-    let below = domains.map(|domain| format!("{name}.{domain}"));
-    let below = below.filter(|below| !name.ends_with('.') && Name::new(below).is_ok());
-    [name.to_owned()].into_iter().chain(below).collect()
+    let mut names = vec![name.to_owned()];
+    if name.ends_with('.') {
+        return names;
+    }
+
+    for line in resolv_conf.lines().rev() {
+        let mut words = line.split_whitespace();
+        if matches!(words.next(), Some("search" | "domain")) {
+            let qualified = words
+                .take(MAX_SEARCHES)
+                .map(|domain| format!("{name}.{domain}"))
+                .filter(|qualified| Name::new(qualified).is_ok());
+            names.extend(qualified);
+            break;
+        }
+    }
+    names
 }
 
 /// Returns the servers from the `nameserver` lines of resolv.conf. If there is no such line, returns a server on this
 /// host, as resolv.conf(5) defines.
 fn servers(text: &str) -> Vec<SocketAddr> {
-    let server = |line: &str| {
-        let rest = line.trim().strip_prefix("nameserver")?;
-        let ip = rest.split_whitespace().next()?;
-        // Unlike `parse`, `to_socket_addrs` accepts an interface name, as in `fe80::1%eth0`. But it would
-        // look up a host name in DNS. So the code first checks that `ip` is an IP address.
-        ip.split('%').next()?.parse::<IpAddr>().ok()?;
-        (ip, 53).to_socket_addrs().ok()?.next()
-    };
-    let servers = text.lines().filter_map(server).take(MAX_SERVERS);
-    let mut servers: Vec<SocketAddr> = servers.collect();
+    let mut servers: Vec<SocketAddr> = text
+        .lines()
+        .filter_map(parse_server)
+        .take(MAX_SERVERS)
+        .collect();
     if servers.is_empty() {
         servers.push(SocketAddr::from((Ipv4Addr::LOCALHOST, 53)));
     }
     servers
+}
+
+fn parse_server(line: &str) -> Option<SocketAddr> {
+    let rest = line.trim().strip_prefix("nameserver")?;
+    let ip = rest.split_whitespace().next()?;
+    // Unlike `parse`, `to_socket_addrs` accepts an interface name, as in `fe80::1%eth0`. But it would look up a host
+    // name in DNS. So the code first checks that `ip` is an IP address.
+    ip.split('%').next()?.parse::<IpAddr>().ok()?;
+    (ip, 53).to_socket_addrs().ok()?.next()
 }
 
 /// Returns the hosts and their ports for the first of `names` that has SRV records, ordered by SRV priority and weight.
@@ -140,16 +160,17 @@ fn servers(text: &str) -> Vec<SocketAddr> {
 fn targets(
     servers: &[SocketAddr],
     names: &[String],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Vec<(String, u16)>, String> {
     let mut error = "no name server".to_owned();
     let Some((name, others)) = names.split_first() else {
         return Err(error);
     };
+
     for with_edns in [true, false] {
         for server in servers {
-            match ask(*server, name, with_edns, patience) {
-                Ok(Err(_)) if !others.is_empty() => return targets(servers, others, patience),
+            match ask(*server, name, with_edns, timeout) {
+                Ok(Err(_)) if !others.is_empty() => return targets(servers, others, timeout),
                 Ok(answer) => return answer,
                 Err(why) => error = format!("name server {}: {why}", server.ip()),
             }
@@ -162,25 +183,28 @@ fn targets(
 /// none. After a final answer, this module asks no other server about that name.
 type Answer = Result<Vec<(String, u16)>, String>;
 
-fn ask(server: SocketAddr, name: &str, with_edns: bool, patience: Duration) -> io::Result<Answer> {
+fn ask(server: SocketAddr, name: &str, with_edns: bool, timeout: Duration) -> io::Result<Answer> {
     let question = question(name, with_edns)?;
+
     // The socket is connected, so the kernel drops datagrams that do not come from `server`. To forge an answer, an
     // attacker must fake the server's address, and guess both the port of this socket and the random id of the query.
     let socket = connected(server)?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
     socket.send(&question)?;
     let mut buffer = vec![0; MAX_ANSWER_BYTES];
     let length = socket.recv(&mut buffer)?;
     if let Some(answer) = read(&buffer[..length], &question, name)? {
         return Ok(answer);
     }
+
     // The answer over UDP was truncated, so this function asks again over TCP. Over TCP, each message begins with its
     // length in two bytes (RFC 1035 §4.2.2).
-    let mut stream = TcpStream::connect_timeout(&server, patience)?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+    let mut stream = TcpStream::connect_timeout(&server, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     let length = u16::try_from(question.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), &question[..]].concat())?;
+
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
     let answer = &mut buffer[..usize::from(u16::from_be_bytes(length))];
@@ -191,11 +215,13 @@ fn ask(server: SocketAddr, name: &str, with_edns: bool, patience: Duration) -> i
 fn question(name: &str, with_edns: bool) -> io::Result<Vec<u8>> {
     let mut packet = Packet::new_query(u16::from_be_bytes(random_bytes()?));
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
-    *packet.opt_mut() = with_edns.then(|| rdata::OPT {
-        opt_codes: Vec::new(),
-        udp_packet_size: MAX_UDP_BYTES,
-        version: 0,
-    });
+    if with_edns {
+        *packet.opt_mut() = Some(rdata::OPT {
+            opt_codes: Vec::new(),
+            udp_packet_size: MAX_UDP_BYTES,
+            version: 0,
+        });
+    }
     packet.questions.push(Question::new(
         Name::new(name).map_err(io::Error::other)?,
         QTYPE::TYPE(TYPE::SRV),
@@ -207,14 +233,14 @@ fn question(name: &str, with_edns: bool) -> io::Result<Vec<u8>> {
 
 /// Reads a server's answer. Returns `None` if the answer is truncated.
 fn read(bytes: &[u8], question: &[u8], name: &str) -> io::Result<Option<Answer>> {
-    let has_flag = |flag| header_buffer::has_flags(bytes, flag).map_err(io::Error::other);
-    if !has_flag(PacketFlag::RESPONSE)? || bytes[..2] != question[..2] {
+    if !has_flag(bytes, PacketFlag::RESPONSE)? || bytes[..2] != question[..2] {
         return Err(io::Error::other("an answer to another question"));
     }
     // Checks this flag before the parser runs, because a truncated answer can end in the middle of a record.
-    if has_flag(PacketFlag::TRUNCATION)? {
+    if has_flag(bytes, PacketFlag::TRUNCATION)? {
         return Ok(None);
     }
+
     match header_buffer::rcode(bytes).map_err(io::Error::other)? {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Some(Err("no such name".into()))),
@@ -222,38 +248,58 @@ fn read(bytes: &[u8], question: &[u8], name: &str) -> io::Result<Option<Answer>>
         // before it compares the name in that section with `name`.
         other => return Err(io::Error::other(format!("it answers {other:?}"))),
     }
+
     // The parser allocates memory for all records that the header declares. So this function first checks that the
     // answer is long enough for them.
-    let declared = bytes[6..12]
+    let declared: usize = bytes[6..12]
         .chunks(2)
-        .map(|count| usize::from(count[0]) << 8 | usize::from(count[1]));
-    if declared.sum::<usize>() > bytes.len() / MIN_RECORD_BYTES {
+        .map(|count| usize::from(u16::from_be_bytes([count[0], count[1]])))
+        .sum();
+    if declared > bytes.len() / MIN_RECORD_BYTES {
         return Err(io::Error::other("an answer that declares more than it has"));
     }
+
     let packet = Packet::parse(bytes).map_err(io::Error::other)?;
-    let mut asked = packet.questions.iter().map(|it| it.qname.to_string());
-    if !asked.any(|asked| asked.eq_ignore_ascii_case(trimmed(name))) {
+    let is_about_name = packet.questions.iter().any(|question| {
+        question
+            .qname
+            .to_string()
+            .eq_ignore_ascii_case(trimmed(name))
+    });
+    if !is_about_name {
         return Err(io::Error::other("an answer to another question"));
     }
-    let records = packet.answers.iter();
-    let records = records.filter_map(|record| match &record.rdata {
-        rdata::RData::SRV(srv) => Some(srv),
-        // Skips the aliases (CNAME records), which only lead to the SRV records.
-        _ => None,
-    });
-    let has_host = |srv: &&rdata::SRV<'_>| srv.port != 0 && !srv.target.to_string().is_empty();
-    let mut records: Vec<_> = records.filter(has_host).collect();
+    Ok(Some(best_targets(&packet)))
+}
+
+fn has_flag(bytes: &[u8], flag: PacketFlag) -> io::Result<bool> {
+    header_buffer::has_flags(bytes, flag).map_err(io::Error::other)
+}
+
+/// Returns the hosts and ports in the SRV records of an answer, the preferred ones first.
+fn best_targets(packet: &Packet<'_>) -> Answer {
+    let mut records: Vec<_> = packet
+        .answers
+        .iter()
+        .filter_map(|record| match &record.rdata {
+            rdata::RData::SRV(srv) => Some(srv),
+            // Skips the aliases (CNAME records), which only lead to the SRV records.
+            _ => None,
+        })
+        .filter(|srv| srv.port != 0 && !srv.target.to_string().is_empty())
+        .collect();
+    if records.is_empty() {
+        return Err("the name has no SRV records".into());
+    }
+
     // Sorts by priority, the smallest number first, and then by weight, the largest first. RFC 2782 asks for a random
     // choice by weight, but a fixed order is enough, because a node also dials the other hosts later.
     records.sort_by_key(|srv| (srv.priority, std::cmp::Reverse(srv.weight)));
-    let targets = records.iter().take(MAX_TARGETS);
-    let targets = targets.map(|srv| (format!("{}.", srv.target), srv.port));
-    let targets: Vec<_> = targets.collect();
-    Ok(Some(if targets.is_empty() {
-        Err("the name has no SRV records".into())
-    } else {
-        Ok(targets)
-    }))
+    Ok(records
+        .iter()
+        .take(MAX_TARGETS)
+        .map(|srv| (format!("{}.", srv.target), srv.port))
+        .collect())
 }
 
 /// Removes the final dot of an absolute name. Names from the DNS parser and names in `/etc/hosts` do not have this dot.

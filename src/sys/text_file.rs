@@ -4,29 +4,30 @@ use std::io::{self, Read};
 
 pub use super::files::is_secret;
 
-/// Reads a text file of at most `most` bytes, and returns the text in UTF-8 without a byte order mark.
+/// Reads a text file of at most `max_bytes` bytes, and returns the text in UTF-8 without a byte order mark.
 ///
 /// The file can contain UTF-8 or UTF-16. UTF-16 text must begin with a byte order mark. If a file has no byte order
 /// mark, the function returns the bytes unchanged, even if they are not valid UTF-8.
 ///
 /// # Errors
 ///
-/// Returns `InvalidData` if the file has more than `most` bytes. Returns the error of the operating system if the
+/// Returns `InvalidData` if the file has more than `max_bytes` bytes. Returns the error of the operating system if the
 /// file is not readable.
-pub fn read(file: impl Read, most: u64) -> io::Result<Vec<u8>> {
-    read_bytes(file, most).map(to_utf8)
+pub fn read(file: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
+    read_bytes(file, max_bytes).map(to_utf8)
 }
 
-/// Reads a file of at most `most` bytes, and does not decode it.
+/// Reads a file of at most `max_bytes` bytes, and does not decode it.
 ///
 /// # Errors
 ///
 /// The same errors as [`read`].
-pub fn read_bytes(file: impl Read, most: u64) -> io::Result<Vec<u8>> {
+pub fn read_bytes(file: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    file.take(most.saturating_add(1)).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > most {
-        let why = format!("it has more than {most} bytes");
+    file.take(max_bytes.saturating_add(1))
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        let why = format!("it has more than {max_bytes} bytes");
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     Ok(bytes)
@@ -39,13 +40,16 @@ fn to_utf8(mut bytes: Vec<u8>) -> Vec<u8> {
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         _ => return bytes,
     };
+
     // UTF-16 uses two bytes for each code unit. If a single byte is left at the end, the text is incomplete. A
     // replacement character then shows the missing part.
     let units = bytes[2..]
         .chunks(2)
         .map(|pair| pair.try_into().map_or(0xfffd, unit));
-    let text = char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER));
-    text.collect::<String>().into_bytes()
+    char::decode_utf16(units)
+        .map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER))
+        .collect::<String>()
+        .into_bytes()
 }
 
 #[cfg(test)]

@@ -76,24 +76,31 @@ pub(crate) fn show_as(_name: String) {}
 /// `None`.
 #[expect(clippy::disallowed_methods, reason = "threads end by the real clock")]
 pub(crate) fn join_by(handle: Handle, deadline: Instant) -> Option<String> {
-    let is_here = handle.thread().id() == thread::current().id();
-    while !is_here && !handle.is_finished() && Instant::now() < deadline {
-        thread::park_timeout(Duration::from_millis(2));
-    }
-    if handle.is_finished() {
-        // The result can only report a panic, and the panic hook has already printed that.
-        let _ = handle.join();
+    if handle.thread().id() == thread::current().id() {
         return None;
     }
-    let name = handle.thread().name().unwrap_or_default().to_owned();
-    (!is_here).then_some(name)
+
+    while !handle.is_finished() {
+        if Instant::now() >= deadline {
+            return Some(handle.thread().name().unwrap_or_default().to_owned());
+        }
+        thread::park_timeout(Duration::from_millis(2));
+    }
+
+    // The result can only report a panic, and the panic hook has already printed that.
+    let _ = handle.join();
+    None
 }
 
 /// Runs code that may panic. After a panic, returns the message of the panic.
 pub(crate) fn catch<T>(body: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(body)).map_err(|panic| {
-        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-        text.unwrap_or_else(|| "no message".to_owned())
+        if let Some(text) = panic.downcast_ref::<&str>() {
+            (*text).to_owned()
+        } else if let Some(text) = panic.downcast_ref::<String>() {
+            text.clone()
+        } else {
+            "no message".to_owned()
+        }
     })
 }

@@ -51,18 +51,18 @@ impl Woken {
 
 /// How long a thread pauses after its second failed socket read in a row. Each further failure
 /// lengthens the pause by this amount.
-const REST: Duration = Duration::from_millis(1);
+const BACKOFF_STEP: Duration = Duration::from_millis(1);
 
 /// The maximum pause of a thread that repeatedly cannot read a socket. The pause must be short, because the thread also
 /// has other work.
-const LONGEST_REST: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_millis(10);
 
 thread_local! {
     /// True if a read from a socket has failed on this thread since the thread last slept.
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
     /// How long this thread pauses if it fails to read a socket again. It grows with each failure in a
     /// row.
-    static NEXT_REST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static NEXT_BACKOFF: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// Notes that this thread could not read a socket. If the read fails again after the next wake-up, the thread backs off
@@ -79,15 +79,15 @@ pub(crate) fn rest_after(error: &io::Error) {
 
 /// Pauses this thread if it has failed to read a socket several times in a row. A thread calls this function each time
 /// before it waits for its sockets.
-pub(super) fn rest() {
+pub(super) fn back_off() {
     if HAS_FAILED.take() {
-        let rest = NEXT_REST.get();
-        NEXT_REST.set((rest + REST).min(LONGEST_REST));
-        if !rest.is_zero() {
-            std::thread::sleep(rest);
+        let pause = NEXT_BACKOFF.get();
+        NEXT_BACKOFF.set((pause + BACKOFF_STEP).min(MAX_BACKOFF));
+        if !pause.is_zero() {
+            std::thread::sleep(pause);
         }
     } else {
-        NEXT_REST.set(Duration::ZERO);
+        NEXT_BACKOFF.set(Duration::ZERO);
     }
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn sleep(
     now: Instant,
     deadline: Option<Instant>,
 ) -> io::Result<()> {
-    rest();
+    back_off();
     let mut polled: Vec<PollFd<'_>> = fds
         .iter()
         .map(|(fd, interest)| PollFd::from_borrowed_fd(*fd, poll_flags(*interest)))
@@ -184,14 +184,14 @@ mod tests {
         };
         let refused = io::ErrorKind::PermissionDenied;
         sleeps(refused);
-        assert!(sleeps(refused) >= REST);
-        assert!(sleeps(refused) >= 2 * REST);
+        assert!(sleeps(refused) >= BACKOFF_STEP);
+        assert!(sleeps(refused) >= 2 * BACKOFF_STEP);
         for _ in 0..10 {
             sleeps(refused);
         }
-        assert_eq!(NEXT_REST.get(), LONGEST_REST);
+        assert_eq!(NEXT_BACKOFF.get(), MAX_BACKOFF);
         sleeps(io::ErrorKind::WouldBlock);
-        assert!(NEXT_REST.get().is_zero(), "nothing there is no failure");
+        assert!(NEXT_BACKOFF.get().is_zero(), "nothing there is no failure");
     }
 
     #[test]

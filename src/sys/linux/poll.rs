@@ -12,7 +12,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::sys::waker::{Woken, rest};
+use crate::sys::waker::{Woken, back_off};
 
 /// The longest timeout of one `poll`. Linux has no limit.
 pub(crate) const LONGEST_SLEEP: Duration = Duration::MAX;
@@ -69,7 +69,7 @@ impl PollSet {
     /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
     /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
     pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
-        rest();
+        back_off();
         let mut events = [epoll::Event {
             flags: epoll::EventFlags::empty(),
             data: epoll::EventData::new_u64(0),

@@ -20,7 +20,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::sys::waker::{Woken, rest};
+use crate::sys::waker::{Woken, back_off};
 
 /// The longest timeout of one `poll`, which takes milliseconds in 31 bits.
 pub(crate) const LONGEST_SLEEP: Duration = Duration::from_secs(86_400);
@@ -141,7 +141,7 @@ impl PollSet {
     /// number under which it was added to this set. A socket and a waker can share a key, so `ready` can get the same
     /// key twice. A waker stays ready until the caller resets it with `Waker::clear`.
     pub(crate) fn sleep(&self, mut ready: impl FnMut(u64, Woken)) -> io::Result<()> {
-        rest();
+        back_off();
         loop {
             let entries = {
                 let mut table = self.0.table.lock();
