@@ -1,8 +1,7 @@
 //! Runs the experiments of docs/MEMBERSHIP.md: `./run bench membership`.
 //!
-//! Each experiment plays the same script on nodosum and on a model of memberlist, another membership library. It prints
-//! the figures of both side by side. Time is simulated, so a busy machine changes no figure, and the same seeds give
-//! the same figures. Only experiment E15 runs a real node against the real clock.
+//! Time is simulated, so a busy machine changes no figure, and the same seeds give the same figures. Only experiment E15
+//! runs a real node against the real clock. `./run bench serf` compares real nodes with Serf.
 
 #![expect(
     clippy::print_stdout,

@@ -52,19 +52,17 @@ fn row<'a>(findings: &'a Findings, metric: &str) -> &'a Row {
 }
 
 #[test]
-fn stressed_members_make_swim_err_and_nodosum_not() {
+fn stressed_members_cause_no_false_positives() {
     let findings = play("E1");
-    let row = row(&findings, "false_positives");
-    assert_eq!(row.nodosum, Some(0.0));
-    let swim = row.others.iter().find(|(name, _)| *name == "swim");
-    assert!(swim.is_some_and(|(_, count)| *count > 0.0), "{row:?}");
+    assert_eq!(row(&findings, "false_positives").nodosum, Some(0.0));
 }
 
 #[test]
-fn evidence_makes_a_crash_known_sooner_than_the_model_knows_it() {
+fn a_refused_port_makes_a_crash_known_before_a_suspicion_could_end() {
     let findings = play("E2");
     let row = row(&findings, "known_everywhere_p50");
-    assert!(row.nodosum < row.model, "{row:?}");
+    // Without the evidence of connections, the suspicion alone lasts 4 s.
+    assert!(row.nodosum.is_some_and(|seconds| seconds < 4.0), "{row:?}");
 }
 
 #[test]
@@ -117,14 +115,11 @@ fn a_promise_that_is_not_kept_is_told() {
         promises::missed("E6", &[row.other("memberlist_published", 6_400.0)]).len()
     };
     assert_eq!((traffic(6_000.0), traffic(7_000.0)), (0, 1));
-    let mistakes = |without: f64| {
-        let row = Row::new("E1", "false_positives", 100, "events").ours(0.0);
-        let row = row
-            .other("swim", 1_000.0)
-            .other("nodosum_without_evidence", without);
+    let mistakes = |ours| {
+        let row = Row::new("E1", "false_positives", 100, "events").ours(ours);
         promises::missed("E1", &[row]).len()
     };
-    assert_eq!((mistakes(20.0), mistakes(21.0)), (0, 1));
+    assert_eq!((mistakes(0.0), mistakes(1.0)), (0, 1));
     let left = Row::new("E14", "known_within_1_s", 3_600, "%").ours(99.9);
     assert_eq!(promises::missed("E14", &[left]).len(), 1);
 }

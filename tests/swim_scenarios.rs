@@ -62,6 +62,4 @@ stories! {
     a_forged_refusal_costs_a_probe
     a_forced_leave_reaches_those_who_were_away
     a_new_name_at_an_old_address_is_another_member
-    the_model_of_memberlist_takes_a_verdict_over
-    the_model_without_lifeguard_still_finds_a_crash
 }

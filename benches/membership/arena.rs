@@ -6,10 +6,10 @@
 //!
 //! - **Whole**: a [`Cluster`], which is nodosum's membership and connections together. Its
 //!   simulated connections need time to set up, can stall, and end after silence.
-//! - **A model** of memberlist: a [`Swim`] alone, without some of nodosum's rules. The real
-//!   memberlist joins, syncs and sometimes pings over TCP. This simulator replaces TCP with
-//!   messages that take as many round trips and are sent again after a loss. A model also answers
-//!   pings from strangers, because memberlist's packets do not identify their sender.
+//! - **Bare**: a [`Swim`] alone, for clusters whose connections would not fit into memory. Its
+//!   syncs and its pings over connections are messages that take as many round trips as a new
+//!   connection, and are sent again after a loss. It has no handshakes in which to meet a new
+//!   member, so it also answers pings from strangers.
 //!
 //! Signatures are simulated: a signature is valid if a node here signed exactly these bytes. A
 //! whole node reads a datagram only if it knows the sender and the sender's current process. It
@@ -86,14 +86,10 @@ const HANDSHAKE_BYTES: usize = 5_000;
 /// The bytes of one node's certificate.
 const CERTIFICATE_BYTES: usize = 520;
 
-/// The additional bytes of a member's record in nodosum, compared with memberlist: a signature and
-/// a hash of the certificate.
-const SIGNED_EXTRA: usize = 71 + 2 + 34;
-
 /// The kind of all nodes in a run: see the top of this file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    Model,
+    Bare,
     Whole,
 }
 
@@ -188,7 +184,7 @@ struct SyncOnWire {
     tries: u8,
 }
 
-/// A message between two models of memberlist nodes. The real memberlist would send it over TCP.
+/// A message between two bare nodes, which real nodes would send over a connection.
 struct Direct {
     from: u32,
     to: u32,
@@ -237,28 +233,28 @@ struct Conn {
 }
 
 enum Brain {
-    Model(Box<Swim>),
+    Bare(Box<Swim>),
     Whole(Box<Cluster>),
 }
 
 impl Brain {
     fn swim(&self) -> &Swim {
         match self {
-            Self::Model(swim) => swim,
+            Self::Bare(swim) => swim,
             Self::Whole(cluster) => &cluster.swim,
         }
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
         match self {
-            Self::Model(swim) => swim.poll_timeout(),
+            Self::Bare(swim) => swim.poll_timeout(),
             Self::Whole(cluster) => cluster.poll_timeout(),
         }
     }
 
     fn handle_timeout(&mut self, now: Instant) {
         match self {
-            Self::Model(swim) => swim.handle_timeout(now),
+            Self::Bare(swim) => swim.handle_timeout(now),
             Self::Whole(cluster) => cluster.handle_timeout(now),
         }
     }
@@ -416,13 +412,13 @@ impl Arena {
             .filter_map(|node| node.swim().map(|swim| Arc::clone(swim.me())))
             .collect();
         match arena.setup.kind {
-            Kind::Model => {
+            Kind::Bare => {
                 for node in &mut arena.nodes {
-                    let (Some(Brain::Model(swim)), Some(name)) = (&mut node.brain, &node.name)
+                    let (Some(Brain::Bare(swim)), Some(name)) = (&mut node.brain, &node.name)
                     else {
                         continue;
                     };
-                    // Gives the node the records of all others. Models have no handshakes from
+                    // Gives the node the records of all others. Bare nodes have no handshakes from
                     // which they could learn them.
                     let others = records.iter().filter(|record| record.record.node != *name);
                     let entries = others.map(|record| SyncEntry {
@@ -646,9 +642,7 @@ impl Arena {
         };
         let me = self.registry.sign(record);
         let brain = match self.setup.kind {
-            Kind::Model => {
-                Brain::Model(Box::new(Swim::new(self.setup.swim.clone(), me, seed, now)))
-            }
+            Kind::Bare => Brain::Bare(Box::new(Swim::new(self.setup.swim.clone(), me, seed, now))),
             Kind::Whole => Brain::Whole(Box::new(Cluster::new(
                 self.setup.swim.clone(),
                 self.setup.mesh.clone(),
@@ -688,7 +682,7 @@ impl Arena {
             Some(Brain::Whole(cluster)) => {
                 cluster.start(now, seeds);
             }
-            Some(Brain::Model(_)) => {
+            Some(Brain::Bare(_)) => {
                 if let Some(seed) = seed {
                     self.direct_sync(index, seed);
                 }
@@ -717,7 +711,7 @@ impl Arena {
         let now = self.local();
         match &mut self.nodes[index as usize].brain {
             Some(Brain::Whole(cluster)) => cluster.leave(now),
-            Some(Brain::Model(swim)) => swim.leave(now),
+            Some(Brain::Bare(swim)) => swim.leave(now),
             None => {}
         }
         self.settle(index);
@@ -728,7 +722,7 @@ impl Arena {
         // `set_tags` fails only if the tags are too large, and these are small.
         let _ = match &mut self.nodes[index as usize].brain {
             Some(Brain::Whole(cluster)) => cluster.swim.set_tags(tags),
-            Some(Brain::Model(swim)) => swim.set_tags(tags),
+            Some(Brain::Bare(swim)) => swim.set_tags(tags),
             None => Ok(()),
         };
         self.settle(index);
@@ -786,7 +780,7 @@ impl Arena {
     pub(crate) fn links(&self, index: u32) -> usize {
         match &self.nodes[index as usize].brain {
             Some(Brain::Whole(cluster)) => cluster.mesh.connected().count(),
-            Some(Brain::Model(_)) | None => 0,
+            Some(Brain::Bare(_)) | None => 0,
         }
     }
 
@@ -896,9 +890,9 @@ impl Arena {
             let node = &mut self.nodes[index as usize];
             match &mut node.brain {
                 None => return,
-                Some(Brain::Model(swim)) => {
+                Some(Brain::Bare(swim)) => {
                     if let Some(action) = swim.poll_action() {
-                        self.on_model_action(index, action);
+                        self.on_bare_action(index, action);
                     } else if let Some(event) = swim.poll_event() {
                         self.tell(index, &event);
                     } else if let Some(transmit) = swim.poll_transmit() {
@@ -1004,21 +998,10 @@ impl Arena {
         self.later(delay, Due::Datagram(Box::new(datagram)));
     }
 
-    /// Returns the size of a datagram on the wire. For a whole node, this includes the bytes that
-    /// encryption adds. For a model, the signatures are subtracted, because memberlist has none.
+    /// Returns the size of a datagram on the wire. This includes the bytes that encryption adds.
     fn size(&self, from: u32, payload: &[u8]) -> usize {
-        match self.setup.kind {
-            Kind::Whole => {
-                let name = self.nodes[from as usize].name.as_ref();
-                HEADERS + payload.len() + trust::overhead(name.map_or(0, |n| n.as_str().len()))
-            }
-            Kind::Model => {
-                let name = self.nodes[from as usize].name.as_ref();
-                let message = name.and_then(|name| Message::decode(name, payload).ok());
-                let records = message.map_or(0, |message| message.records.len());
-                HEADERS + payload.len().saturating_sub(records * SIGNED_EXTRA)
-            }
-        }
+        let name = self.nodes[from as usize].name.as_ref();
+        HEADERS + payload.len() + trust::overhead(name.map_or(0, |n| n.as_str().len()))
     }
 
     fn on_datagram(&mut self, datagram: Datagram) {
@@ -1046,7 +1029,7 @@ impl Arena {
             .map(|member| member.record.record.boot);
         match &mut node.brain {
             None => return,
-            Some(Brain::Model(swim)) => {
+            Some(Brain::Bare(swim)) => {
                 let records = message
                     .records
                     .iter()
@@ -1142,15 +1125,15 @@ impl Arena {
         node.incarnation = node.incarnation.max(record.incarnation);
         let signed = self.registry.sign(record);
         match &mut node.brain {
-            Some(Brain::Model(swim)) => swim.handle_signed(now, signed),
+            Some(Brain::Bare(swim)) => swim.handle_signed(now, signed),
             Some(Brain::Whole(cluster)) => cluster.handle_signed(now, signed),
             None => {}
         }
     }
 
-    // ---- a model's streams
+    // ---- a bare node's streams
 
-    fn on_model_action(&mut self, index: u32, action: membership::Action) {
+    fn on_bare_action(&mut self, index: u32, action: membership::Action) {
         match action {
             membership::Action::Sign(record) => self.sign(index, record),
             membership::Action::Sync { with } => {
@@ -1165,7 +1148,7 @@ impl Arena {
         }
     }
 
-    /// Sends a message over simulated TCP. The message arrives after `flights` one-way trips. On a
+    /// Sends a message between bare nodes. The message arrives after `flights` one-way trips. On a
     /// new connection, `flights` is 3: two trips set up the connection, the third carries the
     /// message.
     fn direct(&mut self, from: u32, to: u32, what: DirectWhat, flights: u64) {
@@ -1183,7 +1166,7 @@ impl Arena {
     }
 
     /// Sends the node's own record to all others. A real node does this over its connections when
-    /// it leaves. A model has no connections, so the experiment must call this function.
+    /// it leaves. A bare node has no connections, so the experiment must call this function.
     pub(crate) fn tell_everybody(&mut self, from: u32) {
         for to in 0..self.nodes.len() as u32 {
             if to != from && self.nodes[to as usize].brain.is_some() {
@@ -1209,7 +1192,7 @@ impl Arena {
             tries,
         } = direct;
         if self.is_lost(from, to) || self.is_lost(to, from) {
-            // TCP sends a lost segment again. This simulator stops after six repeats, which take
+            // QUIC sends a lost packet again. This simulator stops after six repeats, which take
             // 8 s. After that time, the answer to a ping would be too late anyway. If a sync is
             // lost, a later sync replaces it.
             if tries < 6 {
@@ -1228,7 +1211,7 @@ impl Arena {
         let Some(name) = self.nodes[from as usize].name.clone() else {
             return;
         };
-        let Some(Brain::Model(swim)) = &mut self.nodes[to as usize].brain else {
+        let Some(Brain::Bare(swim)) = &mut self.nodes[to as usize].brain else {
             return;
         };
         match what {
@@ -1251,7 +1234,7 @@ impl Arena {
                 let own = self.nodes[from as usize]
                     .swim()
                     .map(|own| Arc::clone(own.me()));
-                if let (Some(own), Some(Brain::Model(swim))) =
+                if let (Some(own), Some(Brain::Bare(swim))) =
                     (own, &mut self.nodes[to as usize].brain)
                 {
                     swim.handle_record(now, own);

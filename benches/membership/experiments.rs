@@ -1,14 +1,10 @@
 //! The experiments. Each has a function that plays its script and counts the results.
-//!
-//! Each experiment compares candidates: nodosum, a model of memberlist, or one of these with a rule
-//! turned on or off. All candidates get the same scripts and, if a script contains chance, the same
-//! seeds.
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
 use nodosum::{
     MemberStatus,
-    unversioned::{membership, membership::Rules, mesh, record::VerifiedRecord},
+    unversioned::{membership, mesh, record::VerifiedRecord},
 };
 
 use super::{
@@ -24,8 +20,8 @@ pub(crate) struct Context {
     /// The number of nodes in E3, E5, E13, E14 and E15. If it is `None`, each of these experiments
     /// uses its own default.
     pub(crate) nodes: Option<usize>,
-    /// The results of runs that both E4 and E6 use.
-    pub(crate) tens: OnceLock<Vec<Ten>>,
+    /// The result of the run that both E4 and E6 use.
+    pub(crate) tens: OnceLock<Ten>,
 }
 
 impl Context {
@@ -58,104 +54,21 @@ pub(crate) const EXPERIMENTS: &[(&str, &str, Experiment)] = &[
     ("E14", "a leave while all queues are full", e14),
 ];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Candidate {
-    Swim,
-    LhaProbe,
-    LhaSuspicion,
-    Buddy,
-    Memberlist,
-    WithoutEvidence,
-    Nodosum,
-}
-
-impl Candidate {
-    const ALL: [Self; 7] = [
-        Self::Swim,
-        Self::LhaProbe,
-        Self::LhaSuspicion,
-        Self::Buddy,
-        Self::Memberlist,
-        Self::WithoutEvidence,
-        Self::Nodosum,
-    ];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Swim => "swim",
-            Self::LhaProbe => "swim_lha_probe",
-            Self::LhaSuspicion => "swim_lha_suspicion",
-            Self::Buddy => "swim_buddy",
-            Self::Memberlist => "memberlist",
-            Self::WithoutEvidence => "nodosum_without_evidence",
-            Self::Nodosum => "nodosum",
-        }
-    }
-
-    fn title(self) -> &'static str {
-        match self {
-            Self::Swim => "SWIM",
-            Self::LhaProbe => "SWIM + LHA-Probe",
-            Self::LhaSuspicion => "SWIM + LHA-Susp.",
-            Self::Buddy => "SWIM + Buddy",
-            Self::Memberlist => "memberlist (model)",
-            Self::WithoutEvidence => "no evidence",
-            Self::Nodosum => "nodosum",
-        }
-    }
-
-    fn kind(self) -> Kind {
-        match self {
-            Self::Swim | Self::LhaProbe | Self::LhaSuspicion | Self::Buddy | Self::Memberlist => {
-                Kind::Model
-            }
-            Self::WithoutEvidence | Self::Nodosum => Kind::Whole,
-        }
-    }
-
-    fn rules(self) -> Rules {
-        match self {
-            Self::Swim => Rules::swim(),
-            Self::LhaProbe => Rules {
-                lha_probe: true,
-                ..Rules::swim()
-            },
-            Self::LhaSuspicion => Rules {
-                lha_suspicion: true,
-                ..Rules::swim()
-            },
-            Self::Buddy => Rules {
-                buddy: true,
-                ..Rules::swim()
-            },
-            Self::Memberlist => Rules::memberlist(),
-            Self::WithoutEvidence => Rules {
-                evidence: false,
-                ..Rules::nodosum()
-            },
-            Self::Nodosum => Rules::nodosum(),
-        }
-    }
-
-    fn setup(self, nodes: usize, seed: u64) -> Setup {
-        Setup {
-            kind: self.kind(),
-            nodes,
-            seed,
-            swim: membership::Config {
-                rules: self.rules(),
-                ..membership::Config::lan()
-            },
-            // These experiments are about membership, so every pair of nodes has a connection.
-            mesh: mesh::Config {
-                max_connections: usize::MAX,
-                ..mesh::Config::default()
-            },
-            latency_us: 200,
-            jitter_us: 300,
-            loss: 0,
-            icmp: true,
-        }
+fn setup(nodes: usize, seed: u64) -> Setup {
+    Setup {
+        kind: Kind::Whole,
+        nodes,
+        seed,
+        swim: membership::Config::lan(),
+        // These experiments are about membership, so every pair of nodes has a connection.
+        mesh: mesh::Config {
+            max_connections: usize::MAX,
+            ..mesh::Config::default()
+        },
+        latency_us: 200,
+        jitter_us: 300,
+        loss: 0,
+        icmp: true,
     }
 }
 
@@ -196,13 +109,7 @@ const STRESSES: [(u64, u64); 5] = [
     (32_768, 16_384),
 ];
 
-/// `LhaProbe`, `LhaSuspicion` and `Buddy` play only the runs with this number of stressed members.
-/// Each of these candidates has only one rule of Lifeguard, which is a method against false alarms.
-/// All other candidates play runs with 1 to 32 stressed members.
-const PARTS_AT: usize = 8;
-
 struct Stressed {
-    candidate: Candidate,
     count: usize,
     stress: (u64, u64),
     seed: u64,
@@ -225,7 +132,7 @@ fn stressed(run: &Stressed, nodes: usize) -> Mistakes {
     const STRESS: u64 = 120 * SEC;
     const AFTER: u64 = 60 * SEC;
     const CRASH: u64 = 20 * SEC;
-    let mut arena = Arena::formed(run.candidate.setup(nodes, run.seed));
+    let mut arena = Arena::formed(setup(nodes, run.seed));
     arena.run_for(5 * SEC);
     let mut order: Vec<u32> = (0..nodes as u32).collect();
     let mut rng = nodosum::unversioned::Rng::new(run.seed ^ 0x5717_e55e_d000_0000);
@@ -284,84 +191,38 @@ fn e1(context: &Context) -> Findings {
     let nodes = context.some(100, 16);
     let counts: &[usize] = context.some(&[1, 4, 8, 16, 32], &[2]);
     let stresses: &[(u64, u64)] = context.some(&STRESSES, &STRESSES[2..3]);
-    let seeds = 1;
     let mut runs = Vec::new();
-    for candidate in Candidate::ALL {
-        let is_part = matches!(
-            candidate,
-            Candidate::LhaProbe | Candidate::LhaSuspicion | Candidate::Buddy
-        );
-        // To save time, candidates with only one rule of Lifeguard play only the runs with
-        // `PARTS_AT` stressed members. With `--quick`, there are only a few runs, so these
-        // candidates play all of them.
-        for count in counts
-            .iter()
-            .filter(|c| !is_part || **c == PARTS_AT || context.quick)
-        {
-            for stress in stresses {
-                for seed in 1..=seeds {
-                    runs.push(Stressed {
-                        candidate,
-                        count: *count,
-                        stress: *stress,
-                        seed,
-                        hold: Hold::Deaf,
-                    });
-                }
-            }
+    for count in counts {
+        for stress in stresses {
+            runs.push(Stressed {
+                count: *count,
+                stress: *stress,
+                seed: 1,
+                hold: Hold::Deaf,
+            });
         }
     }
     let results = each("E1", context.threads, &runs, |run| stressed(run, nodes));
+
     let mut findings = Findings::default();
-    let runs_of_one = counts.len() * counts.len() * stresses.len() * seeds as usize;
-    let of = |candidate: Candidate,
-              count: Option<usize>,
-              value: &dyn Fn(&Mistakes) -> u64|
-     -> f64 {
-        let values: Vec<f64> = runs
-            .iter()
-            .zip(&results)
-            .filter(|(run, _)| run.candidate == candidate && count.is_none_or(|c| run.count == c))
-            .map(|(_, result)| value(result) as f64)
-            .collect();
-        // Candidates with only one rule of Lifeguard have no runs for most numbers of stressed
-        // members. So they have no figures for these numbers, and no total.
-        let is_whole = values.len() * counts.len() == runs_of_one || count.is_some();
-        if values.is_empty() || !is_whole {
-            return f64::NAN;
-        }
-        values.iter().sum()
-    };
-    let row = |metric: String, value: &dyn Fn(Candidate) -> f64, unit: &'static str| {
-        let mut row = Row::new("E1", metric, nodes, unit)
-            .ours(value(Candidate::Nodosum))
-            .model(value(Candidate::Memberlist));
-        for candidate in Candidate::ALL {
-            let value = value(candidate);
-            if !matches!(candidate, Candidate::Nodosum | Candidate::Memberlist) && !value.is_nan() {
-                row = row.other(candidate.name(), value);
-            }
-        }
-        row
-    };
     for (metric, value) in [
         ("false_positives", (|m| m.all) as fn(&Mistakes) -> u64),
         ("false_positives_at_healthy", |m| m.by_healthy),
         ("verdicts_on_stressed", |m| m.of_stressed),
     ] {
-        for count in counts {
-            findings.rows.push(row(
-                format!("{metric}_stressed_{count}"),
-                &|candidate| of(candidate, Some(*count), &value),
-                "events",
-            ));
+        for (count, results) in counts.iter().zip(results.chunks(stresses.len())) {
+            let sum: u64 = results.iter().map(value).sum();
+            let metric = format!("{metric}_stressed_{count}");
+            findings
+                .rows
+                .push(Row::new("E1", metric, nodes, "events").ours(sum as f64));
         }
-        findings.rows.push(row(
-            metric.to_owned(),
-            &|candidate| of(candidate, None, &value),
-            "events",
-        ));
+        let sum: u64 = results.iter().map(value).sum();
+        findings
+            .rows
+            .push(Row::new("E1", metric, nodes, "events").ours(sum as f64));
     }
+
     for (metric, value) in [
         (
             "crash_first_dead",
@@ -369,40 +230,16 @@ fn e1(context: &Context) -> Findings {
         ),
         ("crash_known_to_healthy", |m| m.known),
     ] {
+        let times: Vec<f64> = results
+            .iter()
+            .map(|result| value(result).unwrap_or(f64::INFINITY))
+            .collect();
         for percent in [50.0, 99.0] {
-            findings.rows.push(row(
-                format!("{metric}_p{percent:.0}"),
-                &|candidate| {
-                    let values: Vec<f64> = runs
-                        .iter()
-                        .zip(&results)
-                        .filter(|(run, _)| run.candidate == candidate)
-                        .map(|(_, result)| value(result).unwrap_or(f64::INFINITY))
-                        .collect();
-                    percentile(&values, percent)
-                },
-                "s",
-            ));
+            let row = Row::new("E1", format!("{metric}_p{percent:.0}"), nodes, "s");
+            findings.rows.push(row.ours(percentile(&times, percent)));
         }
     }
-    let line = |candidate: Candidate| {
-        let points = counts
-            .iter()
-            .map(|count| {
-                let total = of(candidate, Some(*count), &|m| m.all);
-                // A logarithmic scale cannot show 0, so 0.1 stands for it.
-                (*count as f64, if total == 0.0 { 0.1 } else { total })
-            })
-            .collect();
-        series(candidate.title(), points)
-    };
-    findings.plots.push(Plot {
-        file: "E1",
-        title: format!("E1: false positives, {nodes} members, some of them stressed"),
-        x: ("stressed members", Scale::Log),
-        y: ("false positives (0.1 stands for none)", Scale::Log),
-        series: Candidate::ALL.into_iter().rev().map(line).collect(),
-    });
+
     findings.notes.push(format!(
         "{} runs of 120 s of stress and 60 s after; blocked/gap in ms: {stresses:?}",
         runs.len()
@@ -413,7 +250,6 @@ fn e1(context: &Context) -> Findings {
 // ---- E2
 
 struct Crashes {
-    candidate: Candidate,
     nodes: usize,
     crashes: usize,
     seed: u64,
@@ -429,7 +265,7 @@ struct Detections {
 
 /// Crashes some members of a cluster, one after the other, and measures how soon the others notice.
 fn crashes(run: &Crashes) -> Detections {
-    let mut arena = Arena::formed(run.candidate.setup(run.nodes, run.seed));
+    let mut arena = Arena::formed(setup(run.nodes, run.seed));
     arena.run_for(3 * SEC);
     let mut out = Detections::default();
     let mut gone: Vec<u32> = Vec::new();
@@ -487,82 +323,45 @@ fn crashes(run: &Crashes) -> Detections {
 fn e2(context: &Context) -> Findings {
     let plan: &[(usize, usize, u64)] =
         context.some(&[(10, 4, 50), (100, 20, 10), (1_000, 10, 1)], &[(8, 2, 1)]);
-    let candidates = [
-        Candidate::Memberlist,
-        Candidate::WithoutEvidence,
-        Candidate::Nodosum,
-    ];
-    let mut runs = Vec::new();
-    for (nodes, crashes, seeds) in plan {
-        for candidate in candidates {
-            for seed in 1..=*seeds {
-                runs.push(Crashes {
-                    candidate,
-                    nodes: *nodes,
-                    crashes: *crashes,
-                    seed,
-                });
-            }
-        }
-    }
-    let results = each("E2", context.threads, &runs, crashes);
     let mut findings = Findings::default();
-    let mut lines: Vec<Vec<(f64, f64)>> = vec![Vec::new(); candidates.len()];
-    for (nodes, ..) in plan {
-        let all = |candidate: Candidate| {
-            let mut all = Detections::default();
-            for (run, result) in runs.iter().zip(&results) {
-                if run.candidate == candidate && run.nodes == *nodes {
-                    all.suspected.extend(&result.suspected);
-                    all.dead.extend(&result.dead);
-                    all.known.extend(&result.known);
-                    all.mistakes += result.mistakes;
-                }
-            }
-            all
-        };
-        let [model, without, ours] = candidates.map(all);
-        for (metric, value) in [
-            (
-                "first_suspect",
-                (|d| &d.suspected) as fn(&Detections) -> &Vec<f64>,
-            ),
-            ("first_dead", |d| &d.dead),
-            ("known_everywhere", |d| &d.known),
+    let mut medians = Vec::new();
+    for &(nodes, count, seeds) in plan {
+        let runs: Vec<Crashes> = (1..=seeds)
+            .map(|seed| Crashes {
+                nodes,
+                crashes: count,
+                seed,
+            })
+            .collect();
+        let mut all = Detections::default();
+        for result in each("E2", context.threads, &runs, crashes) {
+            all.suspected.extend(result.suspected);
+            all.dead.extend(result.dead);
+            all.known.extend(result.known);
+            all.mistakes += result.mistakes;
+        }
+
+        for (metric, times) in [
+            ("first_suspect", &all.suspected),
+            ("first_dead", &all.dead),
+            ("known_everywhere", &all.known),
         ] {
             for percent in [50.0, 99.0] {
-                findings.rows.push(
-                    Row::new("E2", format!("{metric}_p{percent:.0}"), *nodes, "s")
-                        .ours(percentile(value(&ours), percent))
-                        .model(percentile(value(&model), percent))
-                        .other(
-                            "nodosum_without_evidence",
-                            percentile(value(&without), percent),
-                        ),
-                );
+                let row = Row::new("E2", format!("{metric}_p{percent:.0}"), nodes, "s");
+                findings.rows.push(row.ours(percentile(times, percent)));
             }
         }
-        findings.rows.push(
-            Row::new("E2", "false_positives", *nodes, "events")
-                .ours(ours.mistakes as f64)
-                .model(model.mistakes as f64)
-                .other("nodosum_without_evidence", without.mistakes as f64),
-        );
-        for (line, detections) in lines.iter_mut().zip([&model, &without, &ours]) {
-            line.push((*nodes as f64, percentile(&detections.known, 50.0)));
-        }
+        let row = Row::new("E2", "false_positives", nodes, "events");
+        findings.rows.push(row.ours(all.mistakes as f64));
+        medians.push((nodes as f64, percentile(&all.known, 50.0)));
     }
+
     findings.plots.push(Plot {
         file: "E2",
         title: "E2: from a crash until every survivor knows (median)".to_owned(),
         x: ("members", Scale::Log),
         y: ("seconds", Scale::Linear),
-        series: candidates
-            .iter()
-            .zip(lines)
-            .rev()
-            .map(|(candidate, points)| series(candidate.title(), points))
-            .collect(),
+        series: vec![series("nodosum", medians)],
     });
     findings
 }
@@ -577,9 +376,9 @@ struct Bootstrap {
     distinct: usize,
 }
 
-fn bootstrap(candidate: Candidate, nodes: usize, seed: u64) -> Bootstrap {
+fn bootstrap(nodes: usize, seed: u64) -> Bootstrap {
     const LIMIT: u64 = 150;
-    let mut arena = Arena::new(candidate.setup(nodes, seed));
+    let mut arena = Arena::new(setup(nodes, seed));
     arena.start(0, None);
     arena.run_until(10 * SEC);
     for node in 1..nodes as u32 {
@@ -609,28 +408,17 @@ fn bootstrap(candidate: Candidate, nodes: usize, seed: u64) -> Bootstrap {
 fn e3(context: &Context) -> Findings {
     let asked = context.nodes.map(|nodes| vec![nodes]);
     let plan = asked.unwrap_or_else(|| context.some(vec![500, 2_000], vec![20]));
-    let candidates = [Candidate::Memberlist, Candidate::Nodosum];
-    let runs: Vec<(usize, Candidate)> = plan
-        .iter()
-        .flat_map(|nodes| candidates.map(|candidate| (*nodes, candidate)))
-        .collect();
-    let results = each("E3", context.threads, &runs, |(nodes, candidate)| {
-        bootstrap(*candidate, *nodes, 1)
-    });
+    let results = each("E3", context.threads, &plan, |nodes| bootstrap(*nodes, 1));
     let mut findings = Findings::default();
-    for (pair, nodes) in results.chunks_exact(2).zip(&plan) {
+    for (result, nodes) in results.iter().zip(&plan) {
+        findings
+            .rows
+            .push(Row::new("E3", "equal_views_after", *nodes, "s").ours(result.converged));
         findings.rows.push(
-            Row::new("E3", "equal_views_after", *nodes, "s")
-                .ours(pair[1].converged)
-                .model(pair[0].converged),
-        );
-        findings.rows.push(
-            Row::new("E3", "different_sizes_seen", *nodes, "sizes")
-                .ours(pair[1].distinct as f64)
-                .model(pair[0].distinct as f64),
+            Row::new("E3", "different_sizes_seen", *nodes, "sizes").ours(result.distinct as f64),
         );
     }
-    if let (Some([model, ours]), Some(nodes)) = (results.chunks_exact(2).next_back(), plan.last()) {
+    if let (Some(ours), Some(nodes)) = (results.last(), plan.last()) {
         let line = |result: &Bootstrap, least: bool| {
             result
                 .sizes
@@ -649,8 +437,6 @@ fn e3(context: &Context) -> Findings {
             series: vec![
                 series("nodosum, mean", line(ours, false)),
                 series("nodosum, worst 1 %", line(ours, true)),
-                series("model, mean", line(model, false)),
-                series("model, worst 1 %", line(model, true)),
             ],
         });
     }
@@ -696,10 +482,10 @@ fn traffic(arena: &Arena, time: u64) -> Traffic {
     }
 }
 
-fn ten(candidate: Candidate, nodes: usize, victims: usize, seed: u64) -> Ten {
+fn ten(nodes: usize, victims: usize, seed: u64) -> Ten {
     const IDLE: u64 = 20 * SEC;
     const WATCHED: u64 = 60;
-    let mut arena = Arena::formed(candidate.setup(nodes, seed));
+    let mut arena = Arena::formed(setup(nodes, seed));
     arena.run_for(5 * SEC);
     arena.meter();
     arena.run_for(IDLE);
@@ -760,26 +546,18 @@ fn ten(candidate: Candidate, nodes: usize, victims: usize, seed: u64) -> Ten {
     }
 }
 
-fn tens(context: &Context) -> (usize, &[Ten]) {
+fn tens(context: &Context) -> (usize, &Ten) {
     let (nodes, victims) = context.some((1_000, 10), (30, 2));
-    let candidates = [Candidate::Memberlist, Candidate::Nodosum];
-    let all = context.tens.get_or_init(|| {
-        each("E4, E6", context.threads, &candidates, |candidate| {
-            ten(*candidate, nodes, victims, 1)
-        })
-    });
-    (nodes, all)
+    (nodes, context.tens.get_or_init(|| ten(nodes, victims, 1)))
 }
 
 fn e4(context: &Context) -> Findings {
-    let (nodes, tens) = tens(context);
+    let (nodes, result) = tens(context);
     let mut findings = Findings::default();
     let mut row = |metric: &str, value: &dyn Fn(&Ten) -> f64, unit| {
-        findings.rows.push(
-            Row::new("E4", metric, nodes, unit)
-                .ours(value(&tens[1]))
-                .model(value(&tens[0])),
-        );
+        findings
+            .rows
+            .push(Row::new("E4", metric, nodes, unit).ours(value(result)));
     };
     row("first_dead", &|ten| ten.first, "s");
     row("all_known_everywhere", &|ten| ten.known, "s");
@@ -800,16 +578,13 @@ fn e4(context: &Context) -> Findings {
         title: format!("E4: how the verdicts on the crashed come in, {nodes} members"),
         x: ("seconds since they crashed", Scale::Linear),
         y: ("verdicts at survivors, %", Scale::Linear),
-        series: vec![
-            series("nodosum", tens[1].verdicts.clone()),
-            series("memberlist (model)", tens[0].verdicts.clone()),
-        ],
+        series: vec![series("nodosum", result.verdicts.clone())],
     });
     findings
 }
 
 fn e6(context: &Context) -> Findings {
-    let (nodes, tens) = tens(context);
+    let (nodes, result) = tens(context);
     let mut findings = Findings::default();
     // Each entry has a direction, a percentile and a published figure in B/s. The percentile 0
     // stands for the mean. The figures show the traffic of memberlist when ten members crash. They
@@ -851,20 +626,17 @@ fn e6(context: &Context) -> Findings {
                 nodes,
                 "B/s",
             )
-            .ours(value(&tens[1]))
-            .model(value(&tens[0]));
+            .ours(value(result));
             if let (Some(limit), "change") = (limit, phase) {
                 row = row.other("memberlist_published", limit);
             }
             findings.rows.push(row);
         }
         findings.rows.push(
-            Row::new("E6", format!("{phase}_syncs_sent_mean"), nodes, "B/s")
-                .ours(of(&tens[1]).syncs)
-                .model(of(&tens[0]).syncs),
+            Row::new("E6", format!("{phase}_syncs_sent_mean"), nodes, "B/s").ours(of(result).syncs),
         );
         findings.rows.push(
-            Row::new("E6", format!("{phase}_quic_sent_mean"), nodes, "B/s").ours(of(&tens[1]).quic),
+            Row::new("E6", format!("{phase}_quic_sent_mean"), nodes, "B/s").ours(of(result).quic),
         );
     }
     let line = |ten: &Ten| {
@@ -880,8 +652,7 @@ fn e6(context: &Context) -> Findings {
         x: ("percentile of nodes and seconds", Scale::Linear),
         y: ("bytes a second", Scale::Log),
         series: vec![
-            series("nodosum", line(&tens[1])),
-            series("memberlist (model)", line(&tens[0])),
+            series("nodosum", line(result)),
             series(
                 "memberlist, published",
                 vec![(99.0, 6_400.0), (100.0, 8_040.0)],
@@ -935,8 +706,8 @@ struct Asymmetric {
     apart: Vec<(f64, f64)>,
 }
 
-fn asymmetric(candidate: Candidate, program: Program, nodes: usize, time: u64) -> Asymmetric {
-    let mut arena = Arena::formed(candidate.setup(nodes, 1));
+fn asymmetric(program: Program, nodes: usize, time: u64) -> Asymmetric {
+    let mut arena = Arena::formed(setup(nodes, 1));
     arena.run_for(5 * SEC);
     let faulty: Vec<u32> = (0..(nodes / 100).max(1)).map(|n| (n * 97) as u32).collect();
     let begin = arena.now;
@@ -995,25 +766,17 @@ fn e5(context: &Context) -> Findings {
     let (nodes, time) = context.some((1_000, 500), (20, 60));
     let nodes = context.nodes.unwrap_or(nodes);
     let programs = [Program::FlipFlop, Program::Egress, Program::Ingress];
-    let runs: Vec<(Program, Candidate)> = programs
-        .into_iter()
-        .flat_map(|program| {
-            [Candidate::Memberlist, Candidate::Nodosum].map(|candidate| (program, candidate))
-        })
-        .collect();
-    let results = each("E5", context.threads, &runs, |(program, candidate)| {
-        asymmetric(*candidate, *program, nodes, time)
+    let results = each("E5", context.threads, &programs, |program| {
+        asymmetric(*program, nodes, time)
     });
     let mut findings = Findings::default();
     let healthy = (nodes - (nodes / 100).max(1)) as f64;
-    for (pair, program) in results.chunks_exact(2).zip(programs) {
+    for (result, program) in results.iter().zip(programs) {
         let mut row = |metric: &str, value: &dyn Fn(&Asymmetric) -> f64, unit| {
             let name = program.name();
-            findings.rows.push(
-                Row::new("E5", format!("{name}_{metric}"), nodes, unit)
-                    .ours(value(&pair[1]))
-                    .model(value(&pair[0])),
-            );
+            findings
+                .rows
+                .push(Row::new("E5", format!("{name}_{metric}"), nodes, unit).ours(value(result)));
         };
         row("healthy_removed", &|a| a.removed as f64, "events");
         row(
@@ -1043,13 +806,14 @@ fn e5(context: &Context) -> Findings {
             title,
             x: ("seconds", Scale::Linear),
             y: ("faulty members not held alive, %", Scale::Linear),
-            series: [("nodosum", &pair[1]), ("memberlist (model)", &pair[0])]
-                .into_iter()
-                .map(|(name, result)| {
-                    let points = result.apart.iter().map(|(at, share)| (*at, share * 100.0));
-                    series(name, points.collect())
-                })
-                .collect(),
+            series: vec![series(
+                "nodosum",
+                result
+                    .apart
+                    .iter()
+                    .map(|(at, share)| (*at, share * 100.0))
+                    .collect(),
+            )],
         });
     }
     findings
@@ -1067,8 +831,8 @@ struct Spread {
 
 /// Changes the tags of some members, one after the other, and measures how fast each change
 /// spreads.
-fn spread(candidate: Candidate, nodes: usize, loss: u64, changes: usize) -> Spread {
-    let mut setup = candidate.setup(nodes, 1);
+fn spread(nodes: usize, loss: u64, changes: usize) -> Spread {
+    let mut setup = setup(nodes, 1);
     setup.loss = loss;
     let mut arena = Arena::formed(setup);
     arena.run_for(5 * SEC);
@@ -1105,20 +869,14 @@ fn e7(context: &Context) -> Findings {
     let mut runs = Vec::new();
     for (nodes, changes) in plan {
         for loss in [0, 50] {
-            for candidate in [Candidate::Memberlist, Candidate::Nodosum] {
-                runs.push((*nodes, *changes, loss, candidate));
-            }
+            runs.push((*nodes, *changes, loss));
         }
     }
-    let results = each(
-        "E7",
-        context.threads,
-        &runs,
-        |(nodes, changes, loss, candidate)| spread(*candidate, *nodes, *loss, *changes),
-    );
+    let results = each("E7", context.threads, &runs, |(nodes, changes, loss)| {
+        spread(*nodes, *loss, *changes)
+    });
     let mut findings = Findings::default();
-    for (pair, run) in results.chunks_exact(2).zip(runs.chunks_exact(2)) {
-        let (nodes, _, loss, _) = run[0];
+    for (result, &(nodes, _, loss)) in results.iter().zip(&runs) {
         for percent in [50.0, 100.0] {
             let formula = match (nodes, loss) {
                 (30, 0) => Some(1.8),
@@ -1134,8 +892,7 @@ fn e7(context: &Context) -> Findings {
                 nodes,
                 "s",
             )
-            .ours(percentile(&pair[1].known, percent))
-            .model(percentile(&pair[0].known, percent));
+            .ours(percentile(&result.known, percent));
             if let Some(formula) = formula {
                 row = row.other("serf_formula", formula);
             }
@@ -1153,13 +910,9 @@ fn e7(context: &Context) -> Findings {
             .zip(&results)
             .filter(|((nodes, ..), _)| *nodes == largest)
             .rev()
-            .map(|((nodes, changes, loss, candidate), result)| {
-                let name = match candidate {
-                    Candidate::Nodosum => "nodosum",
-                    _ => "model",
-                };
+            .map(|((nodes, changes, loss), result)| {
                 let points = rising(&result.heard, changes * (nodes - 1));
-                series(&format!("{name}, {loss} % lost"), points)
+                series(&format!("{loss} % lost"), points)
             })
             .collect(),
     });
@@ -1174,8 +927,8 @@ struct Small {
     mistakes: u64,
 }
 
-fn small(candidate: Candidate, nodes: usize, loss: u64, seed: u64) -> Small {
-    let mut setup = candidate.setup(nodes, seed);
+fn small(nodes: usize, loss: u64, seed: u64) -> Small {
+    let mut setup = setup(nodes, seed);
     setup.loss = loss;
     let mut arena = Arena::formed(setup);
     arena.run_for(5 * SEC);
@@ -1223,61 +976,50 @@ fn e8(context: &Context) -> Findings {
     let seeds = context.some(5, 1);
     let mut runs = Vec::new();
     for (nodes, loss, ..) in plan {
-        for candidate in [Candidate::Memberlist, Candidate::Nodosum] {
-            for seed in 1..=seeds {
-                runs.push((*nodes, *loss, candidate, seed));
-            }
+        for seed in 1..=seeds {
+            runs.push((*nodes, *loss, seed));
         }
     }
-    let results = each(
-        "E8",
-        context.threads,
-        &runs,
-        |(nodes, loss, candidate, seed)| small(*candidate, *nodes, *loss, *seed),
-    );
+    let results = each("E8", context.threads, &runs, |(nodes, loss, seed)| {
+        small(*nodes, *loss, *seed)
+    });
     let mut findings = Findings::default();
     for (nodes, loss, time, bytes) in plan {
-        let of = |candidate: Candidate, value: &dyn Fn(&Small) -> f64| -> Vec<f64> {
+        let of = |value: &dyn Fn(&Small) -> f64| -> Vec<f64> {
             runs.iter()
                 .zip(&results)
-                .filter(|(run, _)| (run.0, run.1, run.2) == (*nodes, *loss, candidate))
+                .filter(|(run, _)| (run.0, run.1) == (*nodes, *loss))
                 .map(|(_, result)| value(result))
                 .collect()
         };
-        let mut row = |metric: &str, value: &dyn Fn(Candidate) -> f64, limit: f64, unit| {
+        let mut row = |metric: &str, value: f64, limit: f64, unit| {
             findings.rows.push(
                 Row::new("E8", format!("{metric}_loss_{loss}"), *nodes, unit)
-                    .ours(value(Candidate::Nodosum))
-                    .model(value(Candidate::Memberlist))
+                    .ours(value)
                     .other("chitchat_limit", limit),
             );
         };
         row(
             "crash_known_everywhere_max",
-            &|c| percentile(&of(c, &|s| s.known), 100.0),
+            percentile(&of(&|s| s.known), 100.0),
             *time,
             "s",
         );
-        row(
-            "gossip_both_ways",
-            &|c| mean(&of(c, &|s| s.bytes)),
-            *bytes,
-            "B/s",
-        );
+        row("gossip_both_ways", mean(&of(&|s| s.bytes)), *bytes, "B/s");
         row(
             "false_positives",
-            &|c| of(c, &|s| s.mistakes as f64).iter().sum(),
+            of(&|s| s.mistakes as f64).iter().sum(),
             0.0,
             "events",
         );
     }
-    let line = |candidate: Candidate, lost: u64| {
+    let line = |lost: u64| {
         let points = plan.iter().filter(|(_, loss, ..)| *loss == lost);
         let points = points.map(|(nodes, ..)| {
             let times: Vec<f64> = runs
                 .iter()
                 .zip(&results)
-                .filter(|(run, _)| (run.0, run.1, run.2) == (*nodes, lost, candidate))
+                .filter(|(run, _)| (run.0, run.1) == (*nodes, lost))
                 .map(|(_, result)| result.known)
                 .collect();
             (*nodes as f64, percentile(&times, 100.0))
@@ -1290,10 +1032,8 @@ fn e8(context: &Context) -> Findings {
         x: ("members", Scale::Log),
         y: ("seconds", Scale::Linear),
         series: vec![
-            series("nodosum", line(Candidate::Nodosum, 0)),
-            series("memberlist (model)", line(Candidate::Memberlist, 0)),
-            series("nodosum, 50 % lost", line(Candidate::Nodosum, 50)),
-            series("model, 50 % lost", line(Candidate::Memberlist, 50)),
+            series("nodosum", line(0)),
+            series("nodosum, 50 % lost", line(50)),
         ],
     });
     findings
@@ -1343,7 +1083,7 @@ fn record_bytes(record: &VerifiedRecord) -> usize {
     shared + signed + record.record.version.len()
 }
 
-fn storm(candidate: Candidate, nodes: usize) -> Storm {
+fn storm(nodes: usize) -> Storm {
     const SEEDS: u64 = 3;
     /// `Storm::current` is the average of about this many nodes, to save time. The check that
     /// ends the run looks at all nodes.
@@ -1351,8 +1091,8 @@ fn storm(candidate: Candidate, nodes: usize) -> Storm {
     let before = resident();
     // Small runs can free more memory than they take, so negative results become 0. NaN stays NaN.
     let taken = || (resident() - before).clamp(0.0, f64::INFINITY) / nodes as f64;
-    let mut setup = candidate.setup(nodes, 1);
-    setup.kind = Kind::Model;
+    let mut setup = setup(nodes, 1);
+    setup.kind = Kind::Bare;
     let mut arena = Arena::formed(setup);
     arena.keeps_log = false;
     arena.run_for(2 * SEC);
@@ -1427,35 +1167,19 @@ const STATE_CAP_PER_MEMBER: f64 = 256.0;
 /// The memory that one node may use in addition, whatever the number of members, in bytes.
 const STATE_CAP_FIXED: f64 = 65_536.0;
 
-/// The largest cluster for which E13 also plays the model of memberlist. In larger clusters, a
-/// single run takes most of a machine's memory, so E13 plays only nodosum.
-const STORM_OF_BOTH: usize = 3_000;
-
 fn e13(context: &Context) -> Findings {
     let nodes = context.nodes.unwrap_or_else(|| context.some(1_500, 30));
-    // Plays one run after the other, because each measures the memory of the whole process. The
-    // second run can reuse memory that the first one freed, so its figures can be too low. nodosum
-    // comes first, because its figures are checked.
-    let both = [Candidate::Nodosum, Candidate::Memberlist];
-    let played = if nodes <= STORM_OF_BOTH {
-        &both[..]
-    } else {
-        &both[..1]
-    };
-    let results = each("E13", 1, played, |candidate| storm(*candidate, nodes));
+    let ours = &storm(nodes);
     let mut findings = Findings::default();
     let mut row = |metric: &str, value: &dyn Fn(&Storm) -> f64, unit| {
-        let row = Row::new("E13", metric, nodes, unit).ours(value(&results[0]));
-        findings.rows.push(match results.get(1) {
-            Some(model) => row.model(value(model)),
-            None => row,
-        });
+        findings
+            .rows
+            .push(Row::new("E13", metric, nodes, unit).ours(value(ours)));
     };
     row("equal_views_after", &|storm| storm.converged, "s");
     row("news_at_most", &|storm| storm.news as f64, "pieces");
     row("members_at_most", &|storm| storm.members as f64, "members");
     row("agenda_at_most", &|storm| storm.in_flight as f64, "entries");
-    let ours = &results[0];
     let cap = STATE_CAP_FIXED + STATE_CAP_PER_MEMBER * nodes as f64;
     // With `--quick`, this program does not check the memory cap. The clusters are then so small
     // that a large part of the measured memory consists of unused parts of memory pages.
@@ -1486,15 +1210,7 @@ fn e13(context: &Context) -> Findings {
         title: format!("E13: three of ten start again at once, {nodes} members"),
         x: ("seconds since they crashed", Scale::Linear),
         y: ("new records that a node has, %", Scale::Linear),
-        series: vec![
-            Some(series("nodosum", ours.current.clone())),
-            results
-                .get(1)
-                .map(|model| series("memberlist (model)", model.current.clone())),
-        ]
-        .into_iter()
-        .flatten()
-        .collect(),
+        series: vec![series("nodosum", ours.current.clone())],
     });
     findings.plots.push(Plot {
         file: "E13-state",
@@ -1518,9 +1234,9 @@ struct Leave {
 
 /// Measures how long it takes until everybody knows that a member left. Meanwhile all nodes have
 /// more news than they can send.
-fn leave(candidate: Candidate, over_connections: bool, nodes: usize) -> Leave {
-    let mut setup = candidate.setup(nodes, 1);
-    setup.kind = Kind::Model;
+fn leave(over_connections: bool, nodes: usize) -> Leave {
+    let mut setup = setup(nodes, 1);
+    setup.kind = Kind::Bare;
     let mut arena = Arena::formed(setup);
     arena.run_for(SEC / 2);
     for node in 0..nodes as u32 {
@@ -1566,23 +1282,15 @@ fn leave(candidate: Candidate, over_connections: bool, nodes: usize) -> Leave {
 
 fn e14(context: &Context) -> Findings {
     let nodes = context.nodes.unwrap_or_else(|| context.some(3_600, 30));
-    let results = each(
-        "E14",
-        1,
-        &[
-            (Candidate::Memberlist, false),
-            (Candidate::Nodosum, false),
-            (Candidate::Nodosum, true),
-        ],
-        |(candidate, over)| leave(*candidate, *over, nodes),
-    );
+    let results = each("E14", 1, &[false, true], |over_connections| {
+        leave(*over_connections, nodes)
+    });
     let mut findings = Findings::default();
     let mut row = |metric: &str, value: &dyn Fn(&Leave) -> f64, unit| {
         findings.rows.push(
             Row::new("E14", metric, nodes, unit)
-                .ours(value(&results[2]))
-                .model(value(&results[0]))
-                .other("nodosum_gossip_only", value(&results[1])),
+                .ours(value(&results[1]))
+                .other("nodosum_gossip_only", value(&results[0])),
         );
     };
     row("known_within_1_s", &|leave| leave.within, "%");
@@ -1596,9 +1304,8 @@ fn e14(context: &Context) -> Findings {
         x: ("seconds since the leave", Scale::Log),
         y: ("members that know, %", Scale::Linear),
         series: [
-            ("nodosum", &results[2]),
-            ("nodosum, gossip alone", &results[1]),
-            ("memberlist (model)", &results[0]),
+            ("nodosum", &results[1]),
+            ("nodosum, gossip alone", &results[0]),
         ]
         .into_iter()
         .map(|(name, leave)| series(name, leave.known.clone()))

@@ -7,8 +7,6 @@ use super::report::Row;
 enum Limit {
     AtMost(f64),
     AtLeast(f64),
-    /// At most the figure of the named candidate in the same row, multiplied by this factor.
-    OfOther(f64, &'static str),
     /// A published figure for the same experiment. A result without a published figure has no limit.
     Published(&'static str),
 }
@@ -18,108 +16,69 @@ struct Promise {
     /// The name of the row. A name that ends with `_` stands for all rows that begin with it.
     metric: &'static str,
     nodes: usize,
-    candidate: Candidate,
     limit: Limit,
-}
-
-enum Candidate {
-    Nodosum,
-    WithoutEvidence,
 }
 
 const fn promise(
     experiment: &'static str,
     metric: &'static str,
     nodes: usize,
-    candidate: Candidate,
     limit: Limit,
 ) -> Promise {
     Promise {
         experiment,
         metric,
         nodes,
-        candidate,
         limit,
     }
 }
 
-const PROMISES: [Promise; 19] = {
-    use Candidate::{Nodosum, WithoutEvidence};
-    use Limit::{AtLeast, AtMost, OfOther, Published};
+const PROMISES: [Promise; 18] = {
+    use Limit::{AtLeast, AtMost, Published};
     [
-        promise("E1", "false_positives", 100, Nodosum, OfOther(0.01, "swim")),
-        promise(
-            "E1",
-            "false_positives",
-            100,
-            WithoutEvidence,
-            OfOther(0.02, "swim"),
-        ),
+        promise("E1", "false_positives", 100, AtMost(0.0)),
         promise(
             "E1",
             "false_positives_at_healthy_stressed_1",
             100,
-            Nodosum,
             AtMost(0.0),
         ),
         promise(
             "E1",
             "false_positives_at_healthy_stressed_2",
             100,
-            Nodosum,
             AtMost(0.0),
         ),
         promise(
             "E1",
             "false_positives_at_healthy_stressed_4",
             100,
-            Nodosum,
             AtMost(0.0),
         ),
         promise(
             "E1",
             "false_positives_at_healthy_stressed_8",
             100,
-            Nodosum,
             AtMost(0.0),
         ),
-        promise("E2", "known_everywhere_p99", 100, Nodosum, AtMost(3.0)),
-        promise("E3", "equal_views_after", 2_000, Nodosum, AtMost(45.0)),
-        promise(
-            "E5",
-            "ingress_flip_flop_healthy_removed",
-            200,
-            Nodosum,
-            AtMost(0.0),
-        ),
-        promise("E5", "egress_80_healthy_removed", 200, Nodosum, AtMost(0.0)),
-        promise(
-            "E5",
-            "ingress_80_healthy_removed",
-            200,
-            Nodosum,
-            AtMost(0.0),
-        ),
+        promise("E2", "known_everywhere_p99", 100, AtMost(3.0)),
+        promise("E3", "equal_views_after", 2_000, AtMost(45.0)),
+        promise("E5", "ingress_flip_flop_healthy_removed", 200, AtMost(0.0)),
+        promise("E5", "egress_80_healthy_removed", 200, AtMost(0.0)),
+        promise("E5", "ingress_80_healthy_removed", 200, AtMost(0.0)),
         promise(
             "E6",
             "change_gossip_",
             1_000,
-            Nodosum,
             Published("memberlist_published"),
         ),
-        promise(
-            "E8",
-            "gossip_both_ways_",
-            10,
-            Nodosum,
-            Published("chitchat_limit"),
-        ),
-        promise("E14", "known_within_1_s", 3_600, Nodosum, AtLeast(100.0)),
-        promise("E15", "longest_turn_", 10_000, Nodosum, AtMost(50.0)),
-        promise("E16", "joined_after", 1_000, Nodosum, AtMost(60.0)),
-        promise("E16", "crash_mistakes", 1_000, Nodosum, AtMost(0.0)),
-        promise("E16", "healed_after", 1_000, Nodosum, AtMost(60.0)),
-        promise("E16", "connections_at_most", 1_000, Nodosum, AtMost(32.0)),
+        promise("E8", "gossip_both_ways_", 10, Published("chitchat_limit")),
+        promise("E14", "known_within_1_s", 3_600, AtLeast(100.0)),
+        promise("E15", "longest_turn_", 10_000, AtMost(50.0)),
+        promise("E16", "joined_after", 1_000, AtMost(60.0)),
+        promise("E16", "crash_mistakes", 1_000, AtMost(0.0)),
+        promise("E16", "healed_after", 1_000, AtMost(60.0)),
+        promise("E16", "connections_at_most", 1_000, AtMost(32.0)),
     ]
 };
 
@@ -141,27 +100,19 @@ pub(crate) fn missed(experiment: &str, rows: &[Row]) -> Vec<String> {
                 let found = row.others.iter().find(|(other, _)| *other == name);
                 found.map(|(_, value)| *value)
             };
-            let (who, ours) = match promise.candidate {
-                Candidate::Nodosum => ("nodosum", row.nodosum),
-                Candidate::WithoutEvidence => (
-                    "nodosum without evidence",
-                    other("nodosum_without_evidence"),
-                ),
-            };
             let (least, most) = match promise.limit {
                 Limit::AtMost(most) => (None, Some(most)),
                 Limit::AtLeast(least) => (Some(least), None),
-                Limit::OfOther(times, name) => (None, other(name).map(|value| value * times)),
                 Limit::Published(name) => (None, other(name)),
             };
-            // A row without a figure for this candidate cannot break a promise.
-            let Some(ours) = ours else { continue };
+            // A row without a figure cannot break a promise.
+            let Some(ours) = row.nodosum else { continue };
             let is_kept =
                 least.is_none_or(|least| ours >= least) && most.is_none_or(|most| ours <= most);
             if !is_kept {
                 let limit = least.or(most).unwrap_or(f64::NAN);
                 out.push(format!(
-                    "{} at {} members: {who} has {ours:.3}, the limit is {limit:.3} {}",
+                    "{} at {} members: nodosum has {ours:.3}, the limit is {limit:.3} {}",
                     row.metric, row.nodes, row.unit
                 ));
             }

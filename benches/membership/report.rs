@@ -11,16 +11,14 @@ use std::{
 
 use super::plot::Plot;
 
-/// One metric of an experiment, with the value of each candidate. `None` means that the experiment
-/// did not measure the candidate.
+/// One metric of an experiment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
     pub(crate) experiment: &'static str,
     pub(crate) metric: String,
     pub(crate) nodes: usize,
     pub(crate) nodosum: Option<f64>,
-    pub(crate) model: Option<f64>,
-    /// The names and figures of further candidates.
+    /// The names and values of what the metric is compared with, such as published results.
     pub(crate) others: Vec<(&'static str, f64)>,
     pub(crate) unit: &'static str,
 }
@@ -46,19 +44,9 @@ impl Row {
         self
     }
 
-    pub(crate) fn model(mut self, value: f64) -> Self {
-        self.model = Some(value);
-        self
-    }
-
     pub(crate) fn other(mut self, name: &'static str, value: f64) -> Self {
         self.others.push((name, value));
         self
-    }
-
-    fn ratio(&self) -> Option<f64> {
-        let (ours, model) = (self.nodosum?, self.model?);
-        (model != 0.0).then_some(ours / model)
     }
 
     pub(crate) fn json(&self) -> String {
@@ -69,13 +57,11 @@ impl Row {
         };
         let mut out = format!(
             "{{\"schema\":1,\"bench\":\"membership\",\"experiment\":\"{}\",\"metric\":\"{}\",\
-             \"nodes\":{},\"nodosum\":{},\"model\":{},\"ratio\":{},\"unit\":\"{}\"",
+             \"nodes\":{},\"nodosum\":{},\"unit\":\"{}\"",
             self.experiment,
             self.metric,
             self.nodes,
             number(self.nodosum),
-            number(self.model),
-            number(self.ratio()),
             self.unit
         );
         for (name, value) in &self.others {
@@ -98,8 +84,6 @@ pub(crate) fn table(rows: &[Row]) -> String {
         "metric".to_owned(),
         "nodes".to_owned(),
         "nodosum".to_owned(),
-        "model".to_owned(),
-        "ratio".to_owned(),
     ]];
     lines[0].extend(others.iter().map(|name| (*name).to_owned()));
     lines[0].push("unit".to_owned());
@@ -108,8 +92,6 @@ pub(crate) fn table(rows: &[Row]) -> String {
             row.metric.clone(),
             row.nodes.to_string(),
             shown(row.nodosum),
-            shown(row.model),
-            shown(row.ratio()),
         ];
         line.extend(others.iter().map(|name| {
             shown(

@@ -54,94 +54,6 @@ pub struct Config {
     /// The maximum number of members to which this node can be connected. A cluster with more live members is *large*.
     /// In a large cluster, this node is not connected to most members.
     pub max_connections: usize,
-    /// The additional rules that this node follows.
-    pub rules: Rules,
-}
-
-/// The rules that a node follows in addition to the basic SWIM algorithm. Some of them are parts of Lifeguard, an
-/// extension of SWIM. In the descriptions of the fields, "Off:" introduces what happens if the field is false.
-///
-/// In production, nodes follow all rules. Only experiments switch rules off, to model other systems or to measure the
-/// effect of one rule. All nodes of an experiment use the same rules. Even with all rules off, a node still uses
-/// signatures, and still pings silent members over its connections.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rules {
-    /// While this node itself seems to be slow, its probes wait longer for answers (Lifeguard,
-    /// LHA-Probe). The wait grows with the node's *health score*, where higher is worse.
-    ///
-    /// If a probe gets no answer, this node asks *helpers* to ping the target too. A helper that also
-    /// gets no answer replies with a *nack* (negative answer). A missing nack suggests that this node
-    /// itself has a problem. So after a failed probe, each missing nack raises the score by one.
-    ///
-    /// Off: helpers send no nacks. Each failed probe raises the score by one, but not the wait.
-    pub lha_probe: bool,
-    /// At first, a suspicion has the maximum duration. Each further member that accuses the suspect makes the suspicion
-    /// shorter (Lifeguard, LHA-Suspicion). Off: every suspicion lasts for the minimum time.
-    pub lha_suspicion: bool,
-    /// If this node considers a member suspect or dead, its datagrams to the member say so. The member can then refute
-    /// the accusation quickly (Lifeguard, Buddy).
-    pub buddy: bool,
-    /// The failure detector also uses what happens on QUIC connections. An answer on a connection counts as a
-    /// successful probe. A sign of trouble on it, a [`Doubt`](super::Doubt), can start a probe.
-    pub evidence: bool,
-    /// This node follows nodosum's own rules, which HashiCorp's SWIM library `memberlist` does not have:
-    ///
-    /// - It declares a member dead only after its own probe of the member has failed. Off: this node needs no probe of
-    ///   its own. It declares a member dead as soon as another member says so, or when the suspicion time is over.
-    /// - If further members accuse a suspect, they *confirm* the suspicion and make it shorter. A confirmation counts
-    ///   only if it comes directly from the accuser. Off: confirmations that other members pass on also count, and this
-    ///   node passes each confirmation on.
-    /// - If this node hears of a suspicion, it probes the suspect soon. It does not wait for the suspect's turn in the
-    ///   probe order.
-    /// - If a probe gets no answer while this process is paused, the probe does not count as failed.
-    /// - If this node has news that it has never sent, it can send each member several datagrams in one round. Off: it
-    ///   sends each member at most one datagram in one round.
-    /// - If other members also report a member as suspect or dead, this node retransmits its own report fewer times.
-    /// - With fewer than ten members, this node sends its news as often as with ten. Off: it sends the news fewer
-    ///   times, so a member of such a small cluster often misses news until the next sync.
-    /// - A new node starts syncs often at first, and then less and less often. Off: the time between two syncs is
-    ///   always the full interval.
-    /// - This node chooses a random member for each sync, but avoids the member of the previous sync. Off: it can
-    ///   choose the same member again.
-    /// - When this node leaves the cluster, it immediately tells many members directly. Off: only gossip tells them.
-    /// - If a member has recently refuted a suspicion, this node accuses the member again only after several failed
-    ///   probes in a row. Accusations by other members still count.
-    /// - A refuted suspicion is a *false alarm* of its accuser. If an accuser has recently raised two false alarms,
-    ///   this node does not believe its accusations in gossip. Instead, this node probes the accused members itself.
-    pub own: bool,
-}
-
-impl Rules {
-    /// Returns the rules of nodosum: all rules are on.
-    pub fn nodosum() -> Self {
-        Self {
-            lha_probe: true,
-            lha_suspicion: true,
-            buddy: true,
-            evidence: true,
-            own: true,
-        }
-    }
-
-    /// Returns the rules of HashiCorp's memberlist: SWIM with Lifeguard. The rules that only nodosum has are off.
-    pub fn memberlist() -> Self {
-        Self {
-            evidence: false,
-            own: false,
-            ..Self::nodosum()
-        }
-    }
-
-    /// Returns the rules of HashiCorp's `memberlist` without its Lifeguard extensions. The Lifeguard
-    /// paper uses this variant as its baseline, and calls it SWIM.
-    pub fn swim() -> Self {
-        Self {
-            lha_probe: false,
-            lha_suspicion: false,
-            buddy: false,
-            ..Self::memberlist()
-        }
-    }
 }
 
 impl Config {
@@ -165,7 +77,6 @@ impl Config {
             // id. So 1,080 bytes are always free for the content. This is enough for the largest signed record.
             max_payload_bytes: 1_080,
             max_connections: usize::MAX,
-            rules: Rules::nodosum(),
         }
     }
 
@@ -261,10 +172,10 @@ impl Config {
     }
 
     /// Returns how many times this node sends each piece of news in a cluster of `n` members:
-    /// `retransmit_mult · ⌈log₁₀(n + 1)⌉`. If [`Rules::own`] is on, fewer than ten members count as ten.
+    /// `retransmit_mult · ⌈log₁₀(n + 1)⌉`. Fewer than ten members count as ten. Otherwise, a member of a small
+    /// cluster would often miss news until the next sync.
     pub fn retransmits(&self, n: usize) -> u32 {
-        let n = if self.rules.own { n.max(10) } else { n };
-        let digits = (n as f64 + 1.0).log10().ceil() as u32;
+        let digits = (n.max(10) as f64 + 1.0).log10().ceil() as u32;
         self.retransmit_mult.saturating_mul(digits)
     }
 
@@ -345,10 +256,9 @@ mod tests {
     fn retransmits_grow_with_the_logarithm() {
         let config = Config {
             retransmit_mult: 3,
-            rules: Rules::memberlist(),
             ..Config::lan()
         };
-        assert_eq!([0, 1, 99].map(|n| config.retransmits(n)), [0, 3, 6]);
+        assert_eq!([0, 1, 99].map(|n| config.retransmits(n)), [6, 6, 6]);
         assert_eq!([1, 9].map(|n| Config::lan().retransmits(n)), [8, 8]);
         assert_eq!(
             [10, 100, 1_000, 10_000].map(|n| Config::lan().retransmits(n)),

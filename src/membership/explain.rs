@@ -178,8 +178,7 @@ pub enum Ending {
         /// True if the suspicion was shorter than the minimum time, because the suspect's host reported a closed port.
         fast: bool,
     },
-    /// Another member reported the suspect's death, and this node believed the report without its own probe. This node
-    /// does so only in experiments that switch off [`Rules::own`](super::Rules).
+    /// Never occurs: this node believes no report of a death without its own probe.
     TakenOver {
         /// The member that reported the death.
         from: NodeId,
@@ -215,7 +214,7 @@ impl Cases {
     pub(super) fn open(&mut self, node: NodeId, case: Case) {
         let last_death = self.0.remove(&node).and_then(|(before, last_death)| {
             let ending = before.verdict.as_ref().map(|verdict| &verdict.ending);
-            let is_death = matches!(ending, Some(Ending::Dead { .. } | Ending::TakenOver { .. }));
+            let is_death = matches!(ending, Some(Ending::Dead { .. }));
             if is_death { Some(before) } else { last_death }
         });
         if self.0.len() >= MAX_CASES {

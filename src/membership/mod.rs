@@ -107,7 +107,7 @@ use self::{
 };
 
 pub use crate::{observe::rows::Doubt, wire::control::EventClock};
-pub use config::{Config, Rules};
+pub use config::Config;
 pub use event::{
     MAX_EVENT_BYTES, MAX_FILTER_BYTES, MAX_QUERY_TIMEOUT, MAX_SIGNED_EVENT_BYTES, Query,
     QueryFilter, SignedEvent, UserEvent, VerifiedEvent,
@@ -235,11 +235,7 @@ impl Swim {
             introduced_at: None,
             is_joining: false,
             synced_with: None,
-            sync_pause: if config.rules.own {
-                config.probe_interval
-            } else {
-                config.sync_interval
-            },
+            sync_pause: config.probe_interval,
             rival: None,
             members,
             retired: BTreeMap::new(),
@@ -375,7 +371,7 @@ impl Swim {
         let node = forced.node.clone();
         let (dead, hearsay) = (!member.is_live(), member.hearsay);
         member.rare_mut().forced = Some(Box::new(forced));
-        if dead && hearsay && self.config.rules.own {
+        if dead && hearsay {
             let soon = self.rng.between(Duration::ZERO, self.config.probe_interval);
             self.check_by(now + soon, &node);
         } else if dead {
@@ -484,8 +480,10 @@ impl Swim {
     /// Handles an answer that `node` sent over an authenticated connection. The answer proves that the reactor thread
     /// of `node` was running at the time `at`. Such an answer counts as a successful probe.
     pub fn handle_peer_answered(&mut self, now: Instant, node: &NodeId, at: Instant) {
-        let is_heeded = self.config.rules.evidence && *node != self.id;
-        let Some(member) = self.members.get_mut(node).filter(|_| is_heeded) else {
+        if *node == self.id {
+            return;
+        }
+        let Some(member) = self.members.get_mut(node) else {
             return;
         };
         self.heard_at = Some(now);
@@ -515,10 +513,10 @@ impl Swim {
     /// Handles a *doubt*: something on the connection to `node`, such as an unanswered ping, suggests that `node` is
     /// dead. A doubt can start an immediate probe, but does not by itself make `node` a suspect.
     pub fn handle_peer_doubted(&mut self, now: Instant, node: &NodeId, doubt: Doubt) {
-        let has_left = self.own.record.left;
-        let is_heeded = self.config.rules.evidence && *node != self.id && !has_left;
-        let member = self.members.get_mut(node).filter(|_| is_heeded);
-        let Some(member) = member.filter(|member| member.is_live()) else {
+        if *node == self.id || self.own.record.left {
+            return;
+        }
+        let Some(member) = self.members.get_mut(node).filter(|member| member.is_live()) else {
             return;
         };
         self.counters.doubts += 1;
@@ -780,13 +778,11 @@ impl Swim {
             // Calculates how late the earliest timer is. Time before the previous call (`looked_at`) does not
             // count: that call may have left the timer overdue only because it had reached `MAX_TIMERS`.
             let late = now.saturating_duration_since(due.max(looked_at));
-            if self.config.rules.own {
-                self.strain.note(now, late);
-                // If this process was paused, answers to its probes may still wait unread in the socket. `on_late`
-                // keeps those probes from counting as failed.
-                if late > self.config.probe_timeout {
-                    self.on_late(now, late);
-                }
+            self.strain.note(now, late);
+            // If this process was paused, answers to its probes may still wait unread in the socket. `on_late`
+            // keeps those probes from counting as failed.
+            if late > self.config.probe_timeout {
+                self.on_late(now, late);
             }
         }
         for _ in 0..MAX_TIMERS {

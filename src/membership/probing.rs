@@ -188,9 +188,7 @@ impl Swim {
         if is_full || self.members.get(&target).is_none() {
             // This node cannot probe the target for the requester, so it sends a nack (negative answer) at
             // once. The nack shows the requester that this node is reachable.
-            if self.config.rules.lha_probe {
-                self.send(from, &Body::Nack { seq });
-            }
+            self.send(from, &Body::Nack { seq });
             return;
         }
         let own_seq = self.probes.next_seq();
@@ -200,10 +198,8 @@ impl Swim {
             seq,
         };
         self.probes.relays.insert(own_seq, relay);
-        if self.config.rules.lha_probe {
-            let nack_at = now + self.config.nack_after();
-            self.timers.set(Timer::RelayNack(own_seq), nack_at);
-        }
+        let nack_at = now + self.config.nack_after();
+        self.timers.set(Timer::RelayNack(own_seq), nack_at);
         let end = now + self.config.probe_interval;
         self.timers.set(Timer::RelayEnd(own_seq), end);
         self.ping(own_seq, target);
@@ -366,9 +362,7 @@ impl Swim {
     /// Returns the time-out for an answer that normally takes at most `time`. The time-out is longer if
     /// this node has a bad health score, or if its host is short of processor time.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
-        let is_aware = self.config.rules.lha_probe;
-        let score = if is_aware { self.health_score } else { 0 };
-        time * (score + 1) + self.slack() * 2
+        time * (self.health_score + 1) + self.slack() * 2
     }
 
     /// Returns the extra time that a ping's round trip can take on busy hosts. This is twice this
@@ -523,7 +517,7 @@ impl Swim {
             return;
         };
         self.counters.probes_failed += 1;
-        let (rules, memory) = (self.config.rules, self.config.refutation_memory());
+        let memory = self.config.refutation_memory();
         let is_large = self.is_large();
         let node = &probe.target;
         let Some(member) = self.members.get_mut(node) else {
@@ -544,15 +538,13 @@ impl Swim {
         // again, because the member may have died just after publishing the record.
         let is_outdated = member.incarnation() != probe.incarnation;
         let status = member.status();
-        let may_be_tried_again = rules.own && !is_outdated && member.is_alive();
+        let may_be_tried_again = !is_outdated && member.is_alive();
         let is_tried_again = may_be_tried_again && member.gets_another_probe(now, memory);
         self.doubt_own_health(&probe, is_tried_again);
         log::debug!(target: "swim", node:% = node, asked = probe.helpers.len(),
             nacks = probe.nacks.len(), health_score = self.health_score; "probe failed");
         if is_outdated || is_tried_again {
-            if rules.own {
-                self.check_by(now, node);
-            }
+            self.check_by(now, node);
             return;
         }
         let me = self.id.clone();
@@ -582,7 +574,7 @@ impl Swim {
     /// point if there were no helpers. Some failed probes add nothing; see the comment below.
     fn doubt_own_health(&mut self, probe: &Probe, is_tried_again: bool) {
         let asked = probe.helpers.len();
-        let silent = if asked == 0 || !self.config.rules.lha_probe {
+        let silent = if asked == 0 {
             1
         } else {
             asked - probe.nacks.len()

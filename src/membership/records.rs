@@ -199,9 +199,6 @@ impl Swim {
         self.timers.cancel(&Timer::Probe);
         self.timers.cancel(&Timer::Sync);
         self.abandon_probes();
-        if !self.config.rules.own {
-            return;
-        }
         let farewell = message::encode_record(&self.own.signed);
         for node in self
             .members
@@ -559,10 +556,9 @@ impl Swim {
                 suspicion.is_hearsay = true;
             }
         }
-        // The sender considers the member dead, so `condemn` shortens the suspicion. Some experiments
-        // switch `rules.own` off. They skip the call, because it would declare the member dead at once.
-        if is_gone && self.config.rules.own {
-            self.condemn(now, &node, from);
+        // The sender considers the member dead, so `condemn` shortens the suspicion.
+        if is_gone {
+            self.condemn(now, &node);
         }
     }
 }

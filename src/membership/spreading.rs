@@ -372,8 +372,7 @@ impl Swim {
     }
 
     fn send_burst(&mut self, to: &NodeId) {
-        let max = if self.config.rules.own { MAX_BURST } else { 1 };
-        for sent in 0..max {
+        for sent in 0..MAX_BURST {
             let has_unsent = self.news.has_unsent() || self.user_events.queue.has_unsent();
             if !self.has_news() || (sent > 0 && !has_unsent) {
                 return;
@@ -392,8 +391,7 @@ impl Swim {
         let is_last_probe = is_condemned && self.is_large() && matches!(body, Body::Ping { .. });
         let is_gone = member.is_refused() || is_last_probe;
         let mut payload = message::encode_body(body);
-        let statement = statement_about(member, &self.id);
-        if let Some(statement) = statement.filter(|_| self.config.rules.buddy) {
+        if let Some(statement) = statement_about(member, &self.id) {
             let statement = message::encode_statement(Some(&self.id), &statement);
             let room = self.config.max_payload_bytes.saturating_sub(payload.len());
             // The statement tells the receiver that it is suspect, dead or forced out. It is left out if it
@@ -468,7 +466,7 @@ impl Swim {
                 // The random choice found no alive member, so this node tries again soon.
                 let next = now + self.config.probe_interval;
                 self.timers.set(Timer::Sync, next);
-            } else if self.config.rules.own {
+            } else {
                 // No other member is left, so this node stops syncing. When a member joins, the syncs must start
                 // again with the shortest pause.
                 self.sync_pause = self.config.probe_interval;
@@ -479,9 +477,7 @@ impl Swim {
         let pause = self.stretched(self.sync_pause).min(every);
         self.timers.set(Timer::Sync, now + pause);
         self.sync_pause = (self.sync_pause * 2).min(every);
-        if self.config.rules.own {
-            self.synced_with = Some(with.clone());
-        }
+        self.synced_with = Some(with.clone());
         self.actions.push_back(Action::Sync { with });
     }
 

@@ -1405,31 +1405,6 @@ fn a_sync_carries_what_forced_a_member_out() {
 }
 
 #[test]
-fn without_own_probes_a_foreign_verdict_is_taken_over_and_explained() {
-    let config = Config {
-        rules: Rules::memberlist(),
-        ..Config::lan()
-    };
-    let mut bench = Bench::new(config, &["a", "b", "c"]);
-    let dead = vec![Statement::Dead(Accusation {
-        node: id("a"),
-        incarnation: 1,
-        accuser: id("c"),
-    })];
-    bench.tell("b", Body::Gossip, dead);
-    let explanation = bench.core.explain(&id("a")).unwrap();
-    assert_eq!(explanation.status, MemberStatus::Dead);
-    let ending = explanation.case.unwrap().verdict.unwrap().ending;
-    assert_eq!(ending, Ending::TakenOver { from: id("c") });
-    // `Rules::memberlist` turns off the rule `evidence`. So this node ignores even a report of a closed
-    // port (`Doubt::Refused`).
-    bench
-        .core
-        .handle_peer_doubted(bench.now, &id("b"), Doubt::Refused);
-    assert_eq!(bench.core.counters().doubts, 0);
-}
-
-#[test]
 fn whoever_hears_nobody_doubts_itself_rather_than_everybody() {
     let mut bench = Bench::new(Config::lan(), &["a", "b", "c"]);
     bench.now += Duration::from_secs(2);
@@ -1685,8 +1660,11 @@ fn probes_until_suspect(bench: &mut Bench) -> u64 {
 
 #[test]
 fn who_refutes_again_and_again_has_to_fail_ever_more_probes_in_a_row() {
-    let mut config = Config::lan();
-    config.rules.lha_probe = false;
+    // Keeps the health score at 0, so that all probes take equally long.
+    let config = Config {
+        awareness_max: 1,
+        ..Config::lan()
+    };
     let mut bench = Bench::new(config, &["a"]);
     let mut incarnation = 1;
     for probes in [1, 2, 3, 4, 5, 5] {

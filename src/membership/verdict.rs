@@ -159,21 +159,19 @@ impl Swim {
             return false;
         }
         // Ignores the accusation if the sender is not a live member, or if this node is the accuser. The
-        // accuser must be live too, except in experiments that switch `rules.own` off.
+        // accuser must be live too.
         let live = |node| self.members.get(node).filter(|member| member.is_live());
         if live(from).is_none() || *accuser == self.id {
             return false;
         }
-        let (by, own) = (live(accuser), self.config.rules.own);
-        let member = self.members.get(node);
-        let Some(member) = member.filter(|_| by.is_some() || !own) else {
+        let (Some(by), Some(member)) = (live(accuser), self.members.get(node)) else {
             self.counters.unknown_members += 1;
             return false;
         };
         // Uses the name from the member table to save memory: all clones of that name share one allocation.
         let node = &member.node().clone();
         let memory = self.config.refutation_memory();
-        let is_doubtful = own && by.is_some_and(|by| by.raises_false_alarms(now, memory));
+        let is_doubtful = by.raises_false_alarms(now, memory);
         let is_dead = matches!(statement, Statement::Dead(_));
         let first_hand = from == accuser;
         if member.incarnation() != *incarnation {
@@ -196,7 +194,7 @@ impl Swim {
             Belief::Alive => {
                 self.suspect(now, node, accuser.clone(), first_hand, is_dead);
                 if is_dead {
-                    self.condemn(now, node, accuser);
+                    self.condemn(now, node);
                 } else if self.is_large() {
                     self.warn_accused(now, node, statement);
                 }
@@ -206,11 +204,9 @@ impl Swim {
                 if first_hand && suspicion.is_fast() {
                     self.heard_as_well(node);
                 }
-                let is_news = self.note_accusation(now, node, accuser, first_hand, is_dead);
-                let is_shortened = is_dead && self.condemn(now, node, accuser);
-                // Forwards a "dead" statement if it has shortened the suspicion. Plain SWIM
-                // (`rules.own` is off) also forwards each accusation that confirms the suspicion.
-                is_shortened || (is_news && !own)
+                self.note_accusation(now, node, accuser, first_hand, is_dead);
+                // Forwards a "dead" statement if it has shortened the suspicion.
+                is_dead && self.condemn(now, node)
             }
             Belief::Dead => {
                 if is_dead {
@@ -239,8 +235,7 @@ impl Swim {
         let Some(suspicion) = self.members.suspicion_mut(node) else {
             return false;
         };
-        let may_count = first_hand || !self.config.rules.own;
-        let counted = may_count && suspicion.confirm(by);
+        let counted = first_hand && suspicion.confirm(by);
         if counted {
             self.plan_verdict(now, node);
         }
@@ -259,10 +254,10 @@ impl Swim {
         counted
     }
 
-    /// Shortens the suspicion of `node` to `waits.min`, because the member `by` has declared `node`
+    /// Shortens the suspicion of `node` to `waits.min`, because another member has declared `node`
     /// dead. Keeps the suspicion as it is if `node` has recently answered over the connection. Returns
     /// true if the suspicion changed.
-    pub(super) fn condemn(&mut self, now: Instant, node: &NodeId, by: &NodeId) -> bool {
+    pub(super) fn condemn(&mut self, now: Instant, node: &NodeId) -> bool {
         let Some(member) = self.members.get_mut(node) else {
             return false;
         };
@@ -276,14 +271,6 @@ impl Swim {
                 case.vetoes += 1;
             }
             return false;
-        }
-        // If `rules.own` is off, this node believes `by` and declares the suspect dead without probing it.
-        // Only experiments switch `rules.own` off.
-        if !self.config.rules.own {
-            let ending = Ending::TakenOver { from: by.clone() };
-            self.declare_dead(now, node, by.clone(), ending);
-            self.force_out_if_asked(now, node);
-            return true;
         }
         let is_shortened = suspicion.condemn();
         if is_shortened {
@@ -303,7 +290,7 @@ impl Swim {
     ///
     /// Does nothing in a large cluster, where most members learn of a death only by gossip.
     fn heard_as_well(&mut self, node: &NodeId) {
-        if self.config.rules.own && !self.is_large() {
+        if !self.is_large() {
             let max_transmits = self.config.retransmits(self.members.live());
             self.news.heard(node, Kind::Statement, max_transmits);
         }
@@ -337,7 +324,7 @@ impl Swim {
         to: &NodeId,
         gone: &BTreeMap<&NodeId, u64>,
     ) {
-        if gone.is_empty() || !self.config.rules.own {
+        if gone.is_empty() {
             return;
         }
         let accuser = self.members.get(to);
@@ -439,7 +426,7 @@ impl Swim {
         self.plan_verdict(now, node);
         // If another member has accused `node`, this node plans a probe of its own. In a large cluster, it
         // probes only once a member has declared `node` dead; see `condemn`.
-        if self.config.rules.own && by != self.id && !waits.is_large {
+        if by != self.id && !waits.is_large {
             let wait = self.rng.between(Duration::ZERO, waits.min / 2);
             self.check_by(now + wait, node);
         }
@@ -454,13 +441,12 @@ impl Swim {
         let n = self.members.live();
         let late = self.slack();
         let is_large = self.is_large();
-        let has_confirmers = self.config.rules.lha_suspicion && !is_large;
         let wanted = self.config.confirmations(n);
         Waits {
             min: self.config.suspicion_min(n) + late,
             max: self.config.suspicion_max(n) + late,
             floor: self.config.suspicion_floor(n) + late,
-            wanted: if has_confirmers { wanted } else { 0 },
+            wanted: if is_large { 0 } else { wanted },
             is_large,
         }
     }
@@ -488,16 +474,14 @@ impl Swim {
         // Sets the suspicion timer to the deadline, or to `again` if the deadline has passed. A timer in
         // the past would fire right after each answer, and this node would probe the suspect nonstop.
         let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
-        if deadline.is_none() && self.config.rules.own {
+        if deadline.is_none() {
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
             // ignores gossip from this node. A sync tells the suspect about this node and about the accusation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
         let deadline = deadline.unwrap_or(again);
         self.timers.set(Timer::Suspicion(node.clone()), deadline);
-        if self.config.rules.own {
-            self.timers.set(Timer::Check(node.clone()), again);
-        }
+        self.timers.set(Timer::Check(node.clone()), again);
     }
 
     /// Handles a failed probe of a suspect. Declares the suspect dead if the suspicion time is over.
@@ -516,16 +500,14 @@ impl Swim {
         if wants_second_probe {
             self.ask_at_once(now, node);
         }
-        if self.config.rules.own {
-            self.timers.set(Timer::Check(node.clone()), next_check);
-        }
+        self.timers.set(Timer::Check(node.clone()), next_check);
     }
 
     pub(super) fn on_suspicion_over(&mut self, now: Instant, node: NodeId) {
         let Some(suspicion) = self.members.suspicion_mut(&node) else {
             return;
         };
-        if suspicion.own_probe_failed() || !self.config.rules.own {
+        if suspicion.own_probe_failed() {
             self.die(now, &node);
         } else if !self.probes.is_probing(&node) {
             // Probes the suspect first, because accusations by other members are not enough to declare the suspect

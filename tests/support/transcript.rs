@@ -18,7 +18,6 @@
 //! evidence on                 connections send health pings every second and report the results
 //! doubt a of b: refused|lost|stalled|unanswered
 //!                             a's connection to b reports this sign that b may be dead
-//! rules nodosum|memberlist|swim
 //!                             the protocol that the nodes follow; must stand before `nodes`
 //! remember a                  stores the present record of a
 //! replay a to b via c         c sends the stored record of a to b
@@ -49,8 +48,8 @@ use nodosum::{
     unversioned::{
         Rng,
         membership::{
-            Accusation, Action, Body, Config, Doubt, Event, ForcedLeave, Message, Rules, Statement,
-            Swim, SyncEntry,
+            Accusation, Action, Body, Config, Doubt, Event, ForcedLeave, Message, Statement, Swim,
+            SyncEntry,
         },
         record::{Record, SignedRecord, VerifiedRecord},
     },
@@ -150,7 +149,6 @@ struct World {
     now: Instant,
     rng: Rng,
     config: Config,
-    rules: Rules,
     tombstone: Option<Duration>,
     nodes: BTreeMap<NodeId, Node>,
     wire: BTreeMap<(Instant, u64), Delivery>,
@@ -212,7 +210,6 @@ impl World {
             now: start,
             rng: Rng::new(seed),
             config: Config::lan(),
-            rules: Rules::nodosum(),
             tombstone: None,
             nodes: BTreeMap::new(),
             wire: BTreeMap::new(),
@@ -310,14 +307,7 @@ impl World {
                 self.node(at)?.core.handle_peer_doubted(now, &node, doubt);
                 self.drain(&id(at)?)?;
             }
-            ["rules", rules] => {
-                self.rules = match rules {
-                    "nodosum" => Rules::nodosum(),
-                    "memberlist" => Rules::memberlist(),
-                    "swim" => Rules::swim(),
-                    _ => return Err("no such rules".into()),
-                };
-            }
+
             ["remember", node] => {
                 let record = Arc::clone(self.node(node)?.core.me());
                 self.remembered.insert(id(node)?, record);
@@ -410,7 +400,6 @@ impl World {
                 (name, Err(_)) => names.push(name.to_owned()),
             }
         }
-        self.config.rules = self.rules;
         self.config.tombstone = self.tombstone.unwrap_or(self.config.tombstone);
         for name in names {
             let node = id(&name)?;
