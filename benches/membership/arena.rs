@@ -32,7 +32,7 @@ use nodosum::{
     BootId, CloseCode, CloseReason, ClusterName, MemberStatus, NodeId, Side,
     unversioned::{
         ConnectionId, Rng,
-        cluster::{self, Cluster},
+        cluster::{self, Cluster, SyncKind},
         membership::{self, Body, Doubt, Message, Swim, SyncEntry},
         mesh,
         record::{Record, VerifiedRecord},
@@ -1323,10 +1323,14 @@ impl Arena {
             }
             cluster::Action::SendSync {
                 connection,
-                stream,
-                known,
+                kind,
                 entries,
-            } => self.send_sync(index, connection, stream, known, entries),
+            } => match kind {
+                SyncKind::Request(known) => self.send_sync(index, connection, None, known, entries),
+                SyncKind::Response { stream } => {
+                    self.send_sync(index, connection, Some(stream), Known::default(), entries)
+                }
+            },
             cluster::Action::Ping { connection } => {
                 if let Some((conn, end)) = self.find(index, connection)
                     && self.is_up(conn, end)
@@ -1670,7 +1674,10 @@ impl Arena {
         let now = self.local();
         if let Some(Brain::Whole(cluster)) = &mut self.nodes[to as usize].brain {
             cluster.handle_entries(now, id, entries);
-            cluster.handle_sync(now, id, sync.stream, sync.known);
+            match sync.stream {
+                Some(stream) => cluster.handle_sync_request(now, id, stream, sync.known),
+                None => cluster.handle_sync_response(now, id),
+            }
         }
         self.settle(to);
     }

@@ -45,7 +45,7 @@ use crate::{
     },
 };
 
-use super::event::SignedEvent;
+use super::event_format::SignedEvent;
 
 /// The maximum size of a message in bytes. Some clusters use larger datagrams than the default, and this limit leaves
 /// room for them. Even the largest message is cheap to decode.

@@ -41,7 +41,7 @@
 //! For this purpose, a node signs a statement that is called a *forced leave*. A member that died or left can come back
 //! only with a higher incarnation.
 //!
-//! **Spreading** (`spreading`, `events`). News consists of changed records, statements about members, and events of
+//! **Spreading** (`spreading`, `user_events`). News consists of changed records, statements about members, and events of
 //! applications. Every ping and every reply to a ping also carries news. While there is news, this node also sends it
 //! to a few random members at regular intervals. This node sends each piece of news a limited number of times. Members
 //! that died recently also receive news, so that they can refute their death.
@@ -64,8 +64,7 @@
 //! by the duration of the pause.
 
 mod config;
-mod event;
-mod events;
+mod event_format;
 mod explain;
 mod member;
 mod members;
@@ -76,6 +75,7 @@ mod spreading;
 mod suspicion;
 mod timer;
 mod types;
+mod user_events;
 mod verdict;
 
 use std::{
@@ -95,7 +95,6 @@ use crate::{
 };
 
 use self::{
-    events::UserEvents,
     explain::Cases,
     member::{Belief, Member},
     members::Members,
@@ -104,15 +103,15 @@ use self::{
     spreading::{Kind, NewsQueue},
     suspicion::Suspicion,
     timer::{Timer, Timers},
+    user_events::UserEvents,
 };
 
 pub use crate::{observe::rows::Doubt, wire::control::EventClock};
 pub use config::Config;
-pub use event::{
+pub use event_format::{
     MAX_EVENT_BYTES, MAX_FILTER_BYTES, MAX_QUERY_TIMEOUT, MAX_SIGNED_EVENT_BYTES, Query,
     QueryFilter, SignedEvent, UserEvent, VerifiedEvent,
 };
-pub use events::MAX_OWN_PENDING;
 pub use explain::{
     Accused, Case, Ending, Evidence, Explanation, MAX_CASE_ACCUSATIONS, MAX_CASE_PROBES,
     ProbeReport, Verdict,
@@ -122,6 +121,7 @@ pub use message::{
     MESSAGE_TYPES, Message, Statement,
 };
 pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
+pub use user_events::MAX_OWN_PENDING;
 
 /// If a member is slow to answer on its connections, about this many of its peers probe it right
 /// away. With the `lan` profile, three failed probes shorten a suspicion to its minimum time.

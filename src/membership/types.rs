@@ -8,7 +8,7 @@ use crate::{
     wire::record::{Record, VerifiedRecord},
 };
 
-use super::{event::UserEvent, message::ForcedLeave};
+use super::{event_format::UserEvent, message::ForcedLeave};
 
 /// A datagram that the caller must seal and send. The seal encrypts and authenticates the payload.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -399,10 +399,9 @@ impl Reactor {
             cluster::Action::Tell { connection, frames } => self.tell(connection, frames),
             cluster::Action::SendSync {
                 connection,
-                stream,
-                known,
+                kind,
                 entries,
-            } => self.send_sync(now, connection, stream, &known, entries),
+            } => self.send_sync(now, connection, kind, entries),
             cluster::Action::Ping { connection } => {
                 self.endpoint.command(connection, WorkerCommand::Ping);
             }

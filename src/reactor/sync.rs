@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use crate::{
+    cluster::SyncKind,
     membership,
     names::{ConnectionId, NodeId},
     observe::rows::{MemberStatus, Side},
@@ -52,11 +53,10 @@ impl Reactor {
         &mut self,
         now: Instant,
         connection: ConnectionId,
-        stream: Option<u64>,
-        known: &Known,
+        kind: SyncKind,
         entries: Vec<membership::SyncEntry>,
     ) {
-        if stream.is_some() {
+        if let SyncKind::Response { .. } = kind {
             // A new cluster has no gossip key yet. The node that answers a sync creates the first one.
             self.ensure_key(now);
         }
@@ -66,12 +66,19 @@ impl Reactor {
             self.keyring.encode()
         };
         let mut frames = vec![SyncFrame::Keyring(keyring).encode()];
-        frames.extend(member_frames(known, entries));
-        log::debug!(target: "swim", connection:%, frames = frames.len(); "sync");
-        let command = match stream {
-            Some(stream) => WorkerCommand::AnswerSync { stream, frames },
-            None => WorkerCommand::StartSync(frames),
+        let command = match kind {
+            SyncKind::Request(known) => {
+                frames.extend(member_frames(&known, entries));
+                log::debug!(target: "swim", connection:%, frames = frames.len(); "sync request");
+                WorkerCommand::StartSync(frames)
+            }
+            SyncKind::Response { stream } => {
+                frames.extend(member_frames(&Known::default(), entries));
+                log::debug!(target: "swim", connection:%, frames = frames.len(); "sync response");
+                WorkerCommand::AnswerSync { stream, frames }
+            }
         };
+
         if !self.endpoint.command(connection, command) {
             log::debug!(target: "reactor", connection:%; "sync not taken");
             self.cluster.handle_sync_broken(connection);
@@ -198,9 +205,12 @@ impl Reactor {
         if is_whole && (!sync.is_untaken || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);
-            let asked_on = (!is_answer).then_some(stream);
-            self.cluster
-                .handle_sync(now, connection, asked_on, sync.known);
+            if is_answer {
+                self.cluster.handle_sync_response(now, connection);
+            } else {
+                self.cluster
+                    .handle_sync_request(now, connection, stream, sync.known);
+            }
         } else {
             log::debug!(target: "swim", peer:%; "sync broken off");
             if is_answer {

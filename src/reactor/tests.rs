@@ -243,7 +243,12 @@ fn a_sync_for_which_there_is_no_room_does_not_hold_up_the_next() {
     let (id, asked) = (link.id, peer.clone());
     on_reactor(node, move |reactor, now| {
         for _ in 0..8 {
-            reactor.send_sync(now, id, None, &Known::default(), Vec::new());
+            reactor.send_sync(
+                now,
+                id,
+                cluster::SyncKind::Request(Known::default()),
+                Vec::new(),
+            );
         }
         reactor.cluster.sync_with(now, &asked);
         reactor.cluster.handle_timeout(now);

@@ -474,7 +474,10 @@ impl World {
                     marks: (0..input.byte() % 3).map(u64::from).collect(),
                     is_asked_back: input.one_in(2),
                 };
-                core.handle_sync(now, connection, stream, known);
+                match stream {
+                    Some(stream) => core.handle_sync_request(now, connection, stream, known),
+                    None => core.handle_sync_response(now, connection),
+                }
             }
             14 => core.swim.handle_forced_leave(now, Self::forced(input)),
             15 => core.handle_user_event(now, Self::event(input)),

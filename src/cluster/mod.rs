@@ -1,21 +1,15 @@
 //! Combines [`Swim`] and [`Mesh`] into one state machine for one node of the cluster.
 //!
 //! [`Swim`] decides which members are alive. [`Mesh`] decides to which nodes this node connects.
-//! This file passes facts between the two. For example, `Mesh` dials a new member when `Swim`
-//! reports that the member is up. This file uses no socket, clock or thread. So a simulator can run
+//! This module passes facts between the two. For example, `Mesh` dials a new member when `Swim`
+//! reports that the member is up. It uses no socket, clock or thread. So a simulator can run
 //! a whole cluster in virtual time.
 //!
 //! **Records.** Each node signs a [`Record`] that describes the node itself. The version number of
 //! a record is its *incarnation*.
 //!
-//! **Syncs.** In a *sync*, a node asks a peer for all records that the asking node does not know.
-//! The question contains one *mark* for each member that the asking node knows. A mark is a
-//! fingerprint of the member's record and status, in 8 bytes. The peer answers with the records
-//! whose marks are not in the question. If the question contains marks that the peer does not know,
-//! the peer *asks back*: it starts one sync of its own.
-//!
-//! A peer that runs the first release of nodosum does not understand marks. In a sync with that
-//! peer, both the question and the answer contain all records.
+//! **Syncs.** In a *sync*, a node asks a peer for all records that it does not know. `syncs` has the exchange, and
+//! `sync_schedule` decides when it starts.
 //!
 //! **New connections.** Each node sends its own record to the peer. The receiver trusts the record, because the
 //! handshake has proved who the sender is. The node that dialled also starts a sync in two cases: it did not consider
@@ -46,6 +40,9 @@
 //! **Doubts.** If a connection breaks or is silent, the peer may be dead. `Swim` then checks the
 //! peer immediately.
 
+mod sync_schedule;
+mod syncs;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
@@ -62,26 +59,22 @@ use crate::{
     roster::{self, Image, Roster},
     wire::{
         close::{CloseCode, CloseReason},
-        control::{Control, Known},
+        control::Control,
         record::{Record, VerifiedRecord},
     },
 };
 
+use self::sync_schedule::{SyncCause, SyncSchedule};
+
+pub use syncs::SyncKind;
+
 /// How long a new node waits for its first sync, which brings the list of members. After this
 /// time, the node reports [`Event::Started`] anyway.
-const JOIN_SYNC_PATIENCE: Duration = Duration::from_secs(2);
+const JOIN_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long this node waits for a connected peer to become a member, before it reports [`Event::Met`] anyway. Without a
 /// limit, the event might never come, for example if the list of members is full.
-const MEET_PATIENCE: Duration = Duration::from_secs(2);
-
-/// How long this node waits for the complete answer to a sync before it may start another sync on
-/// the same connection.
-const SYNC_PATIENCE: Duration = Duration::from_secs(60);
-
-/// How long this node waits for the complete answer to a sync before it starts a sync with another
-/// peer. If this node is short of processor time, it waits longer.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+const MEET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An action that the caller must carry out, because a [`Cluster`] has no sockets and no keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,17 +94,12 @@ pub enum Action {
         /// The frames.
         frames: Vec<Control>,
     },
-    /// Send the question or the answer of a sync to the peer.
+    /// Send the request or the response of a sync to the peer.
     SendSync {
         /// The connection.
         connection: ConnectionId,
-        /// For an answer: the stream on which the peer's question arrived. For a question: `None`.
-        ///
-        /// After sending a question, pass the peer's answer to [`Cluster::handle_entries`] and
-        /// [`Cluster::handle_sync`]. If no answer comes, call [`Cluster::handle_sync_broken`].
-        stream: Option<u64>,
-        /// In a question: which records this node already has. Empty in an answer.
-        known: Known,
+        /// Whether it is the request or the response.
+        kind: SyncKind,
         /// The records for the peer.
         entries: Vec<membership::SyncEntry>,
     },
@@ -184,13 +172,7 @@ pub struct Cluster {
     /// Connected peers whose [`Event::Met`] is still to be reported, each with a deadline. The event
     /// waits until the peer is in the member table, or until the deadline.
     unmet: BTreeMap<NodeId, Instant>,
-    /// The connections on which this node waits for the complete answer to a sync, and when it started
-    /// that sync. A connection has at most one such sync.
-    asked: BTreeMap<ConnectionId, Instant>,
-    /// The syncs that this node plans to start, by connection. Each entry has the time at which the
-    /// sync was planned, and the flag [`Known::is_asked_back`]. The flag is true if this node syncs
-    /// only because the peer's own sync request showed that this node lacks records.
-    to_ask: BTreeMap<ConnectionId, (Instant, bool)>,
+    syncs: SyncSchedule,
     /// Remembers dead members and members that left.
     pub roster: Roster,
     start: Start,
@@ -219,8 +201,7 @@ impl Cluster {
             mesh,
             peers: BTreeMap::new(),
             unmet: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            to_ask: BTreeMap::new(),
+            syncs: SyncSchedule::default(),
             roster,
             start: Start::Joining { round: 0 },
             has_synced: false,
@@ -274,7 +255,7 @@ impl Cluster {
             // Only the dialling node starts a sync here. The accepting node starts one later, if the dialling node's
             // sync lists records that the accepting node lacks.
             if side == Side::Dialed && (!was_alive || rings_differ) {
-                self.want_sync(now, connection, false);
+                self.syncs.plan(now, connection, SyncCause::Own);
             }
         }
         is_kept
@@ -282,8 +263,7 @@ impl Cluster {
 
     /// Handles the end of a connection or dial.
     pub fn handle_down(&mut self, now: Instant, connection: ConnectionId, reason: &CloseReason) {
-        self.asked.remove(&connection);
-        self.to_ask.remove(&connection);
+        self.syncs.handle_down(connection);
         let peer = self.peers.remove(&connection);
         // A peer that is also shutting down does not need to confirm that this node leaves.
         if let (Some(peer), Some(leaving)) = (&peer, &mut self.leaving)
@@ -308,8 +288,8 @@ impl Cluster {
     pub fn handle_answered(&mut self, now: Instant, connection: ConnectionId, at: Instant) {
         if let Some(peer) = self.peers.get(&connection) {
             self.swim.handle_peer_answered(now, peer, at);
-            if !self.asked.contains_key(&connection) && self.mesh.handle_answered(now, peer) {
-                self.want_sync(now, connection, false);
+            if !self.syncs.is_in_flight(connection) && self.mesh.handle_answered(now, peer) {
+                self.syncs.plan(now, connection, SyncCause::Own);
             }
         }
     }
@@ -383,109 +363,6 @@ impl Cluster {
         }
     }
 
-    /// Handles records that the peer has sent in a sync. Afterwards, the caller must verify each
-    /// `ForcedLeave` among them, and pass it to [`Swim::handle_forced_leave`].
-    pub fn handle_entries(
-        &mut self,
-        now: Instant,
-        connection: ConnectionId,
-        entries: Vec<membership::SyncEntry>,
-    ) {
-        let Some(peer) = self.peers.get(&connection).cloned() else {
-            return;
-        };
-        let mut records = entries.iter().map(|entry| &entry.record);
-        let known = self.swim.member(&peer);
-        let known = known.map(|member| member.record.record.incarnation);
-        // Handles the peer's own record first, in case this node has removed the peer from its member
-        // table. `Swim::handle_record` adds the peer again. `Swim::handle_sync` alone would normally
-        // refuse the record, unless its incarnation has risen since the removal.
-        if let Some(own) = records.find(|record| record.record.node == peer)
-            && known < Some(own.record.incarnation)
-            && self.is_link(connection, &peer)
-        {
-            self.swim.handle_record(now, Arc::clone(own));
-        }
-        self.swim.handle_sync(now, &peer, entries);
-    }
-
-    /// Handles a sync question or answer from the peer, once all of it has arrived.
-    /// For a question, `stream` is the stream on which this node must answer, and `known` says which records the peer
-    /// already has. For an answer, `stream` is `None`.
-    pub fn handle_sync(
-        &mut self,
-        now: Instant,
-        connection: ConnectionId,
-        stream: Option<u64>,
-        known: Known,
-    ) {
-        if stream.is_none() {
-            self.asked.remove(&connection);
-        }
-        let Some(peer) = self.peers.get(&connection).cloned() else {
-            return;
-        };
-        // The records of this sync may have caused membership events. `pass_on` queues them now, so that
-        // they come before the `Event::Started` that this sync may trigger.
-        self.pass_on(now);
-        self.note_who_left(now);
-        let mut has_learnt = true;
-        if stream.is_some() {
-            // `known.marks` has one hash for each member that the peer knows. A peer that has just started
-            // knows only itself.
-            let is_new = known.marks.len() == 1;
-            let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
-            if is_new && self.swim.is_large() && self.swim.strain().is_high() {
-                // This node is busy, and hundreds of nodes may be joining through it. So it sends
-                // only its own record and those of the peer's near members. The peer can ask these
-                // members for the rest.
-                let near = self.mesh.near_members_of(&peer);
-                entries.retain(|entry| {
-                    let node = &entry.record.record.node;
-                    near.contains(node) || *node == self.swim.me().record.node
-                });
-            }
-            // If this node already has all of the peer's records, it counts as synced without asking the peer.
-            has_learnt = !is_behind;
-            if !known.is_asked_back {
-                self.queue_events(now, connection);
-                if is_behind {
-                    self.want_sync(now, connection, true);
-                }
-            }
-            self.actions.push_back(Action::SendSync {
-                connection,
-                stream,
-                known: Known::default(),
-                entries,
-            });
-        }
-        self.has_synced |= has_learnt;
-        self.swim.is_joining &= !has_learnt;
-        if let Start::Syncing { .. } = self.start
-            && has_learnt
-        {
-            self.finish_start();
-        }
-    }
-
-    /// Handles a sync that this node could not start, or whose answer has not come.
-    pub fn handle_sync_broken(&mut self, connection: ConnectionId) {
-        self.asked.remove(&connection);
-    }
-
-    /// Returns when and on which connection this node starts its next sync. An unanswered sync delays
-    /// the next one, so that two peers do not both send the same missing records.
-    fn next_sync(&self) -> Option<(Instant, ConnectionId)> {
-        let patience = self.swim.strain().longer(ANSWER_PATIENCE);
-        let last = self.asked.values().max().map(|at| *at + patience);
-        let to_ask = self.to_ask.iter().filter_map(|(connection, (since, _))| {
-            let here = self.asked.get(connection).map(|at| *at + SYNC_PATIENCE);
-            Some((Some(*since).max(last).max(here)?, *connection))
-        });
-        to_ask.min()
-    }
-
     // ---- inputs: the rest
 
     /// Handles this node's new record. The caller has signed it, as [`Action::Sign`] requested.
@@ -514,7 +391,9 @@ impl Cluster {
         {
             self.finish_start();
         }
-        if let Some((_, connection)) = self.next_sync().filter(|(at, _)| *at <= now) {
+        if let Some((at, connection)) = self.syncs.next(self.swim.strain())
+            && at <= now
+        {
             self.start_sync(now, connection);
         }
         let late = self.unmet.iter().filter(|(_, until)| **until <= now);
@@ -608,15 +487,6 @@ impl Cluster {
         self.mesh.give_way(now, connection, reason);
     }
 
-    /// Plans a sync with the member `node`. If `node` is not connected, this node syncs with a connected peer instead:
-    /// the next one after `node` in the order of names.
-    pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
-        let next = self.mesh.connected().find(|(other, _)| *other >= node);
-        if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
-            self.want_sync(now, connection, false);
-        }
-    }
-
     // ---- outputs
 
     /// Returns the next action to carry out.
@@ -648,7 +518,7 @@ impl Cluster {
             self.mesh.poll_timeout(),
             self.roster.poll_timeout(),
             self.unmet.values().min().copied(),
-            self.next_sync().map(|(at, _)| at),
+            self.syncs.next(self.swim.strain()).map(|(at, _)| at),
             start,
         ];
         times.into_iter().flatten().min()
@@ -783,7 +653,7 @@ impl Cluster {
         }
         self.events.push_back(Event::Peer(event.clone()));
         if let mesh::Event::Connected { node, .. } = event {
-            self.unmet.insert(node.clone(), now + MEET_PATIENCE);
+            self.unmet.insert(node.clone(), now + MEET_TIMEOUT);
             self.report_if_met(&node);
         } else if let mesh::Event::JoinRoundOver { round, reached, .. } = event {
             self.on_join_round(now, round, reached);
@@ -817,7 +687,7 @@ impl Cluster {
         // that the roster lists as dead, because that member may be running again.
         let is_awaited = reached > 0 || self.roster.missed().next().is_some();
         if is_awaited && !self.has_synced {
-            let until = now + JOIN_SYNC_PATIENCE;
+            let until = now + JOIN_SYNC_TIMEOUT;
             self.start = Start::Syncing { until };
         } else {
             self.finish_start();
@@ -857,50 +727,6 @@ impl Cluster {
             self.queue(connection, vec![Control::EventClock(clock)]);
         }
     }
-
-    /// Sends the recent application events to the peer, because it may have missed them.
-    fn queue_events(&mut self, now: Instant, connection: ConnectionId) {
-        self.queue_event_clock(connection);
-        let recent = self.swim.recent_events(now);
-        let recent: Vec<_> = recent
-            .map(|event| Control::UserEvent(event.signed.clone()))
-            .collect();
-        if !recent.is_empty() {
-            self.queue(connection, recent);
-        }
-    }
-
-    /// Plans a sync on this connection. `is_asked_back` is true for a counter-request: the peer has
-    /// asked for a sync, and its request showed that it has records that this node lacks.
-    fn want_sync(&mut self, now: Instant, connection: ConnectionId, is_asked_back: bool) {
-        let (_, is_back) = self.to_ask.entry(connection).or_insert((now, true));
-        *is_back &= is_asked_back;
-    }
-
-    fn start_sync(&mut self, now: Instant, connection: ConnectionId) {
-        let wanted = self.to_ask.remove(&connection);
-        let Some((peer, (_, is_asked_back))) = self.peers.get(&connection).zip(wanted) else {
-            return;
-        };
-        let (marks, entries) = if self.mesh.is_old(peer) {
-            (Vec::new(), self.swim.sync_entries(Some(peer)))
-        } else {
-            (self.swim.marks(), Vec::new())
-        };
-        self.asked.insert(connection, now);
-        if !is_asked_back {
-            self.queue_events(now, connection);
-        }
-        self.actions.push_back(Action::SendSync {
-            connection,
-            stream: None,
-            known: Known {
-                marks,
-                is_asked_back,
-            },
-            entries,
-        });
-    }
 }
 
 /// Returns a [`Doubt`] if `reason` suggests that the peer is dead. Otherwise returns `None`, for
@@ -916,293 +742,4 @@ fn doubt_after(reason: &CloseReason) -> Option<Doubt> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::slice;
-
-    use super::*;
-    use crate::{
-        membership::{Body, Message},
-        wire::record::SignedRecord,
-    };
-
-    const SECOND: Duration = Duration::from_secs(1);
-    const LINK: ConnectionId = ConnectionId(1);
-
-    fn addr(number: u8) -> SocketAddr {
-        SocketAddr::from(([10, 0, 0, number], 7_000))
-    }
-
-    fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
-        let record = Record {
-            cluster: "test".parse().unwrap(),
-            node: name(number),
-            incarnation,
-            boot: BootId([boot; 16]),
-            quic_addr: addr(number),
-            gossip_addr: addr(number),
-            tags: BTreeMap::new(),
-            left: false,
-            protocol: (1, 1),
-            version: "0".into(),
-            certificate: [0; 32],
-            apps: None,
-        };
-        let signature = [&[0; 64], &[number; 7][..], &[incarnation as u8]].concat();
-        let payload = vec![number];
-        let signed = SignedRecord { payload, signature };
-        Arc::new(VerifiedRecord {
-            record,
-            signed,
-            certificate: Arc::default(),
-        })
-    }
-
-    fn name(number: u8) -> NodeId {
-        NodeId::new(&format!("n{number}")).unwrap()
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "only differences matter")]
-    fn first_of_two() -> (Cluster, Instant) {
-        let now = Instant::now();
-        let (swim, mesh) = (membership::Config::lan(), mesh::Config::default());
-        (Cluster::new(swim, mesh, record(1, 1, 1), 7, now), now)
-    }
-
-    fn connect(cluster: &mut Cluster, now: Instant, boot: u8) {
-        let (boot, peer) = (BootId([boot; 16]), name(2));
-        cluster.handle_up(now, LINK, &peer, boot, Side::Accepted, addr(2), false);
-        cluster.pass_on(now);
-    }
-
-    fn says(body: Body) -> Message {
-        Message {
-            body,
-            statements: vec![],
-            records: vec![],
-            events: vec![],
-            certificates: Vec::new(),
-        }
-    }
-
-    fn told(cluster: &mut Cluster, now: Instant) -> Vec<Event> {
-        cluster.pass_on(now);
-        std::iter::from_fn(|| cluster.poll_event()).collect()
-    }
-
-    /// Returns the sync questions and answers that the node sends now, each as `(stream, known, names of the entries)`.
-    fn syncs(cluster: &mut Cluster, now: Instant) -> Vec<(Option<u64>, Known, Vec<NodeId>)> {
-        cluster.handle_timeout(now);
-        let actions = std::iter::from_fn(|| cluster.poll_action());
-        let syncs = actions.filter_map(|action| match action {
-            Action::SendSync {
-                stream,
-                known,
-                entries,
-                ..
-            } => {
-                let nodes = entries.iter().map(|it| it.record.record.node.clone());
-                Some((stream, known, nodes.collect()))
-            }
-            _ => None,
-        });
-        syncs.collect()
-    }
-
-    #[test]
-    fn a_sync_brings_what_is_missing_and_who_knows_less_asks_back_once() {
-        let (mut cluster, now) = first_of_two();
-        connect(&mut cluster, now, 2);
-        cluster.swim.handle_record(now, record(2, 1, 2));
-        let first_two = cluster.swim.marks();
-        cluster.swim.handle_record(now, record(3, 1, 3));
-        let all = cluster.swim.marks();
-        let known = |marks: &[u64], is_asked_back| Known {
-            marks: marks.to_vec(),
-            is_asked_back,
-        };
-        let answer = |nodes: &[u8]| {
-            let nodes = nodes.iter().copied().map(name);
-            (Some(4), Known::default(), nodes.collect::<Vec<_>>())
-        };
-        let mut asked = |marks: &[u64], is_asked_back| {
-            cluster.handle_sync(now, LINK, Some(4), known(marks, is_asked_back));
-            syncs(&mut cluster, now)
-        };
-        assert_eq!(asked(&first_two, false), [answer(&[3])]);
-        assert_eq!(asked(&all, false), [answer(&[])]);
-        let more = [&all[..], &[7]].concat();
-        assert_eq!(asked(&more, true), [answer(&[])]);
-        let question = (None, known(&all, true), vec![]);
-        assert_eq!(asked(&more, false), [answer(&[]), question]);
-        // A peer of the first released version sends no marks.
-        assert_eq!(asked(&[], false), [answer(&[1, 2, 3])]);
-    }
-
-    #[test]
-    fn a_busy_node_tells_a_new_one_only_whom_to_ask() {
-        for (is_busy, told_to_new) in [(false, 40), (true, 3)] {
-            let (_, now) = first_of_two();
-            let swim = membership::Config {
-                max_connections: 4,
-                ..membership::Config::lan()
-            };
-            let mesh = mesh::Config {
-                max_connections: 4,
-                ..mesh::Config::default()
-            };
-            let mut cluster = Cluster::new(swim, mesh, record(1, 1, 1), 7, now);
-            connect(&mut cluster, now, 2);
-            for number in 2..=40 {
-                cluster.swim.handle_record(now, record(number, 1, number));
-            }
-            let due = cluster.poll_timeout().unwrap();
-            let late = Duration::from_millis(200) * u32::from(is_busy);
-            let now = due + late;
-            syncs(&mut cluster, now);
-            let mut told = |marks| {
-                let known = Known {
-                    marks,
-                    is_asked_back: true,
-                };
-                cluster.handle_sync(now, LINK, Some(4), known);
-                syncs(&mut cluster, now)[0].2.len()
-            };
-            // `told` returns how many records a peer gets for its list of marks (hashes of known records). A
-            // new node sends one mark, for its own record. A node of the first release sends none, and always
-            // gets all 40 records.
-            assert_eq!((told(vec![7]), told(vec![])), (told_to_new, 40));
-        }
-    }
-
-    #[test]
-    fn one_peer_is_asked_after_the_other_and_an_old_one_gets_everything() {
-        let (mut cluster, now) = first_of_two();
-        let other = ConnectionId(2);
-        connect(&mut cluster, now, 2);
-        let (side, boot) = (Side::Accepted, BootId([3; 16]));
-        cluster.handle_up(now, other, &name(3), boot, side, addr(3), false);
-        cluster.mesh.handle_version(&name(3), true);
-        assert_eq!(syncs(&mut cluster, now), []);
-        for connection in [LINK, other] {
-            cluster.want_sync(now, connection, false);
-        }
-        let marks = cluster.swim.marks();
-        let is_asked_back = false;
-        let known = |marks| Known {
-            marks,
-            is_asked_back,
-        };
-        assert_eq!(syncs(&mut cluster, now), [(None, known(marks), vec![])]);
-        assert_eq!(syncs(&mut cluster, now), []);
-        cluster.handle_sync(now, LINK, None, Known::default());
-        let whole = (None, known(vec![]), vec![name(1)]);
-        assert_eq!(syncs(&mut cluster, now), slice::from_ref(&whole));
-        // The old peer does not answer.
-        cluster.want_sync(now, LINK, false);
-        cluster.want_sync(now, other, false);
-        assert_eq!(syncs(&mut cluster, now), []);
-        // Even a busy node waits at most 8 times `ANSWER_PATIENCE` before it asks another peer.
-        assert_eq!(syncs(&mut cluster, now + ANSWER_PATIENCE * 8).len(), 1);
-        assert_eq!(syncs(&mut cluster, now + SYNC_PATIENCE), [whole]);
-    }
-
-    #[test]
-    fn a_peer_that_gives_way_is_first_asked_for_the_members() {
-        let (mut cluster, now) = first_of_two();
-        connect(&mut cluster, now, 2);
-        cluster.want_sync(now, LINK, false);
-        while cluster.poll_action().is_some() {}
-        cluster.handle_frame(now, LINK, Control::GivesWay(true));
-        cluster.pass_on(now);
-        let mut actions = std::iter::from_fn(|| cluster.poll_action());
-        let is_sync = |action: &Action| matches!(action, Action::SendSync { stream: None, .. });
-        let drain = Action::Mesh(mesh::Action::Drain { connection: LINK });
-        let found = actions.find(|action| is_sync(action) || *action == drain);
-        assert!(found.is_some_and(|action| is_sync(&action)));
-        assert!(actions.any(|action| action == drain));
-    }
-
-    fn met() -> Event {
-        Event::Met { node: name(2) }
-    }
-
-    #[test]
-    fn a_peer_is_met_when_its_present_life_is_a_member() {
-        let (mut cluster, now) = first_of_two();
-        let before = record(2, 5, 2);
-        cluster
-            .swim
-            .handle_message(now, &name(2), says(Body::Gossip), vec![before]);
-        told(&mut cluster, now);
-        connect(&mut cluster, now, 3);
-        // The peer has restarted. Its old process had reached incarnation 5, so the cluster ignores the new
-        // process's record with incarnation 1. It accepts the one with incarnation 6.
-        cluster.handle_record(now, LINK, record(2, 1, 3));
-        assert!(!told(&mut cluster, now).contains(&met()));
-        cluster.handle_record(now, LINK, record(2, 6, 3));
-        assert_eq!(told(&mut cluster, now).last(), Some(&met()));
-    }
-
-    #[test]
-    fn a_peer_that_becomes_no_member_is_met_late_or_when_it_is_lost() {
-        for is_lost in [false, true] {
-            let (mut cluster, now) = first_of_two();
-            connect(&mut cluster, now, 2);
-            cluster.handle_timeout(now + SECOND);
-            assert!(!told(&mut cluster, now).contains(&met()));
-            if is_lost {
-                cluster.handle_down(now, LINK, &CloseReason::Idle);
-            } else {
-                cluster.handle_timeout(now + MEET_PATIENCE);
-            }
-            assert_eq!(told(&mut cluster, now).first(), Some(&met()));
-        }
-    }
-
-    /// Moves the time forward by `seconds`. The peer sends no datagrams in this time, but it
-    /// answers probes over the connection.
-    fn without_gossip(cluster: &mut Cluster, mut now: Instant, seconds: u32) -> Instant {
-        let end = now + SECOND * seconds;
-        while now < end {
-            now = cluster.poll_timeout().unwrap_or(end).max(now).min(end);
-            cluster.handle_timeout(now);
-            while let Some(action) = cluster.poll_action() {
-                if let Action::Tell { frames, .. } = action
-                    && let [Control::Probe(seq)] = frames[..]
-                {
-                    cluster.handle_frame(now, LINK, Control::ProbeAck(seq));
-                }
-            }
-        }
-        now
-    }
-
-    #[test]
-    fn while_no_gossip_gets_through_own_events_take_the_connections() {
-        let (mut cluster, now) = first_of_two();
-        connect(&mut cluster, now, 2);
-        cluster.handle_record(now, LINK, record(2, 1, 2));
-        let emit = |cluster: &mut Cluster, now| {
-            let event = cluster.swim.prepare_event("deploy", vec![], None).unwrap();
-            let (payload, signature) = (event.encode(), Vec::new());
-            let signed = membership::SignedEvent { payload, signature };
-            while cluster.poll_action().is_some() {}
-            cluster.handle_user_event(now, membership::VerifiedEvent { event, signed });
-            let is_event = |action: Action| {
-                matches!(action, Action::Tell { connection: LINK, frames }
-                    if matches!(frames[..], [Control::UserEvent(_)]))
-            };
-            std::iter::from_fn(|| cluster.poll_action()).any(is_event)
-        };
-        assert!(!emit(&mut cluster, now), "gossip brings it");
-        let now = without_gossip(&mut cluster, now, 10);
-        assert!(cluster.swim.is_gossip_blocked());
-        assert!(emit(&mut cluster, now));
-        // Any answer by datagram shows that gossip works again. Even an answer to an old probe is
-        // enough.
-        let ack = says(Body::Ack { seq: 0 });
-        cluster.swim.handle_message(now, &name(2), ack, vec![]);
-        assert!(!cluster.swim.is_gossip_blocked());
-        assert!(!emit(&mut cluster, now));
-    }
-}
+mod tests;

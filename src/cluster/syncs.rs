@@ -1,0 +1,197 @@
+//! Syncs: the anti-entropy (push/pull) that repairs what gossip has lost.
+//!
+//! In a *sync*, a node asks a peer for all records that it does not know. The request contains one *mark* for each
+//! member that the node knows. A mark is a fingerprint of the member's record and status, in 8 bytes. The response has
+//! the records whose marks are not in the request. If the request contains marks that the peer does not know, the peer
+//! *asks back*: it starts one sync of its own.
+//!
+//! A peer of protocol version 1 does not understand marks. In a sync with that peer, both the request and the response
+//! contain all records.
+//!
+//! Both nodes also send their recent events of applications.
+
+use std::{sync::Arc, time::Instant};
+
+use crate::{
+    membership::SyncEntry,
+    names::{ConnectionId, NodeId},
+    wire::control::{Control, Known},
+};
+
+use super::{Action, Cluster, Start, sync_schedule::SyncCause};
+
+/// Which half of a sync this node sends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SyncKind {
+    /// A request, with the records that this node already has. Pass the peer's response to [`Cluster::handle_entries`]
+    /// and [`Cluster::handle_sync_response`]. If none comes, call [`Cluster::handle_sync_broken`].
+    Request(Known),
+    /// The response to a request of the peer.
+    Response {
+        /// The stream on which the request arrived.
+        stream: u64,
+    },
+}
+
+impl Cluster {
+    /// Plans a sync with the member `node`. If `node` is not connected, this node syncs with a connected peer instead:
+    /// the next one after `node` in the order of names.
+    pub fn sync_with(&mut self, now: Instant, node: &NodeId) {
+        let next = self.mesh.connected().find(|(other, _)| *other >= node);
+        if let Some((_, connection)) = next.or_else(|| self.mesh.connected().next()) {
+            self.syncs.plan(now, connection, SyncCause::Own);
+        }
+    }
+
+    /// Handles records that the peer has sent in a sync. Afterwards, the caller must verify each `ForcedLeave` among
+    /// them, and pass it to [`Swim::handle_forced_leave`](crate::membership::Swim::handle_forced_leave).
+    pub fn handle_entries(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        entries: Vec<SyncEntry>,
+    ) {
+        let Some(peer) = self.peers.get(&connection).cloned() else {
+            return;
+        };
+
+        // Handles the peer's own record first, in case this node has removed the peer from its member
+        // table. `Swim::handle_record` adds the peer again. `Swim::handle_sync` alone would normally
+        // refuse the record, unless its incarnation has risen since the removal.
+        let known = self
+            .swim
+            .member(&peer)
+            .map(|member| member.record.record.incarnation);
+        if let Some(own) = entries
+            .iter()
+            .find(|entry| entry.record.record.node == peer)
+            && known.is_none_or(|known| known < own.record.record.incarnation)
+            && self.is_link(connection, &peer)
+        {
+            self.swim.handle_record(now, Arc::clone(&own.record));
+        }
+
+        self.swim.handle_sync(now, &peer, entries);
+    }
+
+    /// Handles the peer's sync request, once all of it has arrived on `stream`. `known` says which records the peer
+    /// already has.
+    pub fn handle_sync_request(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        stream: u64,
+        known: Known,
+    ) {
+        let Some(peer) = self.peers.get(&connection).cloned() else {
+            return;
+        };
+        self.absorb_entries(now);
+
+        // A peer that has just started knows only itself.
+        let is_new = known.marks.len() == 1;
+        let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
+        if is_new && self.swim.is_large() && self.swim.strain().is_high() {
+            // This node is busy, and hundreds of nodes may be joining through it. So it sends
+            // only its own record and those of the peer's near members. The peer can ask these
+            // members for the rest.
+            let near = self.mesh.near_members_of(&peer);
+            entries.retain(|entry| {
+                let node = &entry.record.record.node;
+                near.contains(node) || *node == self.swim.me().record.node
+            });
+        }
+
+        if !known.is_asked_back {
+            self.queue_recent_events(now, connection);
+            if is_behind {
+                self.syncs.plan(now, connection, SyncCause::AskingBack);
+            }
+        }
+        let kind = SyncKind::Response { stream };
+        self.actions.push_back(Action::SendSync {
+            connection,
+            kind,
+            entries,
+        });
+
+        // If this node already has all of the peer's records, it counts as synced without asking the peer.
+        if !is_behind {
+            self.on_synced();
+        }
+    }
+
+    /// Handles the end of the peer's response to this node's sync.
+    pub fn handle_sync_response(&mut self, now: Instant, connection: ConnectionId) {
+        self.syncs.finish(connection);
+        if self.peers.contains_key(&connection) {
+            self.absorb_entries(now);
+            self.on_synced();
+        }
+    }
+
+    /// Handles a sync that this node could not start, or whose response has not come.
+    pub fn handle_sync_broken(&mut self, connection: ConnectionId) {
+        self.syncs.finish(connection);
+    }
+
+    /// Queues the membership events that the records of a sync have caused, so that they come before the
+    /// `Event::Started` that the sync may trigger.
+    fn absorb_entries(&mut self, now: Instant) {
+        self.pass_on(now);
+        self.note_who_left(now);
+    }
+
+    fn on_synced(&mut self) {
+        self.has_synced = true;
+        self.swim.is_joining = false;
+        if let Start::Syncing { .. } = self.start {
+            self.finish_start();
+        }
+    }
+
+    /// Starts the sync that is planned on this connection, if there is one.
+    pub(super) fn start_sync(&mut self, now: Instant, connection: ConnectionId) {
+        let Some(cause) = self.syncs.start(now, connection) else {
+            return;
+        };
+        let Some(peer) = self.peers.get(&connection) else {
+            self.syncs.finish(connection);
+            return;
+        };
+
+        let (marks, entries) = if self.mesh.is_old(peer) {
+            (Vec::new(), self.swim.sync_entries(Some(peer)))
+        } else {
+            (self.swim.marks(), Vec::new())
+        };
+        let is_asked_back = cause == SyncCause::AskingBack;
+        if !is_asked_back {
+            self.queue_recent_events(now, connection);
+        }
+
+        let kind = SyncKind::Request(Known {
+            marks,
+            is_asked_back,
+        });
+        self.actions.push_back(Action::SendSync {
+            connection,
+            kind,
+            entries,
+        });
+    }
+
+    /// Sends the recent application events to the peer, because it may have missed them.
+    fn queue_recent_events(&mut self, now: Instant, connection: ConnectionId) {
+        self.queue_event_clock(connection);
+
+        let recent: Vec<_> = self
+            .swim
+            .recent_events(now)
+            .map(|event| Control::UserEvent(event.signed.clone()))
+            .collect();
+        if !recent.is_empty() {
+            self.queue(connection, recent);
+        }
+    }
+}

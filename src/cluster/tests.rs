@@ -1,0 +1,300 @@
+//! Tests how `Cluster` combines membership and connections.
+
+use std::slice;
+
+use super::{
+    sync_schedule::{NEXT_PEER_DELAY, SYNC_TIMEOUT},
+    *,
+};
+use crate::{
+    membership::{Body, Message},
+    wire::{control::Known, record::SignedRecord},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const LINK: ConnectionId = ConnectionId(1);
+
+fn addr(number: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, number], 7_000))
+}
+
+fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
+    let record = Record {
+        cluster: "test".parse().unwrap(),
+        node: name(number),
+        incarnation,
+        boot: BootId([boot; 16]),
+        quic_addr: addr(number),
+        gossip_addr: addr(number),
+        tags: BTreeMap::new(),
+        left: false,
+        protocol: (1, 1),
+        version: "0".into(),
+        certificate: [0; 32],
+        apps: None,
+    };
+    let signature = [&[0; 64], &[number; 7][..], &[incarnation as u8]].concat();
+    let payload = vec![number];
+    let signed = SignedRecord { payload, signature };
+    Arc::new(VerifiedRecord {
+        record,
+        signed,
+        certificate: Arc::default(),
+    })
+}
+
+fn name(number: u8) -> NodeId {
+    NodeId::new(&format!("n{number}")).unwrap()
+}
+
+#[expect(clippy::disallowed_methods, reason = "only differences matter")]
+fn first_of_two() -> (Cluster, Instant) {
+    let now = Instant::now();
+    let (swim, mesh) = (membership::Config::lan(), mesh::Config::default());
+    (Cluster::new(swim, mesh, record(1, 1, 1), 7, now), now)
+}
+
+fn connect(cluster: &mut Cluster, now: Instant, boot: u8) {
+    let (boot, peer) = (BootId([boot; 16]), name(2));
+    cluster.handle_up(now, LINK, &peer, boot, Side::Accepted, addr(2), false);
+    cluster.pass_on(now);
+}
+
+fn says(body: Body) -> Message {
+    Message {
+        body,
+        statements: vec![],
+        records: vec![],
+        events: vec![],
+        certificates: Vec::new(),
+    }
+}
+
+fn told(cluster: &mut Cluster, now: Instant) -> Vec<Event> {
+    cluster.pass_on(now);
+    std::iter::from_fn(|| cluster.poll_event()).collect()
+}
+
+/// Returns the sync questions and answers that the node sends now, each as `(stream, known, names of the entries)`.
+fn syncs(cluster: &mut Cluster, now: Instant) -> Vec<(Option<u64>, Known, Vec<NodeId>)> {
+    cluster.handle_timeout(now);
+    let actions = std::iter::from_fn(|| cluster.poll_action());
+    let syncs = actions.filter_map(|action| match action {
+        Action::SendSync { kind, entries, .. } => {
+            let (stream, known) = match kind {
+                SyncKind::Request(known) => (None, known),
+                SyncKind::Response { stream } => (Some(stream), Known::default()),
+            };
+            let nodes = entries.iter().map(|it| it.record.record.node.clone());
+            Some((stream, known, nodes.collect()))
+        }
+        _ => None,
+    });
+    syncs.collect()
+}
+
+#[test]
+fn a_sync_brings_what_is_missing_and_who_knows_less_asks_back_once() {
+    let (mut cluster, now) = first_of_two();
+    connect(&mut cluster, now, 2);
+    cluster.swim.handle_record(now, record(2, 1, 2));
+    let first_two = cluster.swim.marks();
+    cluster.swim.handle_record(now, record(3, 1, 3));
+    let all = cluster.swim.marks();
+    let known = |marks: &[u64], is_asked_back| Known {
+        marks: marks.to_vec(),
+        is_asked_back,
+    };
+    let answer = |nodes: &[u8]| {
+        let nodes = nodes.iter().copied().map(name);
+        (Some(4), Known::default(), nodes.collect::<Vec<_>>())
+    };
+    let mut asked = |marks: &[u64], is_asked_back| {
+        cluster.handle_sync_request(now, LINK, 4, known(marks, is_asked_back));
+        syncs(&mut cluster, now)
+    };
+    assert_eq!(asked(&first_two, false), [answer(&[3])]);
+    assert_eq!(asked(&all, false), [answer(&[])]);
+    let more = [&all[..], &[7]].concat();
+    assert_eq!(asked(&more, true), [answer(&[])]);
+    let question = (None, known(&all, true), vec![]);
+    assert_eq!(asked(&more, false), [answer(&[]), question]);
+    // A peer of protocol version 1 sends no marks.
+    assert_eq!(asked(&[], false), [answer(&[1, 2, 3])]);
+}
+
+#[test]
+fn a_busy_node_tells_a_new_one_only_whom_to_ask() {
+    for (is_busy, told_to_new) in [(false, 40), (true, 3)] {
+        let (_, now) = first_of_two();
+        let swim = membership::Config {
+            max_connections: 4,
+            ..membership::Config::lan()
+        };
+        let mesh = mesh::Config {
+            max_connections: 4,
+            ..mesh::Config::default()
+        };
+        let mut cluster = Cluster::new(swim, mesh, record(1, 1, 1), 7, now);
+        connect(&mut cluster, now, 2);
+        for number in 2..=40 {
+            cluster.swim.handle_record(now, record(number, 1, number));
+        }
+        let due = cluster.poll_timeout().unwrap();
+        let late = Duration::from_millis(200) * u32::from(is_busy);
+        let now = due + late;
+        syncs(&mut cluster, now);
+        let mut told = |marks| {
+            let known = Known {
+                marks,
+                is_asked_back: true,
+            };
+            cluster.handle_sync_request(now, LINK, 4, known);
+            syncs(&mut cluster, now)[0].2.len()
+        };
+        // `told` returns how many records a peer gets for its list of marks (hashes of known records). A
+        // new node sends one mark, for its own record. A node of protocol version 1 sends none, and always
+        // gets all 40 records.
+        assert_eq!((told(vec![7]), told(vec![])), (told_to_new, 40));
+    }
+}
+
+#[test]
+fn one_peer_is_asked_after_the_other_and_an_old_one_gets_everything() {
+    let (mut cluster, now) = first_of_two();
+    let other = ConnectionId(2);
+    connect(&mut cluster, now, 2);
+    let (side, boot) = (Side::Accepted, BootId([3; 16]));
+    cluster.handle_up(now, other, &name(3), boot, side, addr(3), false);
+    cluster.mesh.handle_version(&name(3), true);
+    assert_eq!(syncs(&mut cluster, now), []);
+    for connection in [LINK, other] {
+        cluster.syncs.plan(now, connection, SyncCause::Own);
+    }
+    let marks = cluster.swim.marks();
+    let is_asked_back = false;
+    let known = |marks| Known {
+        marks,
+        is_asked_back,
+    };
+    assert_eq!(syncs(&mut cluster, now), [(None, known(marks), vec![])]);
+    assert_eq!(syncs(&mut cluster, now), []);
+    cluster.handle_sync_response(now, LINK);
+    let whole = (None, known(vec![]), vec![name(1)]);
+    assert_eq!(syncs(&mut cluster, now), slice::from_ref(&whole));
+    // The old peer does not answer.
+    cluster.syncs.plan(now, LINK, SyncCause::Own);
+    cluster.syncs.plan(now, other, SyncCause::Own);
+    assert_eq!(syncs(&mut cluster, now), []);
+    // Even a busy node waits at most 8 times `NEXT_PEER_DELAY` before it asks another peer.
+    assert_eq!(syncs(&mut cluster, now + NEXT_PEER_DELAY * 8).len(), 1);
+    assert_eq!(syncs(&mut cluster, now + SYNC_TIMEOUT), [whole]);
+}
+
+#[test]
+fn a_peer_that_gives_way_is_first_asked_for_the_members() {
+    let (mut cluster, now) = first_of_two();
+    connect(&mut cluster, now, 2);
+    cluster.syncs.plan(now, LINK, SyncCause::Own);
+    while cluster.poll_action().is_some() {}
+    cluster.handle_frame(now, LINK, Control::GivesWay(true));
+    cluster.pass_on(now);
+    let mut actions = std::iter::from_fn(|| cluster.poll_action());
+    let is_sync = |action: &Action| {
+        matches!(
+            action,
+            Action::SendSync {
+                kind: SyncKind::Request(_),
+                ..
+            }
+        )
+    };
+    let drain = Action::Mesh(mesh::Action::Drain { connection: LINK });
+    let found = actions.find(|action| is_sync(action) || *action == drain);
+    assert!(found.is_some_and(|action| is_sync(&action)));
+    assert!(actions.any(|action| action == drain));
+}
+
+fn met() -> Event {
+    Event::Met { node: name(2) }
+}
+
+#[test]
+fn a_peer_is_met_when_its_present_life_is_a_member() {
+    let (mut cluster, now) = first_of_two();
+    let before = record(2, 5, 2);
+    cluster
+        .swim
+        .handle_message(now, &name(2), says(Body::Gossip), vec![before]);
+    told(&mut cluster, now);
+    connect(&mut cluster, now, 3);
+    // The peer has restarted. Its old process had reached incarnation 5, so the cluster ignores the new
+    // process's record with incarnation 1. It accepts the one with incarnation 6.
+    cluster.handle_record(now, LINK, record(2, 1, 3));
+    assert!(!told(&mut cluster, now).contains(&met()));
+    cluster.handle_record(now, LINK, record(2, 6, 3));
+    assert_eq!(told(&mut cluster, now).last(), Some(&met()));
+}
+
+#[test]
+fn a_peer_that_becomes_no_member_is_met_late_or_when_it_is_lost() {
+    for is_lost in [false, true] {
+        let (mut cluster, now) = first_of_two();
+        connect(&mut cluster, now, 2);
+        cluster.handle_timeout(now + SECOND);
+        assert!(!told(&mut cluster, now).contains(&met()));
+        if is_lost {
+            cluster.handle_down(now, LINK, &CloseReason::Idle);
+        } else {
+            cluster.handle_timeout(now + MEET_TIMEOUT);
+        }
+        assert_eq!(told(&mut cluster, now).first(), Some(&met()));
+    }
+}
+
+/// Moves the time forward by `seconds`. The peer sends no datagrams in this time, but it
+/// answers probes over the connection.
+fn without_gossip(cluster: &mut Cluster, mut now: Instant, seconds: u32) -> Instant {
+    let end = now + SECOND * seconds;
+    while now < end {
+        now = cluster.poll_timeout().unwrap_or(end).max(now).min(end);
+        cluster.handle_timeout(now);
+        while let Some(action) = cluster.poll_action() {
+            if let Action::Tell { frames, .. } = action
+                && let [Control::Probe(seq)] = frames[..]
+            {
+                cluster.handle_frame(now, LINK, Control::ProbeAck(seq));
+            }
+        }
+    }
+    now
+}
+
+#[test]
+fn while_no_gossip_gets_through_own_events_take_the_connections() {
+    let (mut cluster, now) = first_of_two();
+    connect(&mut cluster, now, 2);
+    cluster.handle_record(now, LINK, record(2, 1, 2));
+    let emit = |cluster: &mut Cluster, now| {
+        let event = cluster.swim.prepare_event("deploy", vec![], None).unwrap();
+        let (payload, signature) = (event.encode(), Vec::new());
+        let signed = membership::SignedEvent { payload, signature };
+        while cluster.poll_action().is_some() {}
+        cluster.handle_user_event(now, membership::VerifiedEvent { event, signed });
+        let is_event = |action: Action| {
+            matches!(action, Action::Tell { connection: LINK, frames }
+                    if matches!(frames[..], [Control::UserEvent(_)]))
+        };
+        std::iter::from_fn(|| cluster.poll_action()).any(is_event)
+    };
+    assert!(!emit(&mut cluster, now), "gossip brings it");
+    let now = without_gossip(&mut cluster, now, 10);
+    assert!(cluster.swim.is_gossip_blocked());
+    assert!(emit(&mut cluster, now));
+    // Any answer by datagram shows that gossip works again. Even an answer to an old probe is
+    // enough.
+    let ack = says(Body::Ack { seq: 0 });
+    cluster.swim.handle_message(now, &name(2), ack, vec![]);
+    assert!(!cluster.swim.is_gossip_blocked());
+    assert!(!emit(&mut cluster, now));
+}
