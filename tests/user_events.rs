@@ -9,6 +9,7 @@ mod support;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::UdpSocket,
     sync::mpsc,
     time::{Duration, Instant},
 };
@@ -61,6 +62,54 @@ fn an_event_reaches_every_node_once_and_signed_by_its_origin() {
         };
         assert_eq!(from, "n3");
         assert!(*lamport > first);
+    }
+}
+
+/// Starts nodes whose gossip goes to sockets that nobody reads. Returns those sockets too.
+fn without_gossip(lab: &Lab, count: usize) -> (Vec<Node>, Vec<UdpSocket>) {
+    let mut nodes: Vec<Node> = Vec::new();
+    let mut sinks = Vec::new();
+    for number in 1..=count {
+        let sink = UdpSocket::bind("127.0.0.1:0").expect("on loopback");
+        let mut builder = lab
+            .builder(&format!("n{number}"))
+            .gossip_advertise(sink.local_addr().expect("on loopback"));
+        if let Some(first) = nodes.first() {
+            builder = builder.seed(first.quic_addr().to_string());
+        }
+        nodes.push(builder.start().expect("a node"));
+        sinks.push(sink);
+    }
+    (nodes, sinks)
+}
+
+/// A sync repeats only the last 64 KiB of events, so it cannot stand in for the connections here.
+#[test]
+fn a_burst_of_large_events_arrives_without_gossip_and_breaks_no_connection() {
+    const BURST: usize = 900;
+    let lab = Lab::new("burst");
+    let (nodes, _sinks) = without_gossip(&lab, 3);
+    support::cluster::full_mesh(&nodes, PATIENCE);
+    let events: Vec<_> = nodes.iter().map(Node::events).collect();
+
+    for number in 0..BURST {
+        nodes[0]
+            .emit_event(&format!("e{number}"), vec![7; 500])
+            .unwrap();
+    }
+
+    for events in &events {
+        let mut names = BTreeSet::new();
+        while names.len() < BURST {
+            let event = events
+                .recv_timeout(PATIENCE)
+                .expect("the rest of the burst");
+            match event.kind {
+                EventKind::UserEvent { name, .. } => assert!(names.insert(name), "a duplicate"),
+                EventKind::Disconnected { reason, .. } => panic!("disconnected: {reason}"),
+                _ => {}
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! All members join through one seed. Then ten of them crash. At last, the network parts the cluster into
 //! two halves for a minute. The experiment measures how long it takes each time until all members agree
-//! again.
+//! again, and how fast new tags then spread.
 
 use std::collections::BTreeSet;
 
@@ -112,5 +112,27 @@ fn e16(context: &Context) -> Findings {
     row("parted_from_the_first", parted.count() as f64, "nodes");
     arena.part_at = None;
     row("healed_after", until(&mut arena, agrees), "s");
+
+    arena.run_for(30 * SEC);
+    arena.keeps_log = true;
+    let changed_at = arena.now;
+    arena.set_tags(0, "new".to_owned());
+    let heard = |arena: &Arena| -> Vec<u64> {
+        arena
+            .log
+            .iter()
+            .filter(|told| told.what == What::Updated && told.of == 0)
+            .map(|told| told.at)
+            .collect()
+    };
+    let mut known_after = until(&mut arena, |arena| {
+        heard(arena).len() + 1 >= arena.running()
+    });
+    if let Some(last) = heard(&arena).last()
+        && known_after.is_finite()
+    {
+        known_after = seconds(last - changed_at);
+    }
+    row("change_known_after", known_after, "s");
     findings
 }

@@ -20,7 +20,9 @@
 //! in the list of members. If the peer is still not a member after 2 s, they learn of the
 //! connection anyway.
 //!
-//! **Events of applications** spread by gossip. A node must not deliver events that were created
+//! **Pushes.** Events and changed records go over the standing connections at once (`push`). Gossip carries them too.
+//!
+//! **Events of applications.** A node must not deliver events that were created
 //! before it joined the cluster. So each node numbers its events, and sends a [`Control::EventClock`] on each new
 //! connection. The clock contains the sender's last event number from before the receiver joined. The receiver
 //! delivers only events with a higher number.
@@ -40,6 +42,7 @@
 //! **Doubts.** If a connection breaks or is silent, the peer may be dead. `Swim` then checks the
 //! peer immediately.
 
+mod push;
 mod sync_schedule;
 mod syncs;
 
@@ -64,7 +67,10 @@ use crate::{
     },
 };
 
-use self::sync_schedule::{SyncCause, SyncSchedule};
+use self::{
+    push::Pushes,
+    sync_schedule::{SyncCause, SyncSchedule},
+};
 
 pub use syncs::SyncKind;
 
@@ -173,6 +179,7 @@ pub struct Cluster {
     /// waits until the peer is in the member table, or until the deadline.
     unmet: BTreeMap<NodeId, Instant>,
     syncs: SyncSchedule,
+    pushes: Pushes,
     /// Remembers dead members and members that left.
     pub roster: Roster,
     start: Start,
@@ -202,6 +209,7 @@ impl Cluster {
             peers: BTreeMap::new(),
             unmet: BTreeMap::new(),
             syncs: SyncSchedule::default(),
+            pushes: Pushes::new(now),
             roster,
             start: Start::Joining { round: 0 },
             has_synced: false,
@@ -209,18 +217,6 @@ impl Cluster {
             actions: VecDeque::new(),
             events: VecDeque::new(),
         }
-    }
-
-    // ---- inputs: datagrams
-
-    /// Handles an application event. If another node created the event, the caller has verified its
-    /// signature. If this node created the event, and this node's gossip does not reach other
-    /// members, this function also sends the event over every connection.
-    pub fn handle_user_event(&mut self, now: Instant, event: membership::VerifiedEvent) {
-        if self.swim.is_gossip_blocked() && event.event.origin == self.swim.me().record.node {
-            self.queue_for_all(&Control::UserEvent(event.signed.clone()));
-        }
-        self.swim.handle_user_event(now, event);
     }
 
     // ---- inputs: connections
@@ -264,6 +260,7 @@ impl Cluster {
     /// Handles the end of a connection or dial.
     pub fn handle_down(&mut self, now: Instant, connection: ConnectionId, reason: &CloseReason) {
         self.syncs.handle_down(connection);
+        self.pushes.handle_down(connection);
         let peer = self.peers.remove(&connection);
         // A peer that is also shutting down does not need to confirm that this node leaves.
         if let (Some(peer), Some(leaving)) = (&peer, &mut self.leaving)
@@ -317,6 +314,10 @@ impl Cluster {
         };
         let Record { left, boot, .. } = record.record;
         let (incarnation, is_own) = (record.record.incarnation, record.record.node == peer);
+        let before = self
+            .swim
+            .member(&record.record.node)
+            .map(|member| Arc::clone(member.record));
         if is_own && self.is_link(connection, &peer) {
             self.swim.handle_record(now, record);
         } else {
@@ -324,6 +325,10 @@ impl Cluster {
             // old connection and may be from before the peer restarted.
             self.swim.handle_heard(now, &peer, record);
         }
+        if let Some(before) = before {
+            self.relay_record(now, &peer, &before.record);
+        }
+
         // Acknowledges the peer's leave only if the member table agrees with it: the peer is unknown, is
         // marked as left, or has another boot id there.
         let is_believed = self.swim.member(&peer).is_none_or(|member| {
@@ -350,6 +355,7 @@ impl Cluster {
                 }
             }
             Control::Probe(seq) => self.queue(connection, vec![Control::ProbeAck(seq)]),
+            Control::ProbeAck(membership::RESERVED_SEQ) => self.on_push_confirmed(connection),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
                 // The peer has too many connections and will soon close this one. If a sync is planned on
@@ -368,12 +374,15 @@ impl Cluster {
     /// Handles this node's new record. The caller has signed it, as [`Action::Sign`] requested.
     pub fn handle_signed(&mut self, now: Instant, me: Arc<VerifiedRecord>) {
         let (left, incarnation) = (me.record.left, me.record.incarnation);
+        let before = Arc::clone(self.swim.me());
         self.swim.handle_signed(now, Arc::clone(&me));
         self.mesh.set_addr(me.record.quic_addr);
         self.roster.handle_changed();
         if left && let Some(leaving) = &mut self.leaving {
             leaving.incarnation = Some(incarnation);
             self.queue_for_all(&Control::Record(me.signed.clone()));
+        } else {
+            self.push_own_record(&before.record);
         }
     }
 

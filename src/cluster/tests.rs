@@ -3,6 +3,7 @@
 use std::slice;
 
 use super::{
+    push::{MAX_WAITING, RELAY_BURST, RELAY_INTERVAL, WINDOW},
     sync_schedule::{NEXT_PEER_DELAY, SYNC_TIMEOUT},
     *,
 };
@@ -28,7 +29,7 @@ fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
         gossip_addr: addr(number),
         tags: BTreeMap::new(),
         left: false,
-        protocol: (1, 1),
+        protocol: (1, 3),
         version: "0".into(),
         certificate: [0; 32],
         apps: None,
@@ -252,49 +253,193 @@ fn a_peer_that_becomes_no_member_is_met_late_or_when_it_is_lost() {
     }
 }
 
-/// Moves the time forward by `seconds`. The peer sends no datagrams in this time, but it
-/// answers probes over the connection.
-fn without_gossip(cluster: &mut Cluster, mut now: Instant, seconds: u32) -> Instant {
-    let end = now + SECOND * seconds;
-    while now < end {
-        now = cluster.poll_timeout().unwrap_or(end).max(now).min(end);
-        cluster.handle_timeout(now);
-        while let Some(action) = cluster.poll_action() {
-            if let Action::Tell { frames, .. } = action
-                && let [Control::Probe(seq)] = frames[..]
-            {
-                cluster.handle_frame(now, LINK, Control::ProbeAck(seq));
+/// Returns the node `n1` among 40 members, with a connection to each of the others. The connection to `nX` has the
+/// number 1,000 + X.
+fn first_of_forty(max_connections: usize) -> (Cluster, Instant) {
+    let (_, now) = first_of_two();
+    let swim = membership::Config {
+        max_connections,
+        ..membership::Config::lan()
+    };
+    let mesh = mesh::Config {
+        max_connections,
+        ..mesh::Config::default()
+    };
+    let mut cluster = Cluster::new(swim, mesh, record(1, 1, 1), 7, now);
+    for number in 2..=40 {
+        cluster.swim.handle_record(now, record(number, 1, number));
+    }
+    cluster.pass_on(now);
+    for number in 2..=40 {
+        let (connection, boot) = (
+            ConnectionId(1_000 + u64::from(number)),
+            BootId([number; 16]),
+        );
+        cluster.handle_up(
+            now,
+            connection,
+            &name(number),
+            boot,
+            Side::Accepted,
+            addr(number),
+            false,
+        );
+    }
+    frames(&mut cluster, now);
+    (cluster, now)
+}
+
+/// Returns the frames that the node sends now, each with its receiver. Signs the node's records on the way.
+fn frames(cluster: &mut Cluster, now: Instant) -> Vec<(NodeId, Control)> {
+    let mut sent = Vec::new();
+    loop {
+        cluster.pass_on(now);
+        match cluster.poll_action() {
+            Some(Action::Tell { connection, frames }) => {
+                let peer = cluster.peer_of(connection).unwrap();
+                sent.extend(frames.into_iter().map(|frame| (peer.clone(), frame)));
             }
+            Some(Action::Sign(record)) => cluster.handle_signed(now, signed(record)),
+            Some(_) => {}
+            None => return sent,
         }
     }
-    now
+}
+
+fn receivers(cluster: &mut Cluster, now: Instant) -> Vec<NodeId> {
+    frames(cluster, now)
+        .into_iter()
+        .map(|(peer, _)| peer)
+        .collect()
+}
+
+fn signed(record: Record) -> Arc<VerifiedRecord> {
+    let signed = SignedRecord {
+        payload: record.encode(),
+        signature: Vec::new(),
+    };
+    Arc::new(VerifiedRecord {
+        record,
+        signed,
+        certificate: Arc::default(),
+    })
+}
+
+fn event(origin: u8, number: u64) -> membership::VerifiedEvent {
+    let event = membership::UserEvent {
+        origin: name(origin),
+        boot: BootId([origin; 16]),
+        number,
+        lamport: number,
+        name: "deploy".into(),
+        payload: Vec::new(),
+        query: None,
+    };
+    let signed = membership::SignedEvent {
+        payload: event.encode(),
+        signature: Vec::new(),
+    };
+    membership::VerifiedEvent { event, signed }
+}
+
+fn tags(value: u64) -> BTreeMap<String, String> {
+    BTreeMap::from([("v".to_owned(), value.to_string())])
+}
+
+fn retagged(number: u8, incarnation: u64) -> Arc<VerifiedRecord> {
+    signed(Record {
+        tags: tags(incarnation),
+        ..record(number, incarnation, number).record.clone()
+    })
 }
 
 #[test]
-fn while_no_gossip_gets_through_own_events_take_the_connections() {
+fn in_a_full_mesh_only_the_origin_pushes() {
+    let (mut cluster, now) = first_of_forty(256);
+    cluster.handle_user_event(now, event(1, 1));
+    assert_eq!(receivers(&mut cluster, now).len(), 39);
+    cluster.swim.set_tags(tags(1)).unwrap();
+    assert_eq!(receivers(&mut cluster, now).len(), 39);
+
+    cluster.handle_user_event(now, event(2, 1));
+    cluster.handle_record(now, ConnectionId(1_002), retagged(2, 2));
+    assert_eq!(frames(&mut cluster, now), []);
+}
+
+#[test]
+fn in_a_large_cluster_a_new_update_is_relayed_once_to_the_near_members() {
+    let (mut cluster, now) = first_of_forty(32);
+    let is_near = |number: &u8| cluster.mesh.peer(&name(*number)).unwrap().is_kept;
+    let (near, far): (Vec<u8>, Vec<u8>) = (2..=40).partition(is_near);
+    let mut near: Vec<NodeId> = near.into_iter().map(name).collect();
+    near.sort();
+    assert!((2..=8).contains(&near.len()), "{near:?}");
+
+    let (origin, from) = (far[0], ConnectionId(1_000 + u64::from(far[1])));
+    for expected in [near, Vec::new()] {
+        cluster.handle_user_event(now, event(origin, 1));
+        assert_eq!(receivers(&mut cluster, now), expected);
+        cluster.handle_record(now, from, retagged(origin, 2));
+        assert_eq!(receivers(&mut cluster, now), expected);
+    }
+}
+
+#[test]
+fn a_storm_of_records_is_left_to_gossip() {
+    let (mut cluster, now) = first_of_forty(32);
+    let mut relayed = |now, record| {
+        cluster.handle_record(now, ConnectionId(1_002), record);
+        !frames(&mut cluster, now).is_empty()
+    };
+    assert!(!relayed(now, record(41, 1, 41)), "a new member");
+    assert!(!relayed(now, record(3, 2, 3)), "a refutation");
+    let restarted = Record {
+        boot: BootId([99; 16]),
+        ..retagged(4, 2).record.clone()
+    };
+    assert!(!relayed(now, signed(restarted)), "a restart");
+
+    let count = (5..=40)
+        .filter(|number| relayed(now, retagged(*number, 2)))
+        .count();
+    assert_eq!(count, RELAY_BURST as usize);
+    assert!(relayed(now + RELAY_INTERVAL, retagged(5, 3)));
+}
+
+#[test]
+fn a_slow_peer_gets_a_window_at_a_time_and_only_the_latest_updates() {
     let (mut cluster, now) = first_of_two();
     connect(&mut cluster, now, 2);
     cluster.handle_record(now, LINK, record(2, 1, 2));
-    let emit = |cluster: &mut Cluster, now| {
-        let event = cluster.swim.prepare_event("deploy", vec![], None).unwrap();
-        let (payload, signature) = (event.encode(), Vec::new());
-        let signed = membership::SignedEvent { payload, signature };
-        while cluster.poll_action().is_some() {}
-        cluster.handle_user_event(now, membership::VerifiedEvent { event, signed });
-        let is_event = |action: Action| {
-            matches!(action, Action::Tell { connection: LINK, frames }
-                    if matches!(frames[..], [Control::UserEvent(_)]))
-        };
-        std::iter::from_fn(|| cluster.poll_action()).any(is_event)
-    };
-    assert!(!emit(&mut cluster, now), "gossip brings it");
-    let now = without_gossip(&mut cluster, now, 10);
-    assert!(cluster.swim.is_gossip_blocked());
-    assert!(emit(&mut cluster, now));
-    // Any answer by datagram shows that gossip works again. Even an answer to an old probe is
-    // enough.
-    let ack = says(Body::Ack { seq: 0 });
-    cluster.swim.handle_message(now, &name(2), ack, vec![]);
-    assert!(!cluster.swim.is_gossip_blocked());
-    assert!(!emit(&mut cluster, now));
+    frames(&mut cluster, now);
+
+    let events = (WINDOW + MAX_WAITING + 100) as u64;
+    for number in 1..=events {
+        cluster.handle_user_event(now, event(1, number));
+    }
+    let mut sent = frames(&mut cluster, now);
+    assert_eq!(sent.len(), WINDOW + 2, "a window and two probes");
+    for value in 0..10 {
+        cluster.swim.set_tags(tags(value)).unwrap();
+        assert_eq!(frames(&mut cluster, now), []);
+    }
+
+    let mut updates = Vec::new();
+    while !sent.is_empty() {
+        for (_, frame) in sent {
+            match frame {
+                Control::Probe(seq) => cluster.handle_frame(now, LINK, Control::ProbeAck(seq)),
+                update => updates.push(update),
+            }
+        }
+        sent = frames(&mut cluster, now);
+        assert!(sent.len() <= WINDOW + 2);
+    }
+    assert_eq!(updates.len(), WINDOW + MAX_WAITING);
+    let last = [
+        Control::UserEvent(event(1, events).signed),
+        Control::Record(cluster.swim.me().signed.clone()),
+    ];
+    assert!(updates.ends_with(&last));
+    assert_eq!(cluster.swim.counters().stray_answers, 0);
 }

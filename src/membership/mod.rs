@@ -71,6 +71,7 @@ mod members;
 mod message;
 mod probing;
 mod records;
+mod replay_window;
 mod spreading;
 mod suspicion;
 mod timer;
@@ -120,8 +121,9 @@ pub use message::{
     Accusation, Body, ForcedLeave, MAX_EVENTS, MAX_MESSAGE_BYTES, MAX_RECORDS, MAX_STATEMENTS,
     MESSAGE_TYPES, Message, Statement,
 };
+pub use probing::RESERVED_SEQ;
 pub use types::{Action, Counters, Event, MemberView, SyncEntry, Transmit};
-pub use user_events::MAX_OWN_PENDING;
+pub use user_events::{MAX_OWN_PENDING, MAX_PENDING};
 
 /// If a member is slow to answer on its connections, about this many of its peers probe it right
 /// away. With the `lan` profile, three failed probes shorten a suspicion to its minimum time.

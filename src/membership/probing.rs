@@ -64,6 +64,9 @@ pub(super) const MAX_CHECKS: usize = 64;
 /// probe, this node immediately sends a negative answer (a nack).
 pub(super) const MAX_RELAYS: usize = 256;
 
+/// A sequence number that no probe gets, so that the caller can use it for probes of its own over a connection.
+pub const RESERVED_SEQ: u32 = 0;
+
 /// The reason why this node probes a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -120,7 +123,10 @@ impl Probes {
         loop {
             self.last_seq = self.last_seq.wrapping_add(1);
             let seq = self.last_seq;
-            if !self.own.contains_key(&seq) && !self.relays.contains_key(&seq) {
+            if seq != RESERVED_SEQ
+                && !self.own.contains_key(&seq)
+                && !self.relays.contains_key(&seq)
+            {
                 return seq;
             }
         }

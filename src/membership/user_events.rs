@@ -1,4 +1,7 @@
-//! Events of applications: small signed messages that gossip delivers to all members.
+//! Events of applications: small signed messages that all members deliver.
+//!
+//! This file decides which events are new, and gossips them. The module `cluster` also pushes them over the connections,
+//! which is faster.
 //!
 //! The *origin* of an event is the node that created the event. If a node restarts, its new process has a new boot id.
 //! Each process numbers its events from 1. Each event also has a *Lamport time*, which is a number that orders the
@@ -82,37 +85,42 @@ use super::{
     Event, EventClock, Query, SignedEvent, Swim, UserEvent, VerifiedEvent,
     member::Member,
     message::{self, MAX_EVENTS},
+    replay_window::{ReplayWindow, Sighting, WINDOW},
     spreading::MAX_PASSED_OVER,
 };
 
 /// The number of bytes that a signature and its protobuf fields add to an event.
 const SIGNATURE_OVERHEAD_BYTES: usize = 72 + 8;
 
-/// How many of the latest event numbers an anti-replay [`Window`] covers. This node refuses events
-/// with older numbers.
-///
-/// Queued events can overtake each other. So the window is large enough for a full queue at the
-/// origin ([`MAX_OWN_PENDING`]) plus one at a forwarding member ([`MAX_PENDING_PER_ORIGIN`]).
-const WINDOW: u64 = 128;
+/// Queued events can overtake each other. So the anti-replay window must cover a full queue at the origin plus one at a
+/// forwarding member.
+const _: () = assert!((MAX_OWN_PENDING + MAX_PENDING_PER_ORIGIN) as u64 <= WINDOW);
 
 /// The maximum number of replay windows for each origin (a node that creates events). Each window detects the repeated
 /// events of one process of that node. The paragraph *Restarts* at the top of this file explains why one window is not
 /// enough.
 const MAX_PROCESSES: usize = 2;
 
-/// The maximum number of this node's own events that wait to be gossiped. At this limit, creating
-/// another event fails. Gossip delivers only a few events per second. For a higher rate, send
+/// The maximum number of this node's own events that wait to be gossiped, and so the largest burst. At this limit,
+/// creating another event fails. Gossip frees only about ten places per second. For a higher sustained rate, send
 /// messages through an [`App`](crate::App) instead.
-pub const MAX_OWN_PENDING: usize = 64;
+pub const MAX_OWN_PENDING: usize = 1_024;
+
+/// Replaces [`MAX_OWN_PENDING`] while a live member is older than [`WIDE_WINDOW_VERSION`]. Its anti-replay window covers
+/// only 128 numbers, so it would refuse the events of a larger burst that others have overtaken.
+const MAX_OWN_PENDING_WITH_OLD_MEMBERS: usize = 64;
+
+/// The first protocol version whose anti-replay window covers [`WINDOW`] numbers.
+const WIDE_WINDOW_VERSION: u32 = 3;
 
 /// The maximum number of queued events from one other node. If that node exceeds the limit, the queue drops one of that
 /// node's events: the one that has been sent most often.
-const MAX_PENDING_PER_ORIGIN: usize = 64;
+const MAX_PENDING_PER_ORIGIN: usize = MAX_OWN_PENDING;
 
-/// The maximum number of events in the gossip queue, from all nodes together (at most 256 KiB). If
+/// The maximum number of events in the gossip queue, from all nodes together (at most 2 MiB). If
 /// the queue is full, another node's new event replaces a queued one. This node's own events are
 /// added even then.
-const MAX_PENDING: usize = 256;
+pub const MAX_PENDING: usize = 2 * MAX_PENDING_PER_ORIGIN;
 
 /// The maximum total size of the recent events that this node keeps, in bytes. Each sync sends these events over the
 /// control stream of a connection. With this limit, they fill at most a quarter of that stream's send queue.
@@ -151,19 +159,17 @@ enum Class {
     Stranger,
 }
 
-/// A sliding anti-replay window, which shows which events of one process this node refuses. Bit `i` of `seen` stands
-/// for the event number `highest - i`. The bit is 1 if this node has received that event, or if the event is from
-/// before this node joined.
+/// Shows which events of one process this node refuses.
 #[derive(Debug)]
 struct Window {
     boot: BootId,
-    highest: u64,
-    seen: u128,
+    /// The events that this node has received, or that are from before it joined.
+    numbers: ReplayWindow,
     /// The highest Lamport time of the delivered events of the process `boot`. A time that was more
     /// than `MAX_LAMPORT_STEP` ahead of this node's Lamport clock does not count.
     delivered: u64,
-    /// The window refuses events up to this Lamport time, because they may be duplicates. This node has
-    /// removed an earlier window, and no longer knows which of these events it has delivered.
+    /// The window refuses events up to this Lamport time. They may be from before this node joined, or
+    /// duplicates from a window that this node has removed.
     floor: u64,
 }
 
@@ -173,8 +179,7 @@ impl Window {
     fn new(boot: BootId, highest: u64, floor: u64) -> Self {
         Self {
             boot,
-            highest,
-            seen: u128::MAX,
+            numbers: ReplayWindow::new(highest),
             delivered: 0,
             floor,
         }
@@ -184,25 +189,10 @@ impl Window {
         if event.lamport <= self.floor {
             return Class::Stale;
         }
-        let Some(behind) = self.highest.checked_sub(event.number) else {
-            return Class::New;
-        };
-        if behind >= WINDOW {
-            Class::Stale
-        } else if self.seen >> behind & 1 == 1 {
-            Class::Copy
-        } else {
-            Class::New
-        }
-    }
-
-    fn mark(&mut self, number: u64) {
-        if let Some(ahead) = number.checked_sub(self.highest) {
-            let shift = u32::try_from(ahead).unwrap_or(u32::MAX);
-            self.seen = self.seen.checked_shl(shift).unwrap_or(0) | 1;
-            self.highest = number;
-        } else if self.highest - number < WINDOW {
-            self.seen |= 1 << (self.highest - number);
+        match self.numbers.check(event.number) {
+            Sighting::New => Class::New,
+            Sighting::Seen => Class::Copy,
+            Sighting::Unknown => Class::Stale,
         }
     }
 }
@@ -401,6 +391,11 @@ impl UserEvents {
         }
     }
 
+    /// Returns the Lamport time up to which this node refuses the events of a process that has sent no [`EventClock`].
+    fn floor_without_clock(&self) -> u64 {
+        self.floor.unwrap_or(0).max(self.forgotten)
+    }
+
     fn remember(&mut self, now: Instant, event: VerifiedEvent) {
         self.recent.push_back((now, event));
         while self.recent.iter().map(recent_bytes).sum::<usize>() > MAX_RECENT_BYTES {
@@ -451,7 +446,7 @@ impl Swim {
             return Err(EventError::Left);
         }
         let pending = self.user_events.queue.count_of(&self.id);
-        if pending >= MAX_OWN_PENDING {
+        if self.is_queue_full(pending) {
             return Err(EventError::QueueFull(pending));
         }
         let bytes = event.encode().len() + SIGNATURE_OVERHEAD_BYTES;
@@ -470,6 +465,17 @@ impl Swim {
         Ok(event)
     }
 
+    /// Returns whether this node must create no event while `pending` of its own events wait.
+    fn is_queue_full(&self, pending: usize) -> bool {
+        if pending < MAX_OWN_PENDING_WITH_OLD_MEMBERS {
+            return false;
+        }
+        pending >= MAX_OWN_PENDING
+            || self.members.iter().any(|member| {
+                member.is_live() && member.record.record.protocol.1 < WIDE_WINDOW_VERSION
+            })
+    }
+
     /// Returns whether this node would deliver the event if its signature is valid. The function does not verify the
     /// signature, so a call is cheap. Counts each refused event.
     pub fn is_new_event(&mut self, event: &UserEvent) -> bool {
@@ -483,18 +489,18 @@ impl Swim {
     }
 
     /// Delivers an event to this node's applications and sends it to other members. The caller has verified or created
-    /// the signature. Does nothing if [`is_new_event`](Self::is_new_event) returns false for the event.
-    pub fn handle_user_event(&mut self, now: Instant, verified: VerifiedEvent) {
+    /// the signature. Does nothing and returns false if the event is not [new](Self::is_new_event).
+    pub fn handle_user_event(&mut self, now: Instant, verified: VerifiedEvent) -> bool {
         if self.classify(&verified.event) != Class::New {
-            return;
+            return false;
         }
         let event = verified.event.clone();
         let is_own = event.origin == self.id;
         let events = &mut self.user_events;
         let is_plausible = is_own || events.witness(event.lamport);
-        let new = Window::new(event.boot, 0, events.forgotten);
+        let new = Window::new(event.boot, 0, events.floor_without_clock());
         let window = events.window_or(&event.origin, new);
-        window.mark(event.number);
+        window.numbers.mark(event.number);
         // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, one false time could
         // later make this node refuse valid events as too old.
         if is_plausible {
@@ -509,6 +515,7 @@ impl Swim {
         self.spread_event(now, &event.origin, &verified.signed);
         self.user_events.remember(now, verified);
         self.events.push_back(Event::User(Arc::new(event)));
+        true
     }
 
     /// Returns the recent events, which this node sends again in each sync. The oldest event comes first.
@@ -583,8 +590,7 @@ impl Swim {
         if let Some(window) = windows.find(|window| window.boot == event.boot) {
             return window.classify(event);
         }
-        let floor = events.floor.unwrap_or(0).max(events.forgotten);
-        Window::new(event.boot, 0, floor).classify(event)
+        Window::new(event.boot, 0, events.floor_without_clock()).classify(event)
     }
 
     fn spread_event(&mut self, now: Instant, origin: &NodeId, signed: &SignedEvent) {
@@ -641,7 +647,7 @@ mod tests {
             gossip_addr: addr,
             tags: BTreeMap::new(),
             left: false,
-            protocol: (1, 1),
+            protocol: (1, WIDE_WINDOW_VERSION),
             version: "0".into(),
             certificate: [0; 32],
             apps: None,
@@ -978,21 +984,21 @@ mod tests {
         let mut net = Net::new(&names(2));
         let now = net.now;
         let core = net.core("n0");
-        for number in [1, 3, 2, 200] {
+        for number in [1, 3, 2, 5_000] {
             let event = event("n1", 1, number, number);
             assert!(core.is_new_event(&event.event), "{number}");
             core.handle_user_event(now, event);
         }
         let is_new =
             |core: &mut Swim, number| core.is_new_event(&event("n1", 1, number, number).event);
-        assert!(!is_new(core, 200));
-        assert!(!is_new(core, 3), "too far behind 200");
-        assert!(!is_new(core, 200 - WINDOW));
-        assert!(is_new(core, 200 - WINDOW + 1));
+        assert!(!is_new(core, 5_000));
+        assert!(!is_new(core, 3), "too far behind");
+        assert!(!is_new(core, 5_000 - WINDOW));
+        assert!(is_new(core, 5_000 - WINDOW + 1));
         assert_eq!(core.counters().events_copies, 1);
         assert_eq!(core.counters().events_stale, 2);
         let count = core.counters().events_received;
-        core.handle_user_event(now, event("n1", 1, 200, 200));
+        core.handle_user_event(now, event("n1", 1, 5_000, 5_000));
         assert_eq!(core.counters().events_received, count);
     }
 
@@ -1132,8 +1138,11 @@ mod tests {
         assert!(!late.is_new_event(&event("n1", 1, 5, 5).event), "replayed");
         assert!(late.is_new_event(&event("n0", 1, 6, 6).event));
         assert!(late.is_new_event(&event("n1", 1, 6, 6).event));
-        let event = late.prepare_event("new", vec![], None).unwrap();
-        assert_eq!(event.lamport, 6);
+        let own = late.prepare_event("new", vec![], None).unwrap();
+        assert_eq!(own.lamport, 6);
+        // A new event of n1 does not open the door for its old ones.
+        assert!(late.handle_user_event(now, event("n1", 1, 6, 6)));
+        assert!(!late.is_new_event(&event("n1", 1, 5, 5).event), "replayed");
     }
 
     #[test]
@@ -1219,11 +1228,43 @@ mod tests {
         }
         let full = Err(EventError::QueueFull(MAX_OWN_PENDING));
         assert_eq!(net.emit("n0", "e"), full);
-        net.run(30 * SECOND);
+        net.run(300 * SECOND);
         assert_eq!(net.emit("n0", "e"), Ok(()));
         net.run(SECOND);
         assert_eq!(net.names_heard("n1").len(), MAX_OWN_PENDING + 1);
         assert_eq!(net.names_heard("n0").len(), MAX_OWN_PENDING + 1);
+    }
+
+    #[test]
+    fn a_burst_is_smaller_while_a_member_has_the_narrow_window() {
+        let mut net = Net::new(&names(2));
+        let now = net.now;
+        let mut old = own_record(id("old"), 1, 1).record.clone();
+        old.protocol = (1, 2);
+        net.core("n0").handle_record(now, sign(old.clone()));
+        for _ in 0..64 {
+            net.emit("n0", "e").unwrap();
+        }
+        assert_eq!(net.emit("n0", "e"), Err(EventError::QueueFull(64)));
+
+        old.left = true;
+        old.incarnation += 1;
+        net.core("n0").handle_record(now, sign(old));
+        assert_eq!(net.emit("n0", "e"), Ok(()));
+    }
+
+    #[test]
+    fn gossip_alone_delivers_a_whole_burst() {
+        let mut net = Net::new(&names(6));
+        net.loss_percent = 10;
+        for _ in 0..500 {
+            net.emit("n0", "e").unwrap();
+        }
+        net.run(60 * SECOND);
+        for name in names(6) {
+            assert_eq!(net.names_heard(&name).len(), 500, "{name}");
+            assert_eq!(net.core(&name).counters().events_dropped, 0, "{name}");
+        }
     }
 
     #[test]
@@ -1260,10 +1301,10 @@ mod tests {
         let mut net = Net::new(&names(8));
         let now = net.now;
         let core = net.core("n0");
-        for number in 1..=1_000 {
+        for number in 1..=2_000 {
             core.handle_user_event(now, event("n1", 1, number, number));
         }
-        for number in 1..=50 {
+        for number in 1..=400 {
             for other in ["n2", "n3", "n4", "n5", "n6"] {
                 core.handle_user_event(now, event(other, 1, number, number));
             }
@@ -1272,10 +1313,10 @@ mod tests {
         assert_eq!(queue.pieces.len(), MAX_PENDING);
         for other in ["n1", "n2", "n3", "n4", "n5", "n6"] {
             let count = queue.count_of(&id(other));
-            assert!((40..=MAX_PENDING_PER_ORIGIN).contains(&count), "{count}");
+            assert!((340..=MAX_PENDING_PER_ORIGIN).contains(&count), "{count}");
         }
         let received = core.counters().events_received;
-        assert_eq!(received, 1_250, "all were delivered here");
+        assert_eq!(received, 4_000, "all were delivered here");
         let pending = u64::try_from(MAX_PENDING).unwrap();
         assert_eq!(core.counters().events_dropped, received - pending);
     }

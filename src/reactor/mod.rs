@@ -41,7 +41,6 @@ mod tests;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    os::fd::AsFd,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -69,6 +68,7 @@ use crate::{
     },
     roster::Image,
     sys::{
+        AsFd,
         resolver::{self, Resolver},
         threads::catch,
         udp::BoundSocket,

@@ -148,7 +148,8 @@ pub enum Control {
     #[prost(uint64, tag = "9")]
     LeaveAck(u64),
     /// Tests whether the peer's reactor answers. The sender has already probed the peer with a gossip datagram, but has
-    /// received no answer. Contains the sequence number of the probe.
+    /// received no answer. Contains the sequence number of the probe. With the number 0, the sender instead asks
+    /// whether the peer has handled the updates before this frame.
     #[prost(uint32, tag = "10")]
     Probe(u32),
     /// The answer to a `Probe`. It comes from the reactor of the probed node, and contains the number from the `Probe`.
@@ -184,7 +185,7 @@ pub enum Control {
     /// Tells the peer which application events the sender created before the peer joined; see [`EventClock`].
     #[prost(message, tag = "20")]
     EventClock(EventClock),
-    /// A recent event of an application. The node that created the event has signed it.
+    /// A new or recent event of an application. The node that created the event has signed it.
     #[prost(message, tag = "21")]
     UserEvent(Signed),
     /// The sender has aborted its direction of a raw stream; see [`Hello::aborts_in_band`].

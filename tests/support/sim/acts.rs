@@ -53,6 +53,14 @@ impl World {
         if self.nodes[node].clock_ppm != 0 {
             self.tally.fault("clock_rate");
         }
+        let (lowest, highest) = nodosum::wire::record::PROTOCOL_VERSIONS;
+        let protocol = if self.script.is_old(node) {
+            (lowest, lowest)
+        } else if skewed {
+            (lowest, highest + 1)
+        } else {
+            (lowest, highest)
+        };
         let mut certificate = [0; 32];
         certificate[..8].copy_from_slice(&(node as u64).to_be_bytes());
         let record = Record {
@@ -64,7 +72,7 @@ impl World {
             gossip_addr: gossip_addr(addr),
             tags: BTreeMap::new(),
             left: false,
-            protocol: if skewed { (1, 2) } else { (1, 1) },
+            protocol,
             version: if skewed { "9.9.9-next" } else { "0.1.0" }.into(),
             certificate,
             apps: None,

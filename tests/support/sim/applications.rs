@@ -9,6 +9,15 @@ use nodosum::{EventError, unversioned::membership};
 
 use super::world::World;
 
+/// Takes away one of the paths of events, so that a run shows that the others work alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EventLoss {
+    /// Gossip carries no events.
+    InGossip,
+    /// No event reaches this node.
+    At(usize),
+}
+
 impl World {
     /// Lets an application send an event, and returns the event's number. This function only gives the event to the
     /// node. The caller must then call `settle`, which carries out what the node wants to do next.
@@ -51,6 +60,9 @@ impl World {
     /// Handles an event that a node has received. The node ignores an event that is not new. It refuses an event with
     /// an invalid signature, and an event from a sender whose certificate it does not know.
     pub(super) fn take_event(&mut self, node: usize, signed: &membership::SignedEvent) {
+        if self.event_loss == Some(EventLoss::At(node)) {
+            return;
+        }
         let now = self.local(node);
         let Ok(event) = membership::UserEvent::decode(&signed.payload) else {
             self.tally.count("events_refused");

@@ -65,9 +65,9 @@ const LEAVE_FANOUT: u64 = 32;
 /// The maximum number of datagrams to one member in a round of gossip.
 const MAX_BURST: u64 = 4;
 
-/// The maximum number of application events in a node's queue. The queue has 256 places. If it is
-/// full, the node can still add its own events.
-pub(crate) const MAX_EVENTS_WAITING: usize = 256 + membership::MAX_OWN_PENDING;
+/// The maximum number of application events in a node's queue. If the queue is full, the node can
+/// still add its own events.
+pub(crate) const MAX_EVENTS_WAITING: usize = membership::MAX_PENDING + membership::MAX_OWN_PENDING;
 /// While application events wait, at most this number of datagrams in a row may contain none of
 /// them. Each datagram gives the events a credit: a quarter of the datagram's size. After four
 /// datagrams, the credit is enough for the largest event.

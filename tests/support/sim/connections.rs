@@ -520,7 +520,7 @@ impl World {
                     .cluster(node)
                     .map_or(0, |cluster| cluster.swim.counters().events_received);
                 self.tally
-                    .add("events_mended_by_sync", after.saturating_sub(told));
+                    .add("events_over_connections", after.saturating_sub(told));
             }
             Control::Record(signed) => {
                 if let Some(record) = self.registry.find(&signed) {
@@ -683,9 +683,12 @@ impl World {
             for forced in forced {
                 process.cluster.swim.handle_forced_leave(now, *forced);
             }
-            process
-                .cluster
-                .handle_sync(now, id, sync.stream, sync.known);
+            match sync.stream {
+                Some(stream) => process
+                    .cluster
+                    .handle_sync_request(now, id, stream, sync.known),
+                None => process.cluster.handle_sync_response(now, id),
+            }
             process.owed_sync = None;
         }
         self.settle(to);

@@ -162,7 +162,8 @@ fn emissions(seed: u64, nodes: usize, ends: u64) -> Vec<Act> {
             0 => rng.below(ends.min(6_000) + 1),
             _ => rng.below(ends + 1),
         };
-        // In small clusters, a node sometimes sends so many events at once that its queue is full.
+        // In small clusters, a node sometimes sends so many events at once that they exceed the
+        // window of a connection, and the limit that holds beside old members.
         // In larger clusters, no node does this, because the nodes would have to pass on too many
         // copies of these events.
         let count = match rng.below(10) {

@@ -17,6 +17,7 @@ use nodosum::{
     },
 };
 
+use super::applications::EventLoss;
 use super::world::{Datagram, Happening, MS, World, name_of};
 
 /// The number of datagrams that an attacker records to send them again.
@@ -264,8 +265,10 @@ impl World {
             // in these datagrams.
             self.settle(node);
         }
-        for event in events {
-            self.take_event(node, &event);
+        if self.event_loss != Some(EventLoss::InGossip) {
+            for event in events {
+                self.take_event(node, &event);
+            }
         }
         self.settle(node);
     }

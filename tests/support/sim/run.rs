@@ -19,6 +19,7 @@ use nodosum::{
 };
 
 use super::{
+    applications::EventLoss,
     check::MAX_EVENTS_WAITING,
     connections::Phase,
     script::{Memory, Nodes, Script},
@@ -589,13 +590,28 @@ impl World {
         self.core().into_iter().any(waits)
     }
 
-    /// Lets some nodes send events, and checks that all other nodes receive them. Gossip quickly
-    /// delivers an event to most nodes. The remaining nodes must get the event in one of their next
-    /// two syncs.
+    /// Chooses the path of events that is missing while the nodes speak at the end of this run.
+    fn choose_event_loss(&self, core: &[usize]) -> Option<EventLoss> {
+        let max_connections = self.options.mesh.max_connections;
+        match self.script.seed % 10 {
+            // On a single ring, nodes can refuse the events of members that they have never met.
+            0..=4 if max_connections >= 6 => Some(EventLoss::InGossip),
+            // Waiting for a sync takes long, so only small clusters do.
+            5 if (2..=max_connections.min(12)).contains(&core.len()) => {
+                core.last().copied().map(EventLoss::At)
+            }
+            _ => None,
+        }
+    }
+
+    /// Lets some nodes send events, and checks that all other nodes receive them. Without gossip,
+    /// the connections must deliver them at once. A node that has missed both must get them in one
+    /// of its next two syncs.
     fn speak(&mut self, core: &[usize], swim: &membership::Config) {
         if self.violation.is_some() {
             return;
         }
+        self.event_loss = self.choose_event_loss(core);
         let mut emitted = Vec::new();
         for (place, &node) in core.iter().take(SPEAKERS).enumerate() {
             for _ in 0..if place == 0 { SPEAKERS } else { 1 } {
@@ -612,7 +628,6 @@ impl World {
         }
         // Clocks may run up to 1 % slow.
         let patience = (swim.sync_every(self.nodes.len()) * 2 + swim.probe_interval) * 51 / 50;
-        let limit = self.now + patience.as_nanos() as u64;
         let all: Vec<usize> = (0..self.nodes.len()).collect();
         let missed = |world: &Self, nodes: &[usize]| -> Vec<(usize, (usize, BootId, u64))> {
             let each = nodes
@@ -627,6 +642,34 @@ impl World {
         };
         self.run_until(self.now + GOSSIP_TURNS * swim.gossip_interval.as_nanos() as u64);
         let by_gossip = missed(self, &all);
+        match self.event_loss {
+            Some(EventLoss::InGossip) => {
+                if let Some((node, (origin, _, number))) = missed(self, core).pop() {
+                    let why = format!(
+                        "has not got event {number} of {} over connections",
+                        name_of(origin)
+                    );
+                    self.violate(node, &why);
+                }
+                if core.len() > self.options.mesh.max_connections {
+                    self.tally.count("events_relayed_without_gossip");
+                } else {
+                    self.tally.count("events_pushed_without_gossip");
+                }
+            }
+            Some(EventLoss::At(_)) => {
+                let limit = self.now + patience.as_nanos() as u64;
+                while self.violation.is_none() && self.events_wait() && self.now < limit {
+                    self.run_until(self.now + SEC / 4);
+                }
+                self.tally
+                    .add("events_mended_by_sync", by_gossip.len() as u64);
+            }
+            None => {}
+        }
+        self.event_loss = None;
+
+        let limit = self.now + patience.as_nanos() as u64;
         while self.violation.is_none() && !missed(self, core).is_empty() && self.now < limit {
             let next = self.now + SEC / 4;
             self.run_until(next);
@@ -666,7 +709,7 @@ impl World {
         let sent = self.tally.datagrams - before.datagrams;
         // If a node gets an event late, in a sync, it also sends the event to other nodes. In this
         // case, the run accepts more datagrams.
-        let mended = |tally: &Tally| tally.counts.get("events_mended_by_sync").copied();
+        let mended = |tally: &Tally| tally.counts.get("events_over_connections").copied();
         if sent > allowed && mended(&self.tally) == mended(before) {
             self.violation = Some(format!(
                 "{sent} datagrams within {watched:?} at rest; {allowed} are enough"

@@ -23,7 +23,7 @@ use nodosum::{
     BootId, CloseCode, CloseReason, ClusterName, NodeId,
     unversioned::{
         ConnectionId, Rng,
-        cluster::{Action, Cluster, Event},
+        cluster::{Action, Cluster, Event, SyncKind},
         membership, mesh,
         record::{Record, VerifiedRecord},
         roster::Image,
@@ -31,6 +31,7 @@ use nodosum::{
 };
 
 use super::{
+    applications::EventLoss,
     check::{Observer, Truth},
     conditions::Conditions,
     connections::{Conn, Phase, SyncOnWire, Wire},
@@ -273,6 +274,7 @@ pub(crate) struct World {
     /// The first safety rule that was broken, with the details.
     pub(crate) violation: Option<String>,
     pub(super) next_key: u32,
+    pub(super) event_loss: Option<EventLoss>,
     /// The number of events that applications have sent.
     pub(super) emissions: u64,
     pub(super) cluster_name: ClusterName,
@@ -349,6 +351,7 @@ impl World {
             violation: None,
             next_key: 0,
             emissions: 0,
+            event_loss: None,
             cluster_name: "sim".parse().expect("a label"),
             recorded: Vec::new(),
             script,
@@ -795,10 +798,15 @@ impl World {
             }
             Action::SendSync {
                 connection,
-                stream,
-                known,
+                kind,
                 entries,
             } => {
+                let (stream, known) = match kind {
+                    SyncKind::Request(known) => (None, known),
+                    SyncKind::Response { stream } => {
+                        (Some(stream), nodosum::wire::control::Known::default())
+                    }
+                };
                 if let Some(process) = &mut self.nodes[node].process
                     && stream.is_none()
                 {

@@ -1,0 +1,251 @@
+//! Pushes updates over the connections that already stand: events, queries, and records with new tags or addresses.
+//!
+//! Gossip needs several rounds to reach everybody, and a push needs one trip per hop. A push is only a shortcut: it
+//! opens no connection and is not repeated. Every update is also gossiped, which repairs what a push has missed.
+//!
+//! **Who gets it.** The origin sends an update to all its peers. In a full mesh, those are all members, so nobody passes
+//! it on. In a large cluster, each node *relays* a new update once, to its at most eight near members. These
+//! connections form a graph of logarithmic diameter. Either way, the number of frames grows linearly with the cluster.
+//!
+//! **Which records.** The records of joining, restarting and renewing members are not pushed, because thousands of them
+//! can come at once, and their receivers may lack the certificates. Refutations are not pushed either, because other
+//! nodes can provoke them. Relaying records also has a rate limit, for the case that all members change their tags.
+//!
+//! **Flow control.** The transport closes a connection whose control stream is flooded. So only [`WINDOW`] updates may
+//! be unconfirmed on a connection, and further ones wait here. This node asks for a confirmation with a
+//! [`Control::Probe`], which the peer's reactor answers after it has handled all earlier frames. Peers of every
+//! protocol version understand all these frames.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    membership::{MAX_OWN_PENDING, RESERVED_SEQ, SignedEvent, VerifiedEvent},
+    names::{ConnectionId, NodeId},
+    pure,
+    wire::{
+        control::Control,
+        record::{Record, VerifiedRecord},
+    },
+};
+
+use super::Cluster;
+
+/// The maximum number of unconfirmed updates on a connection. An update has at most 1 KiB, so they take at most a
+/// quarter of the control stream's queue, and a quarter of the connection's queue of commands.
+pub(super) const WINDOW: usize = 64;
+
+/// The number of updates that one probe confirms. With half a window, updates still flow while a probe is in flight.
+const CONFIRM_EVERY: usize = WINDOW / 2;
+
+/// The maximum number of updates that wait for one connection: the bursts of two origins. Beyond it, the oldest is left
+/// to gossip. So all queues hold about the same updates, whose bytes they share.
+pub(super) const MAX_WAITING: usize = 2 * MAX_OWN_PENDING;
+
+/// The maximum number of peers to which this node relays an update. A node has no more near members than this.
+const MAX_RELAY_PEERS: usize = 8;
+
+/// This node relays this many records at once, and then one in each [`RELAY_INTERVAL`]. The others are left to gossip,
+/// which packs several into a datagram.
+pub(super) const RELAY_BURST: u32 = 8;
+pub(super) const RELAY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone)]
+enum Update {
+    Event(Arc<SignedEvent>),
+    Record(Arc<VerifiedRecord>),
+}
+
+impl Update {
+    fn is_record_of(&self, node: &NodeId) -> bool {
+        matches!(self, Self::Record(record) if record.record.node == *node)
+    }
+
+    fn frame(&self) -> Control {
+        match self {
+            Self::Event(event) => Control::UserEvent(SignedEvent::clone(event)),
+            Self::Record(record) => Control::Record(record.signed.clone()),
+        }
+    }
+}
+
+/// The updates for one connection.
+#[derive(Debug, Default)]
+struct PushQueue {
+    waiting: VecDeque<Update>,
+    unconfirmed: usize,
+}
+
+impl PushQueue {
+    fn add(&mut self, update: Update) {
+        if let Update::Record(record) = &update {
+            self.waiting
+                .retain(|older| !older.is_record_of(&record.record.node));
+        }
+        if self.waiting.len() == MAX_WAITING {
+            log::debug!(target: "swim", "a peer reads updates too slowly; one is left to gossip");
+            self.waiting.pop_front();
+        }
+        self.waiting.push_back(update);
+    }
+
+    /// Returns the frames that the window allows now.
+    fn take_frames(&mut self) -> Vec<Control> {
+        let mut frames = Vec::new();
+        while self.unconfirmed < WINDOW
+            && let Some(update) = pure::pop(&mut self.waiting)
+        {
+            frames.push(update.frame());
+            self.unconfirmed += 1;
+            if self.unconfirmed.is_multiple_of(CONFIRM_EVERY) {
+                frames.push(Control::Probe(RESERVED_SEQ));
+            }
+        }
+        frames
+    }
+
+    /// Handles the answer to a probe. Ignores an answer for which this node has not asked.
+    fn confirm(&mut self) {
+        if self.unconfirmed >= CONFIRM_EVERY {
+            self.unconfirmed -= CONFIRM_EVERY;
+        }
+    }
+}
+
+/// What this node has pushed, and has yet to push.
+#[derive(Debug)]
+pub(super) struct Pushes {
+    queues: BTreeMap<ConnectionId, PushQueue>,
+    /// The time at which this node may again relay a whole burst of records.
+    refilled_at: Instant,
+}
+
+impl Pushes {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            queues: BTreeMap::new(),
+            refilled_at: now,
+        }
+    }
+
+    pub(super) fn handle_down(&mut self, connection: ConnectionId) {
+        self.queues.remove(&connection);
+    }
+
+    /// Counts a relayed record. Returns false if the rate limit does not allow one now.
+    fn try_acquire_relay(&mut self, now: Instant) -> bool {
+        let refilled_at = self.refilled_at.max(now) + RELAY_INTERVAL;
+        if refilled_at > now + RELAY_INTERVAL * RELAY_BURST {
+            return false;
+        }
+        self.refilled_at = refilled_at;
+        true
+    }
+}
+
+impl Cluster {
+    /// Handles an application event. If another node created the event, the caller has verified its signature.
+    pub fn handle_user_event(&mut self, now: Instant, event: VerifiedEvent) {
+        let origin = event.event.origin.clone();
+        let update = Update::Event(Arc::new(event.signed.clone()));
+        if !self.swim.handle_user_event(now, event) {
+            return;
+        }
+
+        if origin == self.swim.me().record.node {
+            self.push_to_all(&update);
+        } else if self.swim.is_large() {
+            self.relay(&update, &[&origin]);
+        }
+    }
+
+    /// Pushes this node's record, if it has changed in a way that is worth it.
+    pub(super) fn push_own_record(&mut self, before: &Record) {
+        let own = self.swim.me();
+        if is_worth_pushing(before, &own.record) {
+            self.push_to_all(&Update::Record(Arc::clone(own)));
+        }
+    }
+
+    /// Relays the record of a member, if a frame from the peer `from` has just replaced the record `before`.
+    pub(super) fn relay_record(&mut self, now: Instant, from: &NodeId, before: &Record) {
+        if !self.swim.is_large() {
+            return;
+        }
+        let Some(member) = self.swim.member(&before.node) else {
+            return;
+        };
+
+        let record = Arc::clone(member.record);
+        if is_worth_pushing(before, &record.record) && self.pushes.try_acquire_relay(now) {
+            self.relay(&Update::Record(record), &[from, &before.node]);
+        }
+    }
+
+    /// Handles the peer's confirmation of pushed updates.
+    pub(super) fn on_push_confirmed(&mut self, connection: ConnectionId) {
+        if let Some(queue) = self.pushes.queues.get_mut(&connection) {
+            queue.confirm();
+            self.send_pushes(connection);
+        }
+    }
+
+    fn push_to_all(&mut self, update: &Update) {
+        let connections: Vec<_> = self
+            .mesh
+            .connected()
+            .map(|(_, connection)| connection)
+            .collect();
+        for connection in connections {
+            self.push(connection, update);
+        }
+    }
+
+    /// Pushes an update to the near members, except those that are known to have it.
+    fn relay(&mut self, update: &Update, except: &[&NodeId]) {
+        let connections: Vec<_> = self
+            .mesh
+            .connected()
+            .filter(|(node, _)| !except.contains(node))
+            .filter(|(node, _)| self.mesh.peer(node).is_some_and(|peer| peer.is_kept))
+            .map(|(_, connection)| connection)
+            .take(MAX_RELAY_PEERS)
+            .collect();
+        for connection in connections {
+            self.push(connection, update);
+        }
+    }
+
+    fn push(&mut self, connection: ConnectionId, update: &Update) {
+        self.pushes
+            .queues
+            .entry(connection)
+            .or_default()
+            .add(update.clone());
+        self.send_pushes(connection);
+    }
+
+    fn send_pushes(&mut self, connection: ConnectionId) {
+        let Some(queue) = self.pushes.queues.get_mut(&connection) else {
+            return;
+        };
+        let frames = queue.take_frames();
+        if !frames.is_empty() {
+            self.queue(connection, frames);
+        }
+    }
+}
+
+/// Returns whether the change from one record of a member to the next is pushed; see the top of this file.
+fn is_worth_pushing(before: &Record, after: &Record) -> bool {
+    if after.boot != before.boot || after.certificate != before.certificate {
+        return false;
+    }
+    after.tags != before.tags
+        || after.quic_addr != before.quic_addr
+        || after.gossip_addr != before.gossip_addr
+        || after.left != before.left
+}
