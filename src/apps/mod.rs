@@ -23,7 +23,3 @@ pub(crate) mod queries;
 pub(crate) mod rtts;
 pub(crate) mod subscribers;
 mod workers;
-
-pub(crate) mod home {
-    pub(crate) use super::context::AppContext as Home;
-}

@@ -153,10 +153,10 @@ pub struct LeaveProgress {
     pub incarnation: Option<u64>,
 }
 
-/// The phases of a node's start. `round` is the id of the attempt to reach the seeds, or 0 before
-/// [`Cluster::start`] is called.
+/// The phases of a node's start. `round` is the id of the attempt to reach the seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
+    NotBegun,
     Joining { round: u64 },
     Syncing { until: Instant },
     Over,
@@ -201,8 +201,17 @@ impl Cluster {
         now: Instant,
     ) -> Self {
         let roster = Roster::new(mesh.remember_for, now);
-        let (own, chance) = (&me.record, seed.rotate_left(32));
-        let mesh = Mesh::new(mesh, own.node.clone(), own.quic_addr, own.boot, chance, now);
+        let own = &me.record;
+        let mesh_seed = seed.rotate_left(32);
+        let mesh = Mesh::new(
+            mesh,
+            own.node.clone(),
+            own.quic_addr,
+            own.boot,
+            mesh_seed,
+            now,
+        );
+
         Self {
             swim: Swim::new(swim, me, seed, now),
             mesh,
@@ -211,7 +220,7 @@ impl Cluster {
             syncs: SyncSchedule::default(),
             pushes: Pushes::new(now),
             roster,
-            start: Start::Joining { round: 0 },
+            start: Start::NotBegun,
             has_synced: false,
             leaving: None,
             actions: VecDeque::new(),
@@ -244,6 +253,7 @@ impl Cluster {
         // of the peer. This node then sends nothing on it.
         let is_kept = self.is_link(connection, peer);
         let was_alive = self.status(peer) == Some(MemberStatus::Alive);
+
         if is_kept {
             let own = Control::Record(self.swim.me().signed.clone());
             self.queue(connection, vec![own]);
@@ -268,6 +278,7 @@ impl Cluster {
         {
             leaving.unconfirmed.remove(peer);
         }
+
         let dialled = self.mesh.dial_target(connection).cloned();
         self.mesh.handle_down(now, connection, reason);
         if let Some(doubt) = doubt_after(reason)
@@ -312,8 +323,14 @@ impl Cluster {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
         };
-        let Record { left, boot, .. } = record.record;
-        let (incarnation, is_own) = (record.record.incarnation, record.record.node == peer);
+
+        let Record {
+            left,
+            boot,
+            incarnation,
+            ..
+        } = record.record;
+        let is_own = record.record.node == peer;
         let before = self
             .swim
             .member(&record.record.node)
@@ -325,6 +342,7 @@ impl Cluster {
             // old connection and may be from before the peer restarted.
             self.swim.handle_heard(now, &peer, record);
         }
+
         if let Some(before) = before {
             self.relay_record(now, &peer, &before.record);
         }
@@ -345,6 +363,7 @@ impl Cluster {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
         };
+
         match frame {
             Control::LeaveAck(incarnation) => {
                 if let Some(leaving) = &mut self.leaving
@@ -373,13 +392,14 @@ impl Cluster {
 
     /// Handles this node's new record. The caller has signed it, as [`Action::Sign`] requested.
     pub fn handle_signed(&mut self, now: Instant, me: Arc<VerifiedRecord>) {
-        let (left, incarnation) = (me.record.left, me.record.incarnation);
         let before = Arc::clone(self.swim.me());
         self.swim.handle_signed(now, Arc::clone(&me));
         self.mesh.set_addr(me.record.quic_addr);
         self.roster.handle_changed();
-        if left && let Some(leaving) = &mut self.leaving {
-            leaving.incarnation = Some(incarnation);
+        if me.record.left
+            && let Some(leaving) = &mut self.leaving
+        {
+            leaving.incarnation = Some(me.record.incarnation);
             self.queue_for_all(&Control::Record(me.signed.clone()));
         } else {
             self.push_own_record(&before.record);
@@ -393,6 +413,7 @@ impl Cluster {
             self.mesh.handle_strain(self.swim.strain());
             self.pass_on(now);
         }
+
         self.mesh.handle_timeout(now);
         self.pass_on(now);
         if let Start::Syncing { until } = self.start
@@ -400,20 +421,29 @@ impl Cluster {
         {
             self.finish_start();
         }
+
         if let Some((at, connection)) = self.syncs.next(self.swim.strain())
             && at <= now
         {
             self.start_sync(now, connection);
         }
-        let late = self.unmet.iter().filter(|(_, until)| **until <= now);
-        for node in late.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
+
+        let late: Vec<NodeId> = self
+            .unmet
+            .iter()
+            .filter(|(_, until)| **until <= now)
+            .map(|(node, _)| node.clone())
+            .collect();
+        for node in late {
             self.report_met(&node);
         }
+
         for node in self.roster.take_expired(now) {
             if self.swim.member(&node).is_none() {
                 self.mesh.member_forgotten(now, &node);
             }
         }
+
         if self.roster.is_due(now) {
             self.roster.handle_saved(now);
             self.actions.push_back(Action::SaveRoster);
@@ -430,8 +460,9 @@ impl Cluster {
             return;
         }
         if self.roster.restore(now, record, entry) {
-            let (node, addr) = (&record.node, record.quic_addr);
-            self.mesh.member_remembered(now, node, addr, entry.gone_for);
+            let node = &record.node;
+            self.mesh
+                .member_remembered(now, node, record.quic_addr, entry.gone_for);
             let has_left = entry.status == MemberStatus::Left;
             self.mesh.member_gone(now, node, has_left);
         }
@@ -477,8 +508,10 @@ impl Cluster {
         for node in self.roster.expel(&is_denied) {
             self.mesh.member_forgotten(now, &node);
         }
-        let members = self.swim.members().map(|member| &member.record.record);
-        let mut denied: Vec<NodeId> = members
+        let mut denied: Vec<NodeId> = self
+            .swim
+            .members()
+            .map(|member| &member.record.record)
             .filter(|record| is_denied(&record.certificate))
             .map(|record| record.node.clone())
             .take(most)
@@ -512,15 +545,16 @@ impl Cluster {
     /// and publish each new state. Only then take the next event. Otherwise, an application that
     /// receives the event could still read the old state.
     pub fn poll_changed(&mut self) -> Option<NodeId> {
-        let member = self.swim.poll_changed();
-        member.or_else(|| self.mesh.poll_changed())
+        self.swim
+            .poll_changed()
+            .or_else(|| self.mesh.poll_changed())
     }
 
     /// Returns the deadline by which the caller must call [`handle_timeout`](Self::handle_timeout).
     pub fn poll_timeout(&self) -> Option<Instant> {
         let start = match self.start {
             Start::Syncing { until } => Some(until),
-            Start::Joining { .. } | Start::Over => None,
+            Start::NotBegun | Start::Joining { .. } | Start::Over => None,
         };
         let times = [
             self.swim.poll_timeout(),
@@ -540,10 +574,11 @@ impl Cluster {
     /// certificate is unknown.
     pub fn image(&mut self, now: Instant, certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>) -> Image {
         let me = &self.swim.me().record;
-        let here = self.swim.members().filter_map(|member| {
-            let is_other = member.record.record.node != me.node;
-            (member.status.is_here() && is_other).then_some((&**member.record, member.status))
-        });
+        let here = self
+            .swim
+            .members()
+            .filter(|member| member.status.is_here() && member.record.record.node != me.node)
+            .map(|member| (&**member.record, member.status));
         Image {
             cluster: me.cluster.clone(),
             node: me.node.clone(),
@@ -561,9 +596,14 @@ impl Cluster {
     /// Returns true if this node has finished leaving: it has marked its own record as left, and each peer that it
     /// waited for has confirmed that record or disconnected.
     pub fn has_left(&self) -> bool {
-        let is_lost = |peer| self.mesh.connection_to(peer).is_none();
-        let leaving = self.leaving.as_ref().filter(|it| it.incarnation.is_some());
-        leaving.is_some_and(|leaving| leaving.unconfirmed.iter().all(is_lost))
+        let Some(leaving) = &self.leaving else {
+            return false;
+        };
+        leaving.incarnation.is_some()
+            && leaving
+                .unconfirmed
+                .iter()
+                .all(|peer| self.mesh.connection_to(peer).is_none())
     }
 
     /// Returns the peer of a connection that is up.
@@ -649,8 +689,12 @@ impl Cluster {
     /// Marks members as left if the roster lists them as dead, but `Swim` knows that they left. This
     /// happens if they left while this node was not running: `Swim` then reports no event about them.
     fn note_who_left(&mut self, now: Instant) {
-        let has_left = |node: &&NodeId| self.status(node) == Some(MemberStatus::Left);
-        let left: Vec<NodeId> = self.roster.missed().filter(has_left).cloned().collect();
+        let left: Vec<NodeId> = self
+            .roster
+            .missed()
+            .filter(|node| self.status(node) == Some(MemberStatus::Left))
+            .cloned()
+            .collect();
         for node in left {
             self.on_member_event(now, &membership::Event::Left { node, by: None });
         }

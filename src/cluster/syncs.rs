@@ -62,6 +62,7 @@ impl Cluster {
             .swim
             .member(&peer)
             .map(|member| member.record.record.incarnation);
+
         if let Some(own) = entries
             .iter()
             .find(|entry| entry.record.record.node == peer)
@@ -86,6 +87,7 @@ impl Cluster {
         let Some(peer) = self.peers.get(&connection).cloned() else {
             return;
         };
+
         self.absorb_entries(now);
 
         // A peer that has just started knows only itself.
@@ -108,6 +110,7 @@ impl Cluster {
                 self.syncs.plan(now, connection, SyncCause::AskingBack);
             }
         }
+
         let kind = SyncKind::Response { stream };
         self.actions.push_back(Action::SendSync {
             connection,

@@ -149,7 +149,7 @@ impl Config {
     /// Returns the duration of a shortened probe, which is for a member whose port is closed. An ordinary probe has two
     /// phases: first a direct ping, then pings through other members and over the connection. A shortened probe runs
     /// both phases at the same time, so it lasts as long as the longer one.
-    pub fn hasty_probe(&self) -> Duration {
+    pub fn expedited_probe(&self) -> Duration {
         let others = self.probe_interval.saturating_sub(self.probe_timeout);
         self.probe_timeout.max(others)
     }
@@ -237,12 +237,12 @@ mod tests {
             for n in [1, 2, 3, 100, 10_000] {
                 assert!(config.suspicion_floor(n) <= config.suspicion_min(n));
             }
-            assert!(config.hasty_probe() <= config.probe_interval);
-            assert!(config.hasty_probe() >= config.probe_timeout);
+            assert!(config.expedited_probe() <= config.probe_interval);
+            assert!(config.expedited_probe() >= config.probe_timeout);
             assert!(config.probe_timeout + config.nack_after() < config.probe_interval);
         }
         assert_eq!(Config::lan().suspicion_floor(100), Duration::from_secs(1));
-        assert_eq!(Config::lan().hasty_probe(), Duration::from_millis(500));
+        assert_eq!(Config::lan().expedited_probe(), Duration::from_millis(500));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! without changes.
 //!
 //! A *query* is an event that requests answers. A query also contains a filter, which selects the nodes that answer,
-//! and a time limit for the answers. Gossip spreads only the query itself. The answers travel over QUIC connections.
+//! and a time limit for the answers. Only the query itself spreads to all members. The answers go straight to its origin.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,7 +58,7 @@ pub struct UserEvent {
     pub name: String,
     /// The content of the event. Only the applications interpret these bytes.
     pub payload: Vec<u8>,
-    /// The filter and the time-out, if the event is a query (an event that requests answers). `None` for other events.
+    /// The filter and the timeout, if the event is a query (an event that requests answers). `None` for other events.
     pub query: Option<Query>,
 }
 
@@ -102,8 +102,11 @@ impl QueryFilter {
     /// Returns whether the filter selects the node `node` with the tags `tags`.
     pub fn matches(&self, node: &NodeId, tags: &BTreeMap<String, String>) -> bool {
         let is_named = self.nodes.is_empty() || self.nodes.contains(node);
-        let mut wanted = self.tags.iter();
-        is_named && wanted.all(|(key, value)| tags.get(key) == Some(value))
+        is_named
+            && self
+                .tags
+                .iter()
+                .all(|(key, value)| tags.get(key) == Some(value))
     }
 
     /// Returns the size of the filter in bytes. [`MAX_FILTER_BYTES`] is the limit for this size.
@@ -181,10 +184,13 @@ impl UserEvent {
     /// a few times as large as the input.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: UserEventWire = decode("event", bytes, MAX_SIGNED_EVENT_BYTES)?;
-        let wrong = |field| DecodeError::field("event", field);
         let event = Self {
-            origin: wire.origin.parse().map_err(|_| wrong("origin"))?,
-            boot: BootId::from_slice(&wire.boot).ok_or_else(|| wrong("boot"))?,
+            origin: wire
+                .origin
+                .parse()
+                .map_err(|_| DecodeError::field("event", "origin"))?,
+            boot: BootId::from_slice(&wire.boot)
+                .ok_or_else(|| DecodeError::field("event", "boot"))?,
             number: wire.number,
             lamport: wire.lamport,
             name: wire.name,
@@ -192,30 +198,42 @@ impl UserEvent {
             query: wire.query.map(QueryWire::open).transpose()?,
         };
         if event.number == 0 {
-            return Err(wrong("number"));
+            return Err(DecodeError::field("event", "number"));
         }
-        let checked = event.check();
-        checked.map_err(|error| DecodeError(error.to_string()))?;
+
+        event
+            .check()
+            .map_err(|error| DecodeError(error.to_string()))?;
         Ok(event)
     }
 
-    /// Checks that the name, the size, the filter and the time-out of the event are within their limits.
+    /// Checks that the name, the size, the filter and the timeout of the event are within their limits.
     pub(super) fn check(&self) -> Result<(), EventError> {
         if !is_app_name(&self.name) {
             let shown = self.name.chars().take(80).collect();
             return Err(EventError::InvalidName(shown));
         }
-        let (bytes, max) = (self.name.len() + self.payload.len(), MAX_EVENT_BYTES);
-        if bytes > max {
-            return Err(EventError::TooLarge { bytes, max });
+
+        let bytes = self.name.len() + self.payload.len();
+        if bytes > MAX_EVENT_BYTES {
+            return Err(EventError::TooLarge {
+                bytes,
+                max: MAX_EVENT_BYTES,
+            });
         }
+
         let Some(query) = &self.query else {
             return Ok(());
         };
-        let (bytes, max) = (query.filter.bytes(), MAX_FILTER_BYTES);
-        if bytes > max {
-            return Err(EventError::FilterTooLarge { bytes, max });
+
+        let bytes = query.filter.bytes();
+        if bytes > MAX_FILTER_BYTES {
+            return Err(EventError::FilterTooLarge {
+                bytes,
+                max: MAX_FILTER_BYTES,
+            });
         }
+
         if query.timeout < Duration::from_millis(1) || query.timeout > MAX_QUERY_TIMEOUT {
             return Err(EventError::InvalidTimeout(MAX_QUERY_TIMEOUT));
         }
@@ -225,11 +243,15 @@ impl UserEvent {
 
 impl QueryWire {
     fn open(self) -> Result<Query, DecodeError> {
-        let nodes = self.nodes.iter().map(|node| node.parse());
-        let nodes = nodes.collect::<Result<_, _>>();
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|node| node.parse())
+            .collect::<Result<_, _>>()
+            .map_err(|_| DecodeError::field("event", "filter"))?;
         Ok(Query {
             filter: QueryFilter {
-                nodes: nodes.map_err(|_| DecodeError::field("event", "filter"))?,
+                nodes,
                 tags: self.tags,
             },
             timeout: Duration::from_millis(self.timeout_ms.into()),

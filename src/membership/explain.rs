@@ -203,32 +203,57 @@ impl Case {
     }
 }
 
-/// Stores up to two *cases* for each member. A case is the history of one suspicion. The first
-/// entry is the latest case. The second is the most recent earlier case that ended in death.
+/// The cases that this node keeps for one member.
+#[derive(Debug)]
+pub(super) struct History {
+    pub(super) latest: Case,
+    /// The most recent earlier case that ended in death.
+    pub(super) last_death: Option<Case>,
+}
+
+impl History {
+    fn into_last_death(self) -> Option<Case> {
+        match &self.latest.verdict {
+            Some(Verdict {
+                ending: Ending::Dead { .. },
+                ..
+            }) => Some(self.latest),
+            Some(_) | None => self.last_death,
+        }
+    }
+}
+
+/// Stores up to two *cases* for each member. A case is the history of one suspicion.
 #[derive(Debug, Default)]
-pub(super) struct Cases(BTreeMap<NodeId, (Case, Option<Case>)>);
+pub(super) struct Cases(BTreeMap<NodeId, History>);
 
 impl Cases {
     /// Stores the case of a new suspicion. Of the member's earlier cases, keeps only the latest one that ended in
     /// death.
     pub(super) fn open(&mut self, node: NodeId, case: Case) {
-        let last_death = self.0.remove(&node).and_then(|(before, last_death)| {
-            let ending = before.verdict.as_ref().map(|verdict| &verdict.ending);
-            let is_death = matches!(ending, Some(Ending::Dead { .. }));
-            if is_death { Some(before) } else { last_death }
-        });
-        if self.0.len() >= MAX_CASES {
-            let oldest = self.0.iter().min_by_key(|(_, (case, _))| case.began);
-            if let Some(oldest) = oldest.map(|(node, _)| node.clone()) {
-                self.0.remove(&oldest);
-            }
+        let last_death = self.0.remove(&node).and_then(History::into_last_death);
+        if self.0.len() >= MAX_CASES
+            && let Some((oldest, _)) = self
+                .0
+                .iter()
+                .min_by_key(|(_, history)| history.latest.began)
+        {
+            let oldest = oldest.clone();
+            self.0.remove(&oldest);
         }
-        self.0.insert(node, (case, last_death));
+
+        self.0.insert(
+            node,
+            History {
+                latest: case,
+                last_death,
+            },
+        );
     }
 
     /// Returns the case of the member's current suspicion. Returns `None` if there is no such case.
     pub(super) fn running(&mut self, node: &NodeId) -> Option<&mut Case> {
-        let (case, _) = self.0.get_mut(node)?;
+        let case = &mut self.0.get_mut(node)?.latest;
         case.verdict.is_none().then_some(case)
     }
 
@@ -236,10 +261,8 @@ impl Cases {
         self.0.remove(node);
     }
 
-    /// Returns two suspicions of the member: the latest one, and the most recent earlier one that ended in death.
-    pub(super) fn of(&self, node: &NodeId) -> (Option<Case>, Option<Case>) {
-        let (case, last_death) = self.0.get(node).cloned().unzip();
-        (case, last_death.flatten())
+    pub(super) fn of(&self, node: &NodeId) -> Option<&History> {
+        self.0.get(node)
     }
 }
 
@@ -291,13 +314,16 @@ mod tests {
         assert!(cases.running(&id("a")).is_none());
         for _ in 0..2 {
             cases.open(id("a"), case(now));
-            let (running, last_death) = cases.of(&id("a"));
-            assert_eq!(running.unwrap().verdict, None);
-            assert_eq!(last_death.unwrap().verdict, Some(dead.clone()));
+            let history = cases.of(&id("a")).unwrap();
+            assert_eq!(history.latest.verdict, None);
+            assert_eq!(
+                history.last_death.clone().unwrap().verdict,
+                Some(dead.clone())
+            );
             cases.running(&id("a")).unwrap().verdict = Some(verdict(now, Ending::Refuted));
         }
         cases.forget(&id("a"));
-        assert_eq!(cases.of(&id("a")), (None, None));
+        assert!(cases.of(&id("a")).is_none());
     }
 
     #[test]
@@ -314,7 +340,7 @@ mod tests {
             began += Duration::from_millis(1);
         }
         assert_eq!(cases.0.len(), MAX_CASES);
-        assert_eq!(cases.of(&id("n9")), (None, None), "the oldest went");
+        assert!(cases.of(&id("n9")).is_none(), "the oldest went");
         let case = cases.running(&id("n10")).unwrap();
         for i in 0..100 {
             case.accuse(Accused {

@@ -49,7 +49,7 @@ pub(super) struct Rare {
     doubts: Option<Box<Doubts>>,
     /// The time when this node last pinged the member in three ways at once: directly, through other members, and over
     /// the connection.
-    pub(super) hurried_at: Option<Instant>,
+    pub(super) expedited_at: Option<Instant>,
     /// The time when this node last told the member about an accusation, so that the member could refute it.
     /// Limits the rate of these warnings.
     pub(super) warned_at: Option<Instant>,
@@ -79,7 +79,7 @@ pub(super) struct Past {
     /// The boot id of the member's previous process. If a newer record with this boot id appears, that
     /// process is probably still running, so two processes use the same name.
     pub(super) superseded: Option<BootId>,
-    pub(super) is_conflict_told: bool,
+    pub(super) is_conflict_reported: bool,
     /// The boot id of an earlier process of the member that completed a handshake with this node. If
     /// the member's record returns to this boot id, [`Member::is_proven`] becomes true again.
     proven_before: Option<BootId>,
@@ -230,8 +230,9 @@ impl Member {
     /// Returns what this node remembers about the member's restarts. Returns `None` unless `boot` is
     /// the boot id of the member's previous process.
     pub(super) fn past_of(&mut self, boot: BootId) -> Option<&mut Past> {
-        let past = self.past.as_deref_mut();
-        past.filter(|past| past.superseded == Some(boot))
+        self.past
+            .as_deref_mut()
+            .filter(|past| past.superseded == Some(boot))
     }
 
     pub(super) fn forced(&self) -> Option<&ForcedLeave> {
@@ -252,9 +253,10 @@ impl Member {
     /// record. `is_certain` is true if the incoming record came directly from its author, over a connection. `has_left`
     /// is true if the incoming record says that the member has left.
     pub(super) fn note_restart(&mut self, is_certain: bool, has_left: bool) {
-        let (before, is_proven) = (self.record.record.boot, self.is_proven);
+        let before = self.record.record.boot;
+        let is_proven = self.is_proven;
         let past = self.past.get_or_insert_default();
-        past.is_conflict_told = false;
+        past.is_conflict_reported = false;
         // Marks the old process (`before`) as replaced. In two cases it may still be running, and stays
         // unmarked:
         //
@@ -269,7 +271,8 @@ impl Member {
     /// Replaces the record. Afterwards, `is_proven` is true only if this node had a handshake with the process that
     /// signed the new record.
     pub(super) fn replace_record(&mut self, record: Arc<VerifiedRecord>) {
-        let (old, new) = (self.record.record.boot, record.record.boot);
+        let old = self.record.record.boot;
+        let new = record.record.boot;
         if old != new {
             let was_proven = std::mem::replace(&mut self.is_proven, false);
             let past = self.past.get_or_insert_default();
@@ -298,7 +301,9 @@ impl Member {
         let rare = self.rare_mut();
         rare.doubts.get_or_insert_default()[doubt as usize] = Some(now);
         rare.is_doubtful = true;
-        rare.is_refused |= doubt == Doubt::Refused;
+        if doubt == Doubt::Refused {
+            rare.is_refused = true;
+        }
     }
 
     /// Stops treating the member as possibly dead. Keeps the times of past doubts.
@@ -328,10 +333,11 @@ impl Member {
     /// Returns when the member last answered, and when this node last saw each kind of `Doubt`. A `Doubt` is a sign
     /// that the member may be dead, for example a closed port.
     pub(super) fn evidence(&self) -> Evidence {
-        let doubts = Doubt::ALL.into_iter().zip(self.doubts());
         Evidence {
             last_answer: self.answered_at,
-            doubts: doubts
+            doubts: Doubt::ALL
+                .into_iter()
+                .zip(self.doubts())
                 .filter_map(|(doubt, at)| Some((doubt, at?)))
                 .collect(),
         }
@@ -344,8 +350,9 @@ impl Member {
 
     /// Returns true if this node has lost its connection to the member, and has heard nothing from the member since.
     pub(super) fn is_lost(&self) -> bool {
-        let doubts = [Doubt::Refused, Doubt::Lost].map(|doubt| self.doubts()[doubt as usize]);
-        doubts.into_iter().max() > Some(self.answered_at)
+        let doubts = self.doubts();
+        let lost_at = doubts[Doubt::Refused as usize].max(doubts[Doubt::Lost as usize]);
+        lost_at.is_some_and(|lost_at| self.answered_at.is_none_or(|at| at < lost_at))
     }
 
     fn doubts(&self) -> Doubts {
@@ -406,8 +413,12 @@ impl Member {
 }
 
 fn signature_end(record: &VerifiedRecord) -> u64 {
-    let end = record.signed.signature.last_chunk();
-    end.copied().map_or(0, u64::from_be_bytes)
+    record
+        .signed
+        .signature
+        .last_chunk()
+        .copied()
+        .map_or(0, u64::from_be_bytes)
 }
 
 #[cfg(test)]

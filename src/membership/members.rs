@@ -62,6 +62,11 @@ impl Members {
         self.at(self.slot_of(node)?)
     }
 
+    /// Returns the member if it is alive or suspect.
+    pub(super) fn get_live(&self, node: &NodeId) -> Option<&Member> {
+        self.get(node).filter(|member| member.is_live())
+    }
+
     /// Returns a member that the caller can change. To mark the member as alive, suspect, dead or left, call
     /// [`set_belief`](Self::set_belief) instead, because that function also updates the counts `live` and `alive`.
     pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Member> {
@@ -74,8 +79,11 @@ impl Members {
     }
 
     fn slot_of(&self, node: &NodeId) -> Option<u32> {
-        let is_it = |slot: &u32| self.at(*slot).is_some_and(|member| member.node() == node);
-        self.by_hash.find(hash(node), is_it).copied()
+        self.by_hash
+            .find(hash(node), |slot| {
+                self.at(*slot).is_some_and(|member| member.node() == node)
+            })
+            .copied()
     }
 
     fn at(&self, slot: u32) -> Option<&Member> {
@@ -98,8 +106,8 @@ impl Members {
 
     /// Returns the first index in `by_addr` whose member has the address `addr` or a higher address.
     fn place_by_addr(&self, addr: SocketAddr) -> usize {
-        let is_before = |slot: &u32| self.at(*slot).is_some_and(|m| m.addr() < addr);
-        self.by_addr.partition_point(is_before)
+        self.by_addr
+            .partition_point(|slot| self.at(*slot).is_some_and(|member| member.addr() < addr))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -134,9 +142,13 @@ impl Members {
     pub(super) fn insert_unprobed(&mut self, member: Member) -> u32 {
         self.count(member.status(), 1);
         self.changed.insert(member.node().clone());
-        let (id_hash, addr) = (hash(member.node()), member.addr());
-        let is_before = |slot: &u32| self.at(*slot).is_some_and(|m| m.node() < member.node());
-        let place = self.by_id.partition_point(is_before);
+        let id_hash = hash(member.node());
+        let addr = member.addr();
+        let place = self.by_id.partition_point(|slot| {
+            self.at(*slot)
+                .is_some_and(|other| other.node() < member.node())
+        });
+
         let slot = self.free.pop().unwrap_or_else(|| {
             let end = self.slots.len();
             insert_into(&mut self.slots, end, None);
@@ -146,9 +158,11 @@ impl Members {
         insert_into(&mut self.by_id, place, slot);
         let place = self.place_by_addr(addr);
         insert_into(&mut self.by_addr, place, slot);
-        let slots = &self.slots;
-        let hash_at = |slot: &u32| slots[*slot as usize].as_ref().map_or(0, |m| hash(m.node()));
-        self.by_hash.insert_unique(id_hash, slot, hash_at);
+        self.by_hash.insert_unique(id_hash, slot, |slot| {
+            self.slots[*slot as usize]
+                .as_ref()
+                .map_or(0, |member| hash(member.node()))
+        });
         slot
     }
 
@@ -177,7 +191,8 @@ impl Members {
             return;
         };
         let before = member.status();
-        (member.belief, member.since) = (belief, now);
+        member.belief = belief;
+        member.since = now;
         let after = member.status();
         self.count(before, -1);
         self.count(after, 1);
@@ -186,6 +201,7 @@ impl Members {
 
     fn count(&mut self, status: MemberStatus, change: isize) {
         if status.is_here() {
+            debug_assert!(self.live.checked_add_signed(change).is_some());
             self.live = self.live.saturating_add_signed(change);
         }
         if status == MemberStatus::Alive {
@@ -197,8 +213,8 @@ impl Members {
         let Some(slot) = self.slot_of(node) else {
             return;
         };
-        let is_it = |other: &u32| *other == slot;
-        if let Ok(entry) = self.by_hash.find_entry(hash(node), is_it) {
+
+        if let Ok(entry) = self.by_hash.find_entry(hash(node), |other| *other == slot) {
             entry.remove();
         }
         remove_from(&mut self.by_id, slot);
@@ -206,11 +222,13 @@ impl Members {
         if let Some(member) = self.slots[slot as usize].take() {
             self.count(member.status(), -1);
         }
+
         self.free.push(slot);
         self.changed.insert(node.clone());
-        let Some(mut place) = self.order.iter().position(is_it) else {
+        let Some(mut place) = self.order.iter().position(|other| *other == slot) else {
             return;
         };
+
         if place < self.next {
             // The members before `next` have been probed in this round. If `swap_remove` moved the last
             // member to `place`, that member would miss its probe. So the removed member first changes
@@ -250,28 +268,34 @@ impl Members {
         rng: &mut Rng,
         fits: impl Fn(&Member) -> bool,
     ) -> Vec<NodeId> {
-        let fitting = |slot: &u32| {
-            let member = self.at(*slot)?;
-            fits(member).then_some(member.node())
-        };
         if self.order.len() > MAX_SMALL_TABLE {
             let mut chosen = BTreeSet::new();
             for _ in 0..count.saturating_mul(8) {
-                let slot = &self.order[rng.index(self.order.len())];
-                if chosen.len() < count {
-                    chosen.extend(fitting(slot));
+                let slot = self.order[rng.index(self.order.len())];
+                if chosen.len() < count
+                    && let Some(member) = self.at(slot)
+                    && fits(member)
+                {
+                    chosen.insert(member.node());
                 }
             }
             if chosen.len() == count {
                 return chosen.into_iter().cloned().collect();
             }
         }
+
         // The table is small, or the random attempts found too few members. So this code scans `order` from a random
         // position. That list is shuffled, so any part of it is a random sample.
         let start = rng.index(self.order.len());
         let (before, after) = self.order.split_at(start);
-        let looked_at = after.iter().chain(before).take(MAX_LOOKS);
-        let mut chosen: Vec<&NodeId> = looked_at.filter_map(fitting).collect();
+        let mut chosen: Vec<&NodeId> = after
+            .iter()
+            .chain(before)
+            .take(MAX_LOOKS)
+            .filter_map(|slot| self.at(*slot))
+            .filter(|member| fits(member))
+            .map(Member::node)
+            .collect();
         rng.shuffle(&mut chosen);
         chosen.truncate(count);
         chosen.into_iter().cloned().collect()

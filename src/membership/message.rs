@@ -256,11 +256,14 @@ impl Message {
                 return Err(wrong(field));
             }
         }
-        let statements = wire.statements.into_iter();
-        let statements = statements.filter_map(|it| it.open(from).transpose());
+
         Ok(Self {
             body: wire.body.map_or(Ok(Body::Gossip), BodyWire::open)?,
-            statements: statements.collect::<Result<_, _>>()?,
+            statements: wire
+                .statements
+                .into_iter()
+                .filter_map(|statement| statement.open(from).transpose())
+                .collect::<Result<_, _>>()?,
             records: wire.records,
             events: wire.events,
             certificates: wire.certificates,
@@ -271,12 +274,14 @@ impl Message {
     /// have a size limit. Instead, `Swim` appends encoded pieces of news one by one.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = encode_body(&self.body);
-        let statements = self.statements.iter().map(|s| encode_statement(None, s));
-        let records = self.records.iter().map(encode_record);
-        let events = self.events.iter().map(encode_event);
-        let certificates = self.certificates.iter().map(|der| encode_certificate(der));
-        let news = statements.chain(records).chain(events).chain(certificates);
-        out.extend(news.flatten());
+        for statement in &self.statements {
+            out.extend(encode_statement(None, statement));
+        }
+        out.extend(self.records.iter().flat_map(encode_record));
+        out.extend(self.events.iter().flat_map(encode_event));
+        for certificate in &self.certificates {
+            out.extend(encode_certificate(certificate));
+        }
         out
     }
 
@@ -284,11 +289,12 @@ impl Message {
     /// signature of each statement. If the signature is valid, the caller passes the statement to
     /// [`Swim::handle_forced_leave`](super::Swim::handle_forced_leave).
     pub fn forced_leaves(&self) -> impl Iterator<Item = &ForcedLeave> {
-        let statements = self.statements.iter();
-        statements.filter_map(|statement| match statement {
-            Statement::ForcedLeave(forced) => Some(forced),
-            Statement::Suspect(_) | Statement::Dead(_) => None,
-        })
+        self.statements
+            .iter()
+            .filter_map(|statement| match statement {
+                Statement::ForcedLeave(forced) => Some(forced),
+                Statement::Suspect(_) | Statement::Dead(_) => None,
+            })
     }
 }
 
@@ -301,8 +307,13 @@ pub(super) fn encode_body(body: &Body) -> Vec<u8> {
         Body::Nack { seq } => (4, seq, ""),
         Body::Gossip => return Vec::new(),
     };
-    let (seq, target) = (*seq, target.to_owned());
-    encode_field(tag, &TargetWire { seq, target })
+    encode_field(
+        tag,
+        &TargetWire {
+            seq: *seq,
+            target: target.to_owned(),
+        },
+    )
 }
 
 /// Encodes a statement as a field of a message. If the accuser is `sender`, this function leaves out the accuser's
@@ -315,12 +326,16 @@ pub(super) fn encode_statement(sender: Option<&NodeId>, statement: &Statement) -
             return encode_field(8, &forced.to_wire(forced.signature.clone()));
         }
     };
-    let accuser = Some(&accusation.accuser).filter(|accuser| sender != Some(*accuser));
+    let author = if sender == Some(&accusation.accuser) {
+        String::new()
+    } else {
+        accusation.accuser.to_string()
+    };
     let wire = StatementWire {
         kind,
         node: accusation.node.to_string(),
         incarnation: accusation.incarnation,
-        author: accuser.map_or_else(String::new, NodeId::to_string),
+        author,
         signature: Vec::new(),
     };
     encode_field(8, &wire)
@@ -353,17 +368,20 @@ fn wrong(field: &str) -> DecodeError {
     DecodeError::field("message", field)
 }
 
+fn parse_node(name: &str, field: &str) -> Result<NodeId, DecodeError> {
+    name.parse().map_err(|_| wrong(field))
+}
+
 impl BodyWire {
     fn open(self) -> Result<Body, DecodeError> {
-        let node = |name: &str| name.parse().map_err(|_| wrong("target"));
         Ok(match self {
             Self::Ping(wire) => Body::Ping {
                 seq: wire.seq,
-                target: node(&wire.target)?,
+                target: parse_node(&wire.target, "target")?,
             },
             Self::PingReq(wire) => Body::PingReq {
                 seq: wire.seq,
-                target: node(&wire.target)?,
+                target: parse_node(&wire.target, "target")?,
             },
             Self::Ack(wire) => Body::Ack { seq: wire.seq },
             Self::Nack(wire) => Body::Nack { seq: wire.seq },
@@ -380,13 +398,13 @@ impl StatementWire {
         if self.signature.len() > MAX_SIGNATURE_BYTES {
             return Err(wrong("signature"));
         }
-        let name = |name: &str, field| name.parse().map_err(|_| wrong(field));
+
         let accusation = Accusation {
-            node: name(&self.node, "node")?,
+            node: parse_node(&self.node, "node")?,
             incarnation: self.incarnation,
             accuser: match self.author.as_str() {
                 "" if self.kind != KIND_FORCED_LEAVE => sender.clone(),
-                author => name(author, "author")?,
+                author => parse_node(author, "author")?,
             },
         };
         Ok(Some(match self.kind {

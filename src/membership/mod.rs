@@ -152,6 +152,13 @@ const SIGN_PAUSE: Duration = Duration::from_secs(1);
 /// bring the member back.
 const RETIRED_FOR: Duration = Duration::from_secs(60 * 60);
 
+/// The last record of a member that this node has removed from its table.
+#[derive(Debug, Clone, Copy)]
+struct Retired {
+    incarnation: u64,
+    boot: BootId,
+}
+
 /// The membership state machine of one node. The module documentation describes the algorithm.
 ///
 /// Pass input through the `handle_*` methods and through commands such as [`leave`](Self::leave). After each input,
@@ -193,7 +200,7 @@ pub struct Swim {
     members: Members,
     /// The last incarnation and boot id of each member that this node recently removed from the table. Has at most
     /// `max_members` entries.
-    retired: BTreeMap<NodeId, (u64, BootId)>,
+    retired: BTreeMap<NodeId, Retired>,
     probes: Probes,
     cases: Cases,
     /// The time when this node last received anything from another member, by datagram or over a connection.
@@ -255,6 +262,7 @@ impl Swim {
             actions: VecDeque::new(),
             config,
         };
+
         // Delays the first probe by a random time. Otherwise nodes that start together would always send their probes
         // at the same moments.
         let wait = swim.rng.between(Duration::ZERO, swim.config.probe_interval);
@@ -281,6 +289,7 @@ impl Swim {
         if *from == self.id {
             return;
         }
+
         self.counters.received[message.body.place()] += 1;
         for record in records {
             self.on_record(now, record, Source::Member(from));
@@ -288,6 +297,7 @@ impl Swim {
         if self.members.get(from).is_none() {
             return;
         }
+
         self.heard_at = Some(now);
         let mut gone = BTreeMap::new();
         for statement in &message.statements {
@@ -344,6 +354,7 @@ impl Swim {
                 self.on_doubt_in_sync(now, from, entry);
             }
         }
+
         if self.is_large() && self.members.live() > known {
             self.sync_again(now);
         }
@@ -370,13 +381,14 @@ impl Swim {
         let Some(member) = self.members.get_mut(&forced.node) else {
             return;
         };
+
         let node = forced.node.clone();
-        let (dead, hearsay) = (!member.is_live(), member.hearsay);
+        let is_dead = !member.is_live();
         member.rare_mut().forced = Some(Box::new(forced));
-        if dead && hearsay {
+        if is_dead && member.hearsay {
             let soon = self.rng.between(Duration::ZERO, self.config.probe_interval);
             self.check_by(now + soon, &node);
-        } else if dead {
+        } else if is_dead {
             self.force_out_if_asked(now, &node);
         }
     }
@@ -401,6 +413,7 @@ impl Swim {
             self.counters.stale += 1;
             return false;
         }
+
         match member.belief {
             Belief::Left => false,
             Belief::Alive => {
@@ -433,6 +446,7 @@ impl Swim {
         if me.record.incarnation <= self.own.record.incarnation {
             return;
         }
+
         let was_left = self.own.record.left;
         self.members.replace_record(&self.id, Arc::clone(&me));
         self.own = me;
@@ -443,17 +457,21 @@ impl Swim {
         } else {
             self.desired = own.clone();
         }
+
         let has_left = self.own.record.left;
         if has_left && !was_left {
             self.on_left_ourselves(now);
         }
         self.spread_own(now);
+
         // Keeps one gossip interval between two rounds of gossip. Each accusation leads to a new record,
         // so many accusations would otherwise cause a flood of datagrams. A node that has left gossips
         // at once.
-        let earliest = self.gossiped_at.map(|at| at + self.config.gossip_interval);
-        let turn = earliest.filter(|at| *at > now && !has_left).unwrap_or(now);
-        self.timers.set(Timer::Gossip, turn);
+        let next_round = match self.gossiped_at {
+            Some(at) if !has_left => now.max(at + self.config.gossip_interval),
+            Some(_) | None => now,
+        };
+        self.timers.set(Timer::Gossip, next_round);
         if let Some(with) = self.sync_after_signing.take() {
             self.actions.push_back(Action::Sync { with });
         }
@@ -488,12 +506,14 @@ impl Swim {
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
+
         self.heard_at = Some(now);
         let at = at.min(now);
         member.note_answer(at);
         if !member.is_live() || !member.is_fresh(now, self.config.probe_interval) {
             return;
         }
+
         if let Some(suspicion) = member.suspicion_mut() {
             if suspicion.own_probe_failed() {
                 self.on_suspect_answered(now, node);
@@ -501,6 +521,7 @@ impl Swim {
                 suspicion.note_answer();
             }
         }
+
         // Ends this node's running probe of the member, because the answer shows that the member is alive. But a probe
         // that started after the answer continues, because it needs a newer answer.
         if let Some(seq) = self.probes.of(node)
@@ -521,6 +542,7 @@ impl Swim {
         let Some(member) = self.members.get_mut(node).filter(|member| member.is_live()) else {
             return;
         };
+
         self.counters.doubts += 1;
         member.note_doubt(doubt, now);
         if doubt == Doubt::Refused {
@@ -536,9 +558,10 @@ impl Swim {
         } else if self.is_left_to_others(now) {
             return;
         }
-        match self.may_hurry_at(node).filter(|at| *at > now) {
-            Some(at) => self.check_by(at, node),
-            None => self.ask_at_once(now, node),
+
+        match self.may_expedite_at(node) {
+            Some(at) if at > now => self.check_by(at, node),
+            Some(_) | None => self.ask_at_once(now, node),
         }
     }
 
@@ -551,8 +574,13 @@ impl Swim {
         // If this node received nothing during the last probe interval, its own network is probably down.
         // Immediate probes would fail and accuse healthy members. So only the regular probes continue.
         let interval = self.config.probe_interval;
-        let is_recent = |at| now.saturating_duration_since(at) <= interval;
-        let is_deaf = live > 2 && !self.heard_at.is_some_and(is_recent);
+        let has_heard = self
+            .heard_at
+            .is_some_and(|at| now.saturating_duration_since(at) <= interval);
+        if live > 2 && !has_heard {
+            return true;
+        }
+
         // `others` is about the number of peers that can notice that the member is slow. Each of them
         // decides at random whether to probe, so that about `DOUBT_ASKERS` do. If all of them probed, some
         // probe would probably fail, and a member that is only slow would become a suspect.
@@ -561,7 +589,7 @@ impl Swim {
         } else {
             live.saturating_sub(1)
         };
-        is_deaf || (others > DOUBT_ASKERS && self.rng.index(others) >= DOUBT_ASKERS)
+        others > DOUBT_ASKERS && self.rng.index(others) >= DOUBT_ASKERS
     }
 
     // ---- commands
@@ -608,7 +636,8 @@ impl Swim {
 
     /// Replaces this node's addresses.
     pub fn set_addrs(&mut self, quic: SocketAddr, gossip: SocketAddr) {
-        (self.desired.quic_addr, self.desired.gossip_addr) = (quic, gossip);
+        self.desired.quic_addr = quic;
+        self.desired.gossip_addr = gossip;
         self.want_above(self.own.record.incarnation);
     }
 
@@ -625,14 +654,17 @@ impl Swim {
     ///
     /// [`CommandError`] if the member is unknown or not dead.
     pub fn force_leave(&mut self, node: &NodeId) -> Result<(), CommandError> {
-        let unknown = || CommandError::UnknownMember(node.to_string());
-        let member = self.members.get(node).ok_or_else(unknown)?;
+        let Some(member) = self.members.get(node) else {
+            return Err(CommandError::UnknownMember(node.to_string()));
+        };
+
         if member.status() != MemberStatus::Dead {
             return Err(CommandError::NotDead {
                 node: node.clone(),
                 status: member.status().as_str(),
             });
         }
+
         self.actions.push_back(Action::SignForcedLeave(ForcedLeave {
             node: node.clone(),
             incarnation: member.incarnation(),
@@ -651,7 +683,10 @@ impl Swim {
     /// Returns `true` if the member was alive or suspect, or if this node had itself seen it die. Returns `false` if
     /// the member was unknown, had left, or was already dead when this node first heard of it.
     pub fn expel(&mut self, now: Instant, node: &NodeId) -> bool {
-        let Some(member) = self.members.get(node).filter(|_| *node != self.id) else {
+        if *node == self.id {
+            return false;
+        }
+        let Some(member) = self.members.get(node) else {
             return false;
         };
         let was_missed = member.status() != MemberStatus::Left && !member.hearsay;
@@ -719,7 +754,7 @@ impl Swim {
     /// not a member. This node stores a limited number of explanations and drops the oldest first.
     pub fn explain(&self, node: &NodeId) -> Option<Explanation> {
         let member = self.members.get(node)?;
-        let (case, last_death) = self.cases.of(node);
+        let history = self.cases.of(node);
         let suspicion = member.suspicion().filter(|s| s.own_probe_failed());
         Some(Explanation {
             node: node.clone(),
@@ -729,8 +764,8 @@ impl Swim {
             evidence: member.evidence(),
             health_score: self.health_score,
             dead_at: suspicion.map(Suspicion::deadline),
-            case,
-            last_death,
+            case: history.map(|history| history.latest.clone()),
+            last_death: history.and_then(|history| history.last_death.clone()),
         })
     }
 
@@ -739,7 +774,7 @@ impl Swim {
         self.health_score
     }
 
-    /// Returns the strain, which shows whether this node's host is short of processor time.
+    /// Returns the strain, which shows whether this node's host is short of CPU time.
     pub fn strain(&self) -> &Strain {
         &self.strain
     }
@@ -787,6 +822,7 @@ impl Swim {
                 self.on_late(now, late);
             }
         }
+
         for _ in 0..MAX_TIMERS {
             let Some(timer) = self.timers.pop_due(now) else {
                 return;
@@ -800,7 +836,9 @@ impl Swim {
             Timer::ProbeEnd(seq) => self.on_probe_failed(now, seq),
             Timer::ProbeDirect(seq) => self.ask_others(seq),
             Timer::RelayNack(seq) => self.on_relay_late(seq),
-            Timer::RelayEnd(seq) => _ = self.end_relay(seq),
+            Timer::RelayEnd(seq) => {
+                self.end_relay(seq);
+            }
             // After this node has left, it starts no probes and no syncs, and it declares no member dead.
             Timer::Suspicion(_) | Timer::Check(_) | Timer::Probe | Timer::Sync
                 if self.own.record.left => {}
@@ -811,7 +849,9 @@ impl Swim {
             Timer::Gossip => self.on_gossip_turn(now),
             Timer::Sync => self.on_sync_turn(now),
             Timer::Reap(node) => self.on_reap(now, node),
-            Timer::Unretire(node) => _ = self.retired.remove(&node),
+            Timer::Unretire(node) => {
+                self.retired.remove(&node);
+            }
         }
     }
 
@@ -820,14 +860,18 @@ impl Swim {
     fn on_late(&mut self, now: Instant, late: Duration) {
         self.counters.late_timeouts += 1;
         self.worsen_health(1);
-        log::debug!(target: "swim", late:? = late; "this process stood still");
+        log::debug!(target: "swim", late:? = late; "this process was paused");
         for target in self.abandon_probes() {
             // When this timer fires, `on_check` decides whether the target needs a new probe.
             self.check_by(now + self.config.gossip_interval, &target);
         }
-        let is_concerned = |m: &&Member| m.is_refused() || m.suspicion().is_some();
-        let concerned = self.members.iter().filter(is_concerned);
-        let concerned: Vec<NodeId> = concerned.map(|member| member.node().clone()).collect();
+
+        let concerned: Vec<NodeId> = self
+            .members
+            .iter()
+            .filter(|member| member.is_refused() || member.suspicion().is_some())
+            .map(|member| member.node().clone())
+            .collect();
         for node in concerned {
             let Some(member) = self.members.get_mut(&node) else {
                 continue;
@@ -847,7 +891,11 @@ impl Swim {
         let Some(member) = self.members.get(&node) else {
             return;
         };
-        let last = (member.incarnation(), member.record.record.boot);
+
+        let last = Retired {
+            incarnation: member.incarnation(),
+            boot: member.record.record.boot,
+        };
         self.forget_doubts(&node);
         self.news.remove(&node, Kind::Record);
         self.abandon_probe_of(&node);

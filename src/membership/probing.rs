@@ -4,7 +4,7 @@
 //! *probe order*. A probe has three steps:
 //!
 //! - This node sends a ping to the target in a datagram.
-//! - If the target does not answer within the probe time-out, this node asks a few other members for help. These
+//! - If the target does not answer within the probe timeout, this node asks a few other members for help. These
 //!   *helpers* also ping the target. At the same time, this node sends a ping over its QUIC connection to the target.
 //! - If no answer arrives within the probe interval, the probe fails.
 //!
@@ -15,16 +15,16 @@
 //! - The records of the member and of another member contain the same gossip address.
 //! - The connection to the member shows that the member may be dead. For example, the member's port is closed.
 //!
-//! In the last two cases, the check is *hasty*: it uses the datagram, the helpers and the connection at the same
-//! time. After an accusation, the check is also hasty if the accuser has recently accused members that were alive.
-//! Each member gets at most one hasty check in each probe interval. Otherwise other members could cause many hasty
+//! In the last two cases, the check is *expedited*: it uses the datagram, the helpers and the connection at the same
+//! time. After an accusation, the check is also expedited if the accuser has recently accused members that were alive.
+//! Each member gets at most one expedited check in each probe interval. Otherwise other members could cause many expedited
 //! checks.
 //!
-//! A closed port is a special case. The hasty check usually leaves out the helpers, because the other members notice
+//! A closed port is a special case. The expedited check usually leaves out the helpers, because the other members notice
 //! the closed port on their own connections. The check also ends sooner than a regular probe. Each ping still has
 //! enough time for its answer, because all pings start at once.
 //!
-//! **Patience.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
+//! **Flap damping.** A suspect can *refute* a suspicion: the suspect shows that it is alive. Each recent refutation gives
 //! a member one additional probe, up to four, before it becomes a suspect again. These probes follow each other
 //! without a pause. Without this rule, a member that loses most of its datagrams would become a suspect every few
 //! seconds. Each time, gossip would tell the whole cluster. The idea comes from route flap damping (RFC 2439). A
@@ -53,6 +53,7 @@ use super::{
     member::{Belief, Member},
     suspicion::Suspicion,
     timer::Timer,
+    verdict::Charge,
 };
 
 /// The maximum number of checks that run at the same time. A check is a probe outside the regular order. If half of a
@@ -150,8 +151,10 @@ impl Probes {
     /// Stores that the helper `from` has sent a nack (a negative answer) for the probe `seq`. Returns false if the
     /// helper has sent this nack before. Also returns false if `from` is not a helper, or if the probe is over.
     fn nack(&mut self, seq: u32, from: &NodeId) -> bool {
-        let probe = self.own.get_mut(&seq);
-        probe.is_some_and(|it| it.helpers.contains(from) && it.nacks.insert(from.clone()))
+        match self.own.get_mut(&seq) {
+            Some(probe) if probe.helpers.contains(from) => probe.nacks.insert(from.clone()),
+            Some(_) | None => false,
+        }
     }
 
     /// Returns the sequence number of the running probe of `node`. A member is never the target of two running
@@ -177,8 +180,9 @@ impl Swim {
             Body::PingReq { seq, target } => self.on_ping_req(now, from, seq, target),
             Body::Ack { seq } => self.on_ack(now, from, seq),
             Body::Nack { seq } => {
-                let is_stray = !self.probes.nack(seq, from);
-                self.counters.stray_answers += u64::from(is_stray);
+                if !self.probes.nack(seq, from) {
+                    self.counters.stray_answers += 1;
+                }
             }
             Body::Gossip => {}
         }
@@ -189,14 +193,18 @@ impl Swim {
             self.send(from, &Body::Ack { seq });
             return;
         }
+
         let is_full = self.probes.relays.len() >= MAX_RELAYS;
-        self.counters.relays_refused += u64::from(is_full);
+        if is_full {
+            self.counters.relays_refused += 1;
+        }
         if is_full || self.members.get(&target).is_none() {
             // This node cannot probe the target for the requester, so it sends a nack (negative answer) at
             // once. The nack shows the requester that this node is reachable.
             self.send(from, &Body::Nack { seq });
             return;
         }
+
         let own_seq = self.probes.next_seq();
         let relay = Relay {
             target: target.clone(),
@@ -219,12 +227,15 @@ impl Swim {
         self.unheard = 0;
         if self.probes.is_target(seq, from) {
             self.counters.probes_direct += 1;
-            return self.on_reply(now, seq);
+            self.on_reply(now, seq);
+            return;
         }
         if self.probes.is_helper(seq, from) {
             self.counters.probes_indirect += 1;
-            return self.on_reply(now, seq);
+            self.on_reply(now, seq);
+            return;
         }
+
         let relay = self.probes.relays.get(&seq);
         if relay.is_none_or(|relay| relay.target != *from) {
             self.counters.stray_answers += 1;
@@ -235,8 +246,8 @@ impl Swim {
 
     pub(super) fn on_relay_late(&mut self, seq: u32) {
         if let Some(relay) = self.probes.relays.get(&seq) {
-            let (requester, seq) = (relay.requester.clone(), relay.seq);
-            self.send(&requester, &Body::Nack { seq });
+            let requester = relay.requester.clone();
+            self.send(&requester, &Body::Nack { seq: relay.seq });
         }
     }
 
@@ -252,10 +263,11 @@ impl Swim {
         let next = now + self.config.probe_interval;
         self.timers.set(Timer::Probe, next);
         // Starts no second regular probe while the first one is running. A probe can last longer than one interval,
-        // because this node extends its time-outs when it detects that it is slow itself.
+        // because this node extends its timeouts when it detects that it is slow itself.
         if self.probes.count(Purpose::Turn) > 0 {
             return;
         }
+
         let probes = &self.probes;
         let target = self.members.next_to_probe(&mut self.rng, |member| {
             member.is_live() && !probes.is_probing(member.node())
@@ -275,22 +287,28 @@ impl Swim {
         let Some(member) = self.members.get(&node) else {
             return;
         };
+
         let is_doubtful = member.rare().is_doubtful;
         let is_on_probation = member.rare().failed_in_row > 0;
-        let (wanted, accuse_again) = match &member.belief {
-            Belief::Suspect(suspicion) => (true, suspicion.own_probe_failed()),
-            Belief::Dead => (member.hearsay, false),
-            Belief::Alive => (is_doubtful || is_on_probation, false),
-            Belief::Left => (false, false),
+        let is_wanted = match &member.belief {
+            Belief::Suspect(_) => true,
+            Belief::Dead => member.hearsay,
+            Belief::Alive => is_doubtful || is_on_probation,
+            Belief::Left => false,
         };
-        if accuse_again {
+        if !is_wanted {
+            return;
+        }
+
+        if member.suspicion().is_some_and(Suspicion::own_probe_failed) {
             // Tells other members again that the suspect has not answered this node's probe. If one of them has newer
             // information about the suspect, it sends that information back.
             self.accuse(now, &node);
         }
-        if wanted && is_doubtful {
+
+        if is_doubtful {
             self.ask_at_once(now, &node);
-        } else if wanted && !self.probes.is_probing(&node) && self.may_check(now, &node) {
+        } else if !self.probes.is_probing(&node) && self.may_check(now, &node) {
             self.start_probe(now, node, Purpose::Check);
         }
     }
@@ -319,30 +337,30 @@ impl Swim {
         }
     }
 
-    /// Plans a *hasty check*: a probe that pings `node` directly, through other members and over the connection, all at
-    /// once. This node starts at most one hasty check of `node` in each probe interval, however often other members
+    /// Plans an *expedited check*: a probe that pings `node` directly, through other members and over the connection, all at
+    /// once. This node starts at most one expedited check of `node` in each probe interval, however often other members
     /// accuse `node`.
     pub(super) fn ask_soon(&mut self, now: Instant, node: &NodeId) {
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
         member.rare_mut().is_doubtful = true;
-        let at = self.may_hurry_at(node).map_or(now, |at| at.max(now));
+        let at = self.may_expedite_at(node).map_or(now, |at| at.max(now));
         self.check_by(at, node);
     }
 
-    /// Returns the earliest time for the next hasty check of `node`. A hasty check is a probe that pings `node`
-    /// directly, through other members and over the connection, all at once. Returns `None` if `node` has not had a
-    /// hasty check yet.
-    pub(super) fn may_hurry_at(&self, node: &NodeId) -> Option<Instant> {
-        let hurried_at = self.members.get(node)?.rare().hurried_at?;
-        Some(hurried_at + self.config.probe_interval)
+    /// Returns the earliest time for the next expedited check of `node`. An expedited check is a probe that pings `node`
+    /// directly, through other members and over the connection, all at once. Returns `None` if `node` has not had an
+    /// expedited check yet.
+    pub(super) fn may_expedite_at(&self, node: &NodeId) -> Option<Instant> {
+        let expedited_at = self.members.get(node)?.rare().expedited_at?;
+        Some(expedited_at + self.config.probe_interval)
     }
 
     // ---- probes
 
-    /// Starts a *hasty check*: a probe that pings `node` directly, through other members and over the connection, all
-    /// at once. If a probe of `node` is already running, this function turns that probe into a hasty check.
+    /// Starts an *expedited check*: a probe that pings `node` directly, through other members and over the connection, all
+    /// at once. If a probe of `node` is already running, this function turns that probe into an expedited check.
     pub(super) fn ask_at_once(&mut self, now: Instant, node: &NodeId) {
         if !self.probes.is_probing(node) {
             if !self.may_check(now, node) {
@@ -350,23 +368,26 @@ impl Swim {
             }
             self.start_probe(now, node.clone(), Purpose::Check);
         }
+
         let (Some(member), Some(seq)) = (self.members.get_mut(node), self.probes.of(node)) else {
             return;
         };
-        member.rare_mut().hurried_at = Some(now);
+
+        member.rare_mut().expedited_at = Some(now);
         let is_refused = member.is_refused();
         self.ask_others(seq);
+
         // Shortens the probe if the member's port is closed. Its process is then probably gone, not just
         // slow, so waiting longer would not help.
-        let end = now + self.scaled(self.config.hasty_probe());
+        let end = now + self.scaled(self.config.expedited_probe());
         let is_sooner = self.timers.due(&Timer::ProbeEnd(seq)) > Some(end);
         if is_refused && is_sooner {
             self.timers.set(Timer::ProbeEnd(seq), end);
         }
     }
 
-    /// Returns the time-out for an answer that normally takes at most `time`. The time-out is longer if
-    /// this node has a bad health score, or if its host is short of processor time.
+    /// Returns the timeout for an answer that normally takes at most `time`. The timeout is longer if
+    /// this node has a bad health score, or if its host is short of CPU time.
     pub(super) fn scaled(&self, time: Duration) -> Duration {
         time * (self.health_score + 1) + self.slack() * 2
     }
@@ -393,13 +414,16 @@ impl Swim {
         let Some(member) = self.members.get(&target) else {
             return;
         };
-        let (incarnation, seq) = (member.incarnation(), self.probes.next_seq());
+
+        let incarnation = member.incarnation();
+        let seq = self.probes.next_seq();
         let longest = match self.probed_by_all(&target) {
             // The cluster is large, and another member has accused the target. The probe then lasts only as
             // long as the shortest possible suspicion, whatever this node's health score is.
             Some(suspicion) => suspicion.waits.floor,
             None => self.scaled(self.config.probe_interval),
         };
+
         let probe = Probe {
             target: target.clone(),
             incarnation,
@@ -411,6 +435,7 @@ impl Swim {
         };
         self.probes.own.insert(seq, probe);
         self.probes.by_target.insert(target.clone(), seq);
+
         // If there is no answer by `timeout`, this node asks helpers and pings over the connection. A busy
         // host postpones `timeout` by `slack`, but at most by `spare`, the time by which this probe is
         // longer than usual. So the helpers still get their usual time before the probe ends.
@@ -427,23 +452,29 @@ impl Swim {
         let Some(probe) = self.probes.own.get_mut(&seq).filter(|p| !p.asked_others) else {
             return;
         };
+
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
+
         // Asks no helpers if the other members probe the target anyway. There are two such cases:
         // - The target's port is closed, and the cluster is big enough to confirm a suspicion.
         // - The cluster is large, and another member has begun a suspicion against the target.
         let is_refused = self.members.get(&target).is_some_and(Member::is_refused);
         let others_confirm = self.config.confirmations(self.members.live()) > 0;
         let others_probe = (is_refused && others_confirm) || self.probed_by_all(&target).is_some();
-        let usual = self.config.indirect_probes;
-        let wanted = if others_probe { 0 } else { usual };
+        let wanted = if others_probe {
+            0
+        } else {
+            self.config.indirect_probes
+        };
         let helpers = self.members.choose(wanted, &mut self.rng, |member| {
             *member.node() != target && member.is_alive()
         });
         if let Some(probe) = self.probes.own.get_mut(&seq) {
             probe.helpers = helpers.iter().cloned().collect();
         }
+
         for helper in helpers {
             let target = target.clone();
             self.send(&helper, &Body::PingReq { seq, target });
@@ -458,8 +489,13 @@ impl Swim {
     /// `ask_others` then asks no helpers to ping `node`. If every member asked helpers, one suspect
     /// would cost thousands of datagrams.
     fn probed_by_all(&self, node: &NodeId) -> Option<&Suspicion> {
-        let suspicion = self.members.get(node)?.suspicion();
-        suspicion.filter(|suspicion| self.is_large() && suspicion.accuser != self.id)
+        if !self.is_large() {
+            return None;
+        }
+        self.members
+            .get(node)?
+            .suspicion()
+            .filter(|suspicion| suspicion.accuser != self.id)
     }
 
     fn end_probe(&mut self, seq: u32) -> Option<Probe> {
@@ -474,8 +510,11 @@ impl Swim {
     /// succeed nor fail. Returns their targets.
     pub(super) fn abandon_probes(&mut self) -> Vec<NodeId> {
         let seqs: Vec<u32> = self.probes.own.keys().copied().collect();
-        let probes = seqs.into_iter().filter_map(|seq| self.end_probe(seq));
-        let targets: Vec<NodeId> = probes.map(|probe| probe.target).collect();
+        let targets: Vec<NodeId> = seqs
+            .into_iter()
+            .filter_map(|seq| self.end_probe(seq))
+            .map(|probe| probe.target)
+            .collect();
         self.counters.probes_abandoned += targets.len() as u64;
         targets
     }
@@ -504,6 +543,7 @@ impl Swim {
         let Some(probe) = self.end_probe(seq) else {
             return;
         };
+
         let node = &probe.target;
         self.improve_health();
         self.report(now, &probe, true);
@@ -511,6 +551,7 @@ impl Swim {
         let Some(member) = self.members.get(node) else {
             return;
         };
+
         match &member.belief {
             Belief::Suspect(_) => self.on_suspect_answered(now, node),
             Belief::Dead if member.hearsay => self.on_back(now, node),
@@ -522,6 +563,7 @@ impl Swim {
         let Some(probe) = self.end_probe(seq) else {
             return;
         };
+
         self.counters.probes_failed += 1;
         let memory = self.config.refutation_memory();
         let is_large = self.is_large();
@@ -529,6 +571,7 @@ impl Swim {
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
+
         // Ignores the failed probe of an alive member in two cases:
         //
         // - The cluster is large, the member is new, and this node has never had a connection to it. Perhaps the member
@@ -540,6 +583,7 @@ impl Swim {
         if member.is_alive() && (is_unknown || (self.is_joining && !member.is_lost())) {
             return;
         }
+
         // The failure does not count if the member has published a newer record during the probe. This node then probes
         // again, because the member may have died just after publishing the record.
         let is_outdated = member.incarnation() != probe.incarnation;
@@ -553,13 +597,16 @@ impl Swim {
             self.check_by(now, node);
             return;
         }
+
         let me = self.id.clone();
         let is_news = match status {
             MemberStatus::Alive => {
-                self.suspect(now, node, me, true, false);
+                self.suspect(now, node, me, Charge::SUSPECT_FIRST_HAND);
                 true
             }
-            MemberStatus::Suspect => self.note_accusation(now, node, &me, true, false),
+            MemberStatus::Suspect => {
+                self.note_accusation(now, node, &me, Charge::SUSPECT_FIRST_HAND)
+            }
             MemberStatus::Dead => {
                 // The failed probe confirms what other members have reported: the member is dead. If an operator has
                 // asked to remove the member, this call changes its status to `Left`.
@@ -585,6 +632,7 @@ impl Swim {
         } else {
             asked - probe.nacks.len()
         };
+
         // A failed probe does not worsen this node's health score in these cases:
         //
         // - The target is already dead or has left, so no answer was expected.
@@ -592,7 +640,7 @@ impl Swim {
         //   retry take longer.
         // - This node asked no helpers, the cluster is large, and another member has already
         //   accused the target.
-        let is_sign = asked > 0 || !is_tried_again && self.probed_by_all(&probe.target).is_none();
+        let is_sign = asked > 0 || (!is_tried_again && self.probed_by_all(&probe.target).is_none());
         if is_sign && self.members.get(&probe.target).is_none_or(Member::is_live) {
             self.worsen_health(u32::try_from(silent).unwrap_or(u32::MAX));
         }

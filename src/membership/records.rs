@@ -51,6 +51,7 @@ use super::{
     message,
     spreading::Kind,
     timer::Timer,
+    verdict::Charge,
 };
 
 /// The maximum incarnation (version number) of a record. This node ignores records above this limit. So it can always
@@ -151,10 +152,12 @@ impl Swim {
             self.spread_own_again(now);
             return;
         }
+
         // No answer is needed if `claim` is this node's current record, or if a newer record is already planned.
         if *claim == self.own.record || self.desired.incarnation > claim.incarnation {
             return;
         }
+
         if claim.boot != self.own.record.boot {
             if !self.may_answer_rival(now, claim) {
                 return;
@@ -186,6 +189,7 @@ impl Swim {
         if rival.outbids >= OUTBIDS_OF_A_RIVAL && now < rival.answer_at {
             return false;
         }
+
         rival.outbids = rival.outbids.saturating_add(1);
         rival.answer_at = now + RIVAL_PAUSE;
         if rival.outbids == OUTBIDS_OF_A_RIVAL {
@@ -225,8 +229,12 @@ impl Swim {
             self.on_record_about_us(now, &record.record, source);
             return;
         }
-        let member = self.members.get(&record.record.node);
-        match member.map(Member::incarnation) {
+
+        match self
+            .members
+            .get(&record.record.node)
+            .map(Member::incarnation)
+        {
             None => self.on_stranger(now, record, source, Belief::Alive),
             Some(stored) if incarnation > stored => self.on_newer(now, record, source),
             Some(_) => self.on_known(now, &record, source),
@@ -244,15 +252,15 @@ impl Swim {
     ) {
         let claim = &record.record;
         let node = claim.node.clone();
-        let retired = self.retired.get(&node).copied();
         if source != Source::Connection
-            && let Some((last, boot)) = retired.filter(|(last, _)| claim.incarnation <= *last)
+            && let Some(last) = self.retired.get(&node)
+            && claim.incarnation <= last.incarnation
         {
             self.counters.stale += 1;
-            // This node removed the member from its table at incarnation `last`. The member may
+            // This node removed the member from its table at the record `last`. The member may
             // still be running, unless this is an older record of the same process. If the sender
             // reports it as alive, this node adds it as dead and probes it. An answer revives it.
-            let may_be_there = claim.incarnation == last || claim.boot != boot;
+            let may_be_there = claim.incarnation == last.incarnation || claim.boot != last.boot;
             let has_room = self.members.len() < self.config.max_members;
             if may_be_there && !claim.left && has_room && matches!(belief, Belief::Alive) {
                 self.retired.remove(&node);
@@ -261,6 +269,7 @@ impl Swim {
             }
             return;
         }
+
         if self.members.len() >= self.config.max_members {
             if self.counters.table_full == 0 {
                 log::warn!(target: "swim", node:% = node, max_members = self.config.max_members;
@@ -269,6 +278,7 @@ impl Swim {
             self.counters.table_full += 1;
             return;
         }
+
         self.retired.remove(&node);
         self.timers.cancel(&Timer::Unretire(node.clone()));
         let mut member = Member::new(Arc::clone(&record), belief, now);
@@ -276,12 +286,13 @@ impl Swim {
         member.hearsay = !is_live;
         member.is_proven = source == Source::Connection;
         self.members.insert(member, &mut self.rng);
+
         if is_live {
             if !self.is_left_to_syncs(source) {
                 self.introduce(now, &record);
             }
             self.on_address_taken(now, &node, claim.gossip_addr);
-            self.tell_up(now, node);
+            self.report_up(now, node);
         } else {
             let end = now + self.config.tombstone;
             self.timers.set(Timer::Reap(node), end);
@@ -297,8 +308,8 @@ impl Swim {
     /// Handles a record in which the member `claimant` gives `addr` as its gossip address. If another
     /// live member has the same address, this node soon probes that member to see if it is still there.
     fn on_address_taken(&mut self, now: Instant, claimant: &NodeId, addr: SocketAddr) {
-        let holder = self.members.at_addr(addr, claimant).cloned();
-        if let Some(holder) = holder.filter(|holder| *holder != self.id)
+        if let Some(holder) = self.members.at_addr(addr, claimant).cloned()
+            && holder != self.id
             && let Some(member) = self.members.get_mut(&holder).filter(|m| m.is_live())
         {
             member.rare_mut().contested_by = Some(claimant.clone());
@@ -312,11 +323,14 @@ impl Swim {
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
+
         member.clear_doubts();
-        let (addr, other) = (member.addr(), member.take_contested());
-        let claims = |other: &Member| other.is_live() && other.addr() == addr;
-        if let Some(other) = other
-            && self.members.get(&other).is_some_and(claims)
+        let addr = member.addr();
+        if let Some(other) = member.take_contested()
+            && self
+                .members
+                .get_live(&other)
+                .is_some_and(|other| other.addr() == addr)
         {
             let node = node.clone();
             let conflict = Event::AddressConflict { node, other, addr };
@@ -330,15 +344,19 @@ impl Swim {
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
-        member.is_proven |=
-            source == Source::Connection && record.record.boot == member.record.record.boot;
+
+        if source == Source::Connection && record.record.boot == member.record.record.boot {
+            member.is_proven = true;
+        }
         let same = Arc::ptr_eq(record, &member.record) || record.record == member.record.record;
         if record.record.incarnation < member.incarnation() {
             self.counters.stale += 1;
         } else if !same {
             self.counters.conflicting_records += 1;
         }
-        let (doubted, hearsay) = (!member.is_alive(), member.hearsay);
+
+        let doubted = !member.is_alive();
+        let hearsay = member.hearsay;
         match source {
             Source::Connection if same && hearsay && !record.record.left => {
                 self.on_back(now, node);
@@ -367,14 +385,19 @@ impl Swim {
         if !self.is_acceptable(&record, source) {
             return;
         }
+
         let claim = &record.record;
         let node = &claim.node;
         let Some(member) = self.members.get_mut(node) else {
             return;
         };
-        let (before, hearsay) = (member.status(), member.hearsay);
-        let suspicion = member.suspicion().filter(|s| !s.is_hearsay);
-        let accuser = suspicion.map(|suspicion| suspicion.accuser.clone());
+
+        let before = member.status();
+        let hearsay = member.hearsay;
+        let accuser = member
+            .suspicion()
+            .filter(|suspicion| !suspicion.is_hearsay)
+            .map(|suspicion| suspicion.accuser.clone());
         let stored = &member.record.record;
         let boot_changed = stored.boot != claim.boot;
         let is_certified_anew = stored.certificate != claim.certificate;
@@ -388,10 +411,15 @@ impl Swim {
         if boot_changed {
             member.note_restart(source == Source::Connection, claim.left);
         }
+
         let Some(member) = self.members.replace_record(node, Arc::clone(&record)) else {
             return;
         };
-        member.is_proven |= source == Source::Connection;
+
+        if source == Source::Connection {
+            member.is_proven = true;
+        }
+
         // Clears the signs that the member may be dead, because they concern its old record.
         member.clear_doubts();
         member.drop_forced();
@@ -404,6 +432,7 @@ impl Swim {
                 accuser.note_false_alarm(now, memory);
             }
         }
+
         self.forget_doubts(node);
         if is_certified_anew {
             self.introduce(now, &record);
@@ -412,6 +441,7 @@ impl Swim {
         } else {
             self.spread_record(now, &record);
         }
+
         if claim.left {
             self.close_case(now, node, Ending::Left);
             self.bury(now, node, Belief::Left);
@@ -421,20 +451,23 @@ impl Swim {
             }
             return;
         }
+
         self.close_case(now, node, Ending::Refuted);
         self.timers.cancel(&Timer::Reap(node.clone()));
         if before != MemberStatus::Alive {
             self.members.set_belief(node, Belief::Alive, now);
         }
+
         if boot_changed {
             self.user_events.on_came(node);
         }
         if addr_changed {
             self.on_address_taken(now, node, claim.gossip_addr);
         }
+
         match before {
             MemberStatus::Dead | MemberStatus::Left => {
-                self.tell_up(now, node.clone());
+                self.report_up(now, node.clone());
                 return;
             }
             MemberStatus::Suspect => {
@@ -443,11 +476,13 @@ impl Swim {
             }
             MemberStatus::Alive => {}
         }
+
         if is_met_process_gone {
             // Another member says that `node` has restarted, so this node syncs with `node`. If the old process is
             // in fact still running, it sees the new record in the sync and answers with a higher incarnation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
+
         if changed {
             self.events.push_back(Event::Updated {
                 node: node.clone(),
@@ -467,10 +502,12 @@ impl Swim {
             self.counters.implausible += 1;
             return false;
         }
+
         let is_live = member.is_live();
         let Some(past) = member.past_of(claim.boot) else {
             return true;
         };
+
         // The record is from an older process of the member, and both processes may be running. This node
         // accepts the record only if the newer process seems to be gone. Either of these shows that:
         //
@@ -479,8 +516,10 @@ impl Swim {
         if source == Source::Connection || !is_live {
             return true;
         }
+
         self.counters.conflicting_records += 1;
-        if !std::mem::replace(&mut past.is_conflict_told, true) {
+        if !past.is_conflict_reported {
+            past.is_conflict_reported = true;
             self.events.push_back(name_conflict(claim));
         }
         false
@@ -501,10 +540,10 @@ impl Swim {
         self.timers.cancel(&Timer::Reap(node.clone()));
         self.members.set_belief(node, Belief::Alive, now);
         self.spread_record(now, &record);
-        self.tell_up(now, node.clone());
+        self.report_up(now, node.clone());
     }
 
-    fn tell_up(&mut self, now: Instant, node: NodeId) {
+    fn report_up(&mut self, now: Instant, node: NodeId) {
         self.user_events.on_came(&node);
         self.events.push_back(Event::Up { node });
         self.wake_sync(now);
@@ -536,12 +575,16 @@ impl Swim {
             }
             None | Some(_) => {}
         }
+
         self.on_record(now, record, Source::Sync(from));
         // Ignores the sender's report unless it is about the same incarnation as the stored record.
-        let member = self.members.get(&node);
-        let Some(member) = member.filter(|member| member.incarnation() == incarnation) else {
+        let Some(member) = self.members.get(&node) else {
             return;
         };
+        if member.incarnation() != incarnation {
+            return;
+        }
+
         if member.is_alive() {
             if member.is_fresh(now, self.config.probe_interval) {
                 self.counters.vetoes += 1;
@@ -549,13 +592,18 @@ impl Swim {
                 self.warn_accused(now, &node, &accusation);
                 return;
             }
-            self.suspect(now, &node, from.clone(), true, is_gone);
+            let charge = Charge {
+                first_hand: true,
+                is_dead: is_gone,
+            };
+            self.suspect(now, &node, from.clone(), charge);
             // The sender may only be repeating an old accusation. So if the suspicion later proves wrong, this node
             // does not count it as a false alarm of the sender.
             if let Some(suspicion) = self.members.suspicion_mut(&node) {
                 suspicion.is_hearsay = true;
             }
         }
+
         // The sender considers the member dead, so `condemn` shortens the suspicion.
         if is_gone {
             self.condemn(now, &node);

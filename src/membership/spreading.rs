@@ -67,12 +67,21 @@ pub(super) enum Kind {
     Statement,
 }
 
-/// The sort key of a piece of news in the queue: its number of transmissions, size, serial number
-/// and kind. This node sends the lowest rank first.
-///
-/// The kind never affects the order, because serial numbers are unique. It is stored here only to
-/// keep `Piece` small.
-type Rank = (u32, Reverse<u16>, Reverse<u64>, Kind);
+/// The sort key of a piece of news in the queue. This node sends the lowest rank first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    transmits: u32,
+    bytes: Reverse<u16>,
+    serial: Reverse<u64>,
+    /// Never affects the order, because serial numbers are unique. It is stored here only to keep `Piece` small.
+    kind: Kind,
+}
+
+impl Rank {
+    fn bytes(self) -> usize {
+        self.bytes.0.into()
+    }
+}
 
 #[derive(Debug)]
 struct Piece {
@@ -103,9 +112,15 @@ impl NewsQueue {
         if is_full && let Some((last, _)) = self.pieces.last_key_value() {
             self.take(*last);
         }
+
         self.serial += 1;
         let len = u16::try_from(news.len()).unwrap_or(u16::MAX);
-        let rank = (transmits, Reverse(len), Reverse(self.serial), kind);
+        let rank = Rank {
+            transmits,
+            bytes: Reverse(len),
+            serial: Reverse(self.serial),
+            kind,
+        };
         let news = news.into();
         self.put(rank, Piece { node, news });
         is_full
@@ -114,23 +129,32 @@ impl NewsQueue {
     fn put(&mut self, rank: Rank, piece: Piece) {
         let node_hash = hash(&piece.node);
         self.pieces.insert(rank, piece);
-        let hash_of = |rank: &Rank| self.pieces.get(rank).map_or(0, |p| hash(&p.node));
-        self.ranks.insert_unique(node_hash, rank, hash_of);
+        self.ranks.insert_unique(node_hash, rank, |rank| {
+            self.pieces.get(rank).map_or(0, |piece| hash(&piece.node))
+        });
     }
 
     fn take(&mut self, rank: Rank) -> Option<Piece> {
         let piece = self.pieces.remove(&rank)?;
-        let is_it = |other: &Rank| *other == rank;
-        if let Ok(entry) = self.ranks.find_entry(hash(&piece.node), is_it) {
+        if let Ok(entry) = self
+            .ranks
+            .find_entry(hash(&piece.node), |other| *other == rank)
+        {
             entry.remove();
         }
         Some(piece)
     }
 
     fn rank_of(&self, node: &NodeId, kind: Kind) -> Option<Rank> {
-        let is_about = |piece: &Piece| piece.node == *node;
-        let is_it = |rank: &Rank| rank.3 == kind && self.pieces.get(rank).is_some_and(is_about);
-        self.ranks.find(hash(node), is_it).copied()
+        self.ranks
+            .find(hash(node), |rank| {
+                rank.kind == kind
+                    && self
+                        .pieces
+                        .get(rank)
+                        .is_some_and(|piece| piece.node == *node)
+            })
+            .copied()
     }
 
     pub(super) fn remove(&mut self, node: &NodeId, kind: Kind) {
@@ -141,8 +165,7 @@ impl NewsQueue {
 
     /// Returns the size of a piece of news in bytes. Returns `None` if the queue does not contain such a piece.
     fn size_of(&self, node: &NodeId, kind: Kind) -> Option<usize> {
-        let (_, Reverse(len), ..) = self.rank_of(node, kind)?;
-        Some(len.into())
+        self.rank_of(node, kind).map(Rank::bytes)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -155,15 +178,19 @@ impl NewsQueue {
 
     /// Returns whether the queue contains news that this node has never sent.
     fn has_unsent(&self) -> bool {
-        let first = self.pieces.first_key_value();
-        first.is_some_and(|((transmits, ..), _)| *transmits == 0)
+        self.pieces
+            .keys()
+            .next()
+            .is_some_and(|rank| rank.transmits == 0)
     }
 
     /// Returns whether the next piece of news is urgent: it says that a member is suspect, dead or forced out, and this
     /// node has sent it fewer than [`URGENT_TRANSMITS`] times.
     fn is_urgent(&self) -> bool {
-        let first = self.pieces.keys().next();
-        first.is_some_and(|rank| rank.3 == Kind::Statement && rank.0 < URGENT_TRANSMITS)
+        self.pieces
+            .keys()
+            .next()
+            .is_some_and(|rank| rank.kind == Kind::Statement && rank.transmits < URGENT_TRANSMITS)
     }
 
     /// Appends pieces of news from this queue to the datagram `out`, up to a datagram size of
@@ -172,15 +199,17 @@ impl NewsQueue {
     fn fill(&mut self, out: &mut Vec<u8>, max_bytes: usize, max_transmits: u32) -> usize {
         // `statements` starts at 1, because `Swim::send` may already have put a statement about the receiver into
         // `out`.
-        let (mut records, mut statements, mut passed_over) = (0, 1, 0);
+        let mut statements = 1;
+        let mut records = 0;
+        let mut passed_over = 0;
         let mut taken = Vec::new();
+
         for (rank, piece) in &self.pieces {
-            let (_, Reverse(len), _, kind) = rank;
-            let (count, max) = match kind {
+            let (count, max) = match rank.kind {
                 Kind::Record => (&mut records, MAX_RECORDS),
                 Kind::Statement => (&mut statements, MAX_STATEMENTS),
             };
-            if out.len() + *len as usize > max_bytes || *count == max {
+            if out.len() + rank.bytes() > max_bytes || *count == max {
                 passed_over += 1;
                 if passed_over == MAX_PASSED_OVER {
                     break;
@@ -191,6 +220,7 @@ impl NewsQueue {
             out.extend_from_slice(&piece.news);
             taken.push(*rank);
         }
+
         for rank in &taken {
             self.count_transmit(*rank, max_transmits);
         }
@@ -205,18 +235,18 @@ impl NewsQueue {
     /// less. Does nothing if at most [`MIN_TRANSMITS`] transmissions are left.
     pub(super) fn heard(&mut self, node: &NodeId, kind: Kind, max_transmits: u32) {
         if let Some(rank) = self.rank_of(node, kind)
-            && rank.0 + MIN_TRANSMITS < max_transmits
+            && rank.transmits + MIN_TRANSMITS < max_transmits
         {
             self.count_transmit(rank, max_transmits);
         }
     }
 
     fn count_transmit(&mut self, rank: Rank, max_transmits: u32) {
-        let (transmits, len, serial, kind) = rank;
+        let transmits = rank.transmits + 1;
         if let Some(piece) = self.take(rank)
-            && transmits + 1 < max_transmits
+            && transmits < max_transmits
         {
-            self.put((transmits + 1, len, serial, kind), piece);
+            self.put(Rank { transmits, ..rank }, piece);
         }
     }
 }
@@ -258,6 +288,7 @@ impl Swim {
             self.spread_record(now, record);
             return;
         }
+
         self.sync_soon(now);
         let before = self.introduced_at.replace(now);
         let interval = self.stretched(self.config.probe_interval);
@@ -284,8 +315,10 @@ impl Swim {
     /// statement is still sent at least [`MIN_TRANSMITS`] times.
     pub(super) fn verdicts_sent(&self, node: &NodeId) -> u32 {
         let most = self.config.retransmits(self.members.live());
-        let rank = self.news.rank_of(node, Kind::Statement);
-        let sent = rank.map_or(most, |(transmits, ..)| transmits);
+        let sent = self
+            .news
+            .rank_of(node, Kind::Statement)
+            .map_or(most, |rank| rank.transmits);
         sent.min(most.saturating_sub(MIN_TRANSMITS))
     }
 
@@ -318,8 +351,11 @@ impl Swim {
     /// news and the timer is more than one gossip interval away, which happens on a busy host.
     pub(super) fn wake_gossip(&mut self, now: Instant) {
         let interval = self.config.gossip_interval;
-        let is_too_late = |at| at > now + interval && self.news.is_urgent();
-        if self.timers.due(&Timer::Gossip).is_none_or(is_too_late) {
+        let must_set = match self.timers.due(&Timer::Gossip) {
+            Some(at) => at > now + interval && self.news.is_urgent(),
+            None => true,
+        };
+        if must_set {
             let wait = self.rng.between(Duration::ZERO, interval);
             self.timers.set(Timer::Gossip, now + wait);
         }
@@ -329,13 +365,16 @@ impl Swim {
         if self.members.live() <= 1 {
             // No other live member is left, so nobody can receive the queued events of applications. Drops them,
             // because a full queue would refuse new events.
-            self.user_events.queue.pieces.clear();
+            self.user_events.queue.clear();
         }
+
         if !self.has_news() {
             return;
         }
+
         self.gossiped_at = Some(now);
-        let (count, to_dead) = (self.config.gossip_nodes, self.config.gossip_to_dead);
+        let count = self.config.gossip_nodes;
+        let to_dead = self.config.gossip_to_dead;
         let targets = self.members.choose(count, &mut self.rng, |member| {
             let is_new = now.saturating_duration_since(member.since) < to_dead;
             let is_newly_dead = is_new && member.status() == MemberStatus::Dead;
@@ -343,14 +382,17 @@ impl Swim {
             // few times, so none of these sends should go to a process that is gone.
             !member.is_refused() && (member.is_live() || is_newly_dead)
         });
+
         // No member is left that can receive news, so the rounds of gossip stop. The next member that joins starts
         // them again.
         if targets.is_empty() && self.members.live() <= 1 {
             return;
         }
+
         for node in targets {
             self.send_burst(&node);
         }
+
         // Plans another round even if this round had no targets. The random search for targets can miss
         // the live members.
         let pause = self.config.gossip_interval;
@@ -365,9 +407,10 @@ impl Swim {
     /// short of CPU time. Otherwise, hundreds of nodes that join from one host would take the CPU time
     /// that their seed needs.
     fn stretched(&self, pause: Duration) -> Duration {
-        match self.is_large() {
-            true => self.strain.longer(pause),
-            false => pause,
+        if self.is_large() {
+            self.strain.longer(pause)
+        } else {
+            pause
         }
     }
 
@@ -387,6 +430,7 @@ impl Swim {
         let Some(member) = self.members.get(to) else {
             return;
         };
+
         let is_condemned = member.suspicion().is_some_and(|it| it.is_condemned);
         let is_last_probe = is_condemned && self.is_large() && matches!(body, Body::Ping { .. });
         let is_gone = member.is_refused() || is_last_probe;
@@ -397,12 +441,15 @@ impl Swim {
             // The statement tells the receiver that it is suspect, dead or forced out. It is left out if it
             // would take the room for this node's own record. That record has priority, because it may refute
             // an accusation against this node.
-            let own = self.news.size_of(&self.id, Kind::Record);
-            let crowds_out = |own| own <= room && own + statement.len() > room;
-            if !own.is_some_and(crowds_out) {
+            let crowds_out = self
+                .news
+                .size_of(&self.id, Kind::Record)
+                .is_some_and(|own| own <= room && own + statement.len() > room);
+            if !crowds_out {
                 payload.extend(statement);
             }
         }
+
         // Adds no news if the receiver is probably gone. Each piece of news is sent only
         // `max_transmits` times, and this send would be wasted.
         if !is_gone {
@@ -457,11 +504,14 @@ impl Swim {
 
     pub(super) fn on_sync_turn(&mut self, now: Instant) {
         let last = self.synced_with.take();
-        let is_another =
-            |member: &Member| member.is_alive() && last.as_ref() != Some(member.node());
-        let another = self.members.choose(1, &mut self.rng, is_another).pop();
-        let again = || last.filter(|node| self.members.get(node).is_some_and(Member::is_alive));
-        let Some(with) = another.or_else(again) else {
+        let with = self
+            .members
+            .choose(1, &mut self.rng, |member| {
+                member.is_alive() && last.as_ref() != Some(member.node())
+            })
+            .pop()
+            .or_else(|| last.filter(|node| self.members.get(node).is_some_and(Member::is_alive)));
+        let Some(with) = with else {
             if self.members.live() > 1 {
                 // The random choice found no alive member, so this node tries again soon.
                 let next = now + self.config.probe_interval;
@@ -508,22 +558,23 @@ impl Swim {
     ) -> (Vec<SyncEntry>, bool) {
         marks.sort_unstable();
         marks.dedup();
+
         let mut shared = 0;
-        let is_missing = |member: &&Member| {
-            let is_known = marks.binary_search(&member.mark()).is_ok();
-            shared += usize::from(is_known);
-            !is_known && (!member.hearsay || with == Some(member.node()))
-        };
-        let missing = self.members.iter().filter(is_missing);
-        let entries = missing.map(|member| SyncEntry {
-            record: Arc::clone(&member.record),
-            status: member.status(),
-            forced: match member.belief {
-                Belief::Left => member.forced().cloned().map(Box::new),
-                Belief::Alive | Belief::Suspect(_) | Belief::Dead => None,
-            },
-        });
-        let entries = entries.collect();
+        let mut entries = Vec::new();
+        for member in self.members.iter() {
+            if marks.binary_search(&member.mark()).is_ok() {
+                shared += 1;
+            } else if !member.hearsay || with == Some(member.node()) {
+                entries.push(SyncEntry {
+                    record: Arc::clone(&member.record),
+                    status: member.status(),
+                    forced: match member.belief {
+                        Belief::Left => member.forced().cloned().map(Box::new),
+                        Belief::Alive | Belief::Suspect(_) | Belief::Dead => None,
+                    },
+                });
+            }
+        }
         (entries, shared < marks.len())
     }
 }

@@ -141,9 +141,10 @@ impl Suspicion {
     /// Counts an accusation by `by` as a confirmation. Returns false if `by` has already accused the member, or if
     /// enough members have already confirmed.
     pub(super) fn confirm(&mut self, by: &NodeId) -> bool {
-        *by != self.accuser
-            && self.confirmers.len() < self.waits.wanted
-            && self.confirmers.insert(by.clone())
+        if *by == self.accuser || self.confirmers.len() >= self.waits.wanted {
+            return false;
+        }
+        self.confirmers.insert(by.clone())
     }
 
     /// Stores that another member has declared the accused member dead. Returns true only for the first such
@@ -165,7 +166,8 @@ fn timeout(confirmations: usize, waits: Waits) -> Duration {
         return waits.min;
     }
     let fraction = (confirmations as f64 + 1.0).ln() / (waits.wanted as f64 + 1.0).ln();
-    let (min, max) = (waits.min.as_secs_f64(), waits.max.as_secs_f64());
+    let min = waits.min.as_secs_f64();
+    let max = waits.max.as_secs_f64();
     let seconds = max - fraction * (max - min);
     // Rounds down to whole milliseconds, like HashiCorp's memberlist. If `seconds` is negative, the conversion
     // returns 0, and the result is `min`.

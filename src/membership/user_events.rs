@@ -83,7 +83,6 @@ use crate::{
 
 use super::{
     Event, EventClock, Query, SignedEvent, Swim, UserEvent, VerifiedEvent,
-    member::Member,
     message::{self, MAX_EVENTS},
     replay_window::{ReplayWindow, Sighting, WINDOW},
     spreading::MAX_PASSED_OVER,
@@ -148,7 +147,7 @@ enum Class {
     New,
     /// The event is a duplicate: the anti-replay window has marked its number as seen. Events from
     /// shortly before this node joined count as seen too.
-    Copy,
+    Duplicate,
     /// This node cannot rule out that the event is a replay, for one of these reasons:
     ///
     /// - The event's number is too old for the anti-replay `Window`.
@@ -191,7 +190,7 @@ impl Window {
         }
         match self.numbers.check(event.number) {
             Sighting::New => Class::New,
-            Sighting::Seen => Class::Copy,
+            Sighting::Seen => Class::Duplicate,
             Sighting::Unknown => Class::Stale,
         }
     }
@@ -199,19 +198,22 @@ impl Window {
 
 /// An event in the queue.
 #[derive(Debug)]
-pub(super) struct Piece {
+struct Piece {
     origin: NodeId,
     encoded: Vec<u8>,
 }
 
-/// The sort key of an event in `EventQueue`: how often this node has already sent the event, and
-/// a serial number.
-type Rank = (u32, u64);
+/// The sort key of an event in `EventQueue`. This node sends the lowest rank first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    transmits: u32,
+    serial: u64,
+}
 
 /// The events that this node is going to send.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
-    pub(super) pieces: BTreeMap<Rank, Piece>,
+    pieces: BTreeMap<Rank, Piece>,
     serial: u64,
     /// How many bytes of events may go into the next datagram ahead of membership news. Unused credit
     /// carries over to later datagrams.
@@ -220,14 +222,22 @@ pub(super) struct EventQueue {
 
 impl EventQueue {
     fn count_of(&self, origin: &NodeId) -> usize {
-        let of = |piece: &&Piece| piece.origin == *origin;
-        self.pieces.values().filter(of).count()
+        self.pieces
+            .values()
+            .filter(|piece| piece.origin == *origin)
+            .count()
     }
 
     fn push(&mut self, origin: NodeId, encoded: Vec<u8>) {
         self.serial += 1;
         let piece = Piece { origin, encoded };
-        self.pieces.insert((0, self.serial), piece);
+        self.pieces.insert(
+            Rank {
+                transmits: 0,
+                serial: self.serial,
+            },
+            piece,
+        );
     }
 
     /// Makes room in the queue for a new event of another node, `origin`. Removes and returns an older event if the
@@ -240,24 +250,37 @@ impl EventQueue {
         } else {
             return None;
         };
-        let of_it = self.pieces.iter().filter(|(_, p)| p.origin == crowded);
-        let keys = of_it.map(|(key, _)| *key);
-        let most_sent = keys.max_by_key(|(sent, serial)| (*sent, Reverse(*serial)))?;
+
+        let most_sent = self
+            .pieces
+            .iter()
+            .filter(|(_, piece)| piece.origin == crowded)
+            .map(|(rank, _)| *rank)
+            .max_by_key(|rank| (rank.transmits, Reverse(rank.serial)))?;
         self.pieces.remove(&most_sent)
     }
 
     /// Returns the origin with the most events in the queue. Never returns this node, `me`.
     fn busiest_but(&self, me: &NodeId) -> Option<NodeId> {
         let mut counts = BTreeMap::<&NodeId, usize>::new();
-        let others = self.pieces.values().filter(|piece| piece.origin != *me);
-        others.for_each(|piece| *counts.entry(&piece.origin).or_default() += 1);
-        let busiest = counts.into_iter().max_by_key(|(_, count)| *count);
-        busiest.map(|(origin, _)| origin.clone())
+        for piece in self.pieces.values().filter(|piece| piece.origin != *me) {
+            *counts.entry(&piece.origin).or_default() += 1;
+        }
+        counts
+            .into_iter()
+            .max_by_key(|(_, count)| *count)
+            .map(|(origin, _)| origin.clone())
     }
 
     pub(super) fn has_unsent(&self) -> bool {
-        let first = self.pieces.first_key_value();
-        first.is_some_and(|((transmits, _), _)| *transmits == 0)
+        self.pieces
+            .keys()
+            .next()
+            .is_some_and(|rank| rank.transmits == 0)
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.pieces.clear();
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -280,11 +303,13 @@ impl EventQueue {
         self.credit -= self.fill(out, max_bytes, self.credit, &mut sent);
         others(out);
         self.fill(out, max_bytes, max_bytes, &mut sent);
-        for ((transmits, serial), piece) in sent {
-            if transmits + 1 < max_transmits {
-                self.pieces.insert((transmits + 1, serial), piece);
+        for (mut rank, piece) in sent {
+            rank.transmits += 1;
+            if rank.transmits < max_transmits {
+                self.pieces.insert(rank, piece);
             }
         }
+
         if self.is_empty() {
             self.credit = 0;
         }
@@ -317,8 +342,10 @@ impl EventQueue {
             out.extend_from_slice(&piece.encoded);
             taken.push(*rank);
         }
-        let take = |rank| Some((rank, self.pieces.remove(&rank)?));
-        sent.extend(taken.into_iter().filter_map(take));
+
+        for rank in taken {
+            sent.extend(self.pieces.remove_entry(&rank));
+        }
         out.len() - before
     }
 }
@@ -345,8 +372,8 @@ pub(super) struct UserEvents {
     /// restarted. The member delivers only later events of this node. A missing entry means 0.
     came_after: BTreeMap<NodeId, u64>,
     pub(super) queue: EventQueue,
-    /// The latest events and the times when they arrived. The oldest event comes first.
-    recent: VecDeque<(Instant, VerifiedEvent)>,
+    /// The latest events, the oldest first.
+    recent: VecDeque<Recent>,
 }
 
 impl UserEvents {
@@ -369,15 +396,16 @@ impl UserEvents {
     /// many windows, removes the oldest one.
     fn window_or(&mut self, origin: &NodeId, new: Window) -> &mut Window {
         let windows = self.windows.entry(origin.clone()).or_default();
-        let known = windows.iter().position(|window| window.boot == new.boot);
-        let place = known.unwrap_or_else(|| {
-            if windows.len() == MAX_PROCESSES {
-                let oldest = windows.remove(0);
-                self.forgotten = self.forgotten.max(oldest.delivered);
-            }
-            windows.push(new);
-            windows.len() - 1
-        });
+        if let Some(place) = windows.iter().position(|window| window.boot == new.boot) {
+            return &mut windows[place];
+        }
+
+        if windows.len() == MAX_PROCESSES {
+            let oldest = windows.remove(0);
+            self.forgotten = self.forgotten.max(oldest.delivered);
+        }
+        let place = windows.len();
+        windows.push(new);
         &mut windows[place]
     }
 
@@ -397,8 +425,11 @@ impl UserEvents {
     }
 
     fn remember(&mut self, now: Instant, event: VerifiedEvent) {
-        self.recent.push_back((now, event));
-        while self.recent.iter().map(recent_bytes).sum::<usize>() > MAX_RECENT_BYTES {
+        self.recent.push_back(Recent {
+            arrived_at: now,
+            event,
+        });
+        while self.recent.iter().map(Recent::bytes).sum::<usize>() > MAX_RECENT_BYTES {
             self.recent.pop_front();
         }
     }
@@ -412,8 +443,16 @@ impl UserEvents {
     }
 }
 
-fn recent_bytes((_, event): &(Instant, VerifiedEvent)) -> usize {
-    event.signed.payload.len() + event.signed.signature.len() + RECENT_OVERHEAD_BYTES
+#[derive(Debug)]
+struct Recent {
+    arrived_at: Instant,
+    event: VerifiedEvent,
+}
+
+impl Recent {
+    fn bytes(&self) -> usize {
+        self.event.signed.payload.len() + self.event.signed.signature.len() + RECENT_OVERHEAD_BYTES
+    }
 }
 
 impl Swim {
@@ -445,21 +484,25 @@ impl Swim {
         if own.left || self.desired.left {
             return Err(EventError::Left);
         }
+
         let pending = self.user_events.queue.count_of(&self.id);
         if self.is_queue_full(pending) {
             return Err(EventError::QueueFull(pending));
         }
+
         let bytes = event.encode().len() + SIGNATURE_OVERHEAD_BYTES;
         let max = self.config.max_payload_bytes;
         if bytes > max {
             return Err(EventError::TooLarge { bytes, max });
         }
-        // Rounds the time-out down to whole milliseconds, because the encoded event contains only milliseconds.
-        // Otherwise this node would use a different time-out than the other nodes.
+
+        // Rounds the timeout down to whole milliseconds, because the encoded event contains only milliseconds.
+        // Otherwise this node would use a different timeout than the other nodes.
         if let Some(query) = &mut event.query {
             let ms = u64::try_from(query.timeout.as_millis()).unwrap_or(u64::MAX);
             query.timeout = Duration::from_millis(ms);
         }
+
         self.user_events.number = event.number;
         self.user_events.lamport = event.lamport;
         Ok(event)
@@ -481,7 +524,7 @@ impl Swim {
     pub fn is_new_event(&mut self, event: &UserEvent) -> bool {
         match self.classify(event) {
             Class::New => return true,
-            Class::Copy => self.counters.events_copies += 1,
+            Class::Duplicate => self.counters.events_copies += 1,
             Class::Stale => self.counters.events_stale += 1,
             Class::Stranger => self.counters.events_strangers += 1,
         }
@@ -494,6 +537,7 @@ impl Swim {
         if self.classify(&verified.event) != Class::New {
             return false;
         }
+
         let event = verified.event.clone();
         let is_own = event.origin == self.id;
         let events = &mut self.user_events;
@@ -501,16 +545,21 @@ impl Swim {
         let new = Window::new(event.boot, 0, events.floor_without_clock());
         let window = events.window_or(&event.origin, new);
         window.numbers.mark(event.number);
+
         // Does not store a Lamport time that is too far ahead of this node's clock. Otherwise, one false time could
         // later make this node refuse valid events as too old.
         if is_plausible {
             window.delivered = window.delivered.max(event.lamport);
         }
+
         if is_own {
             self.counters.events_emitted += 1;
         } else {
             self.counters.events_received += 1;
-            self.counters.implausible += u64::from(!is_plausible);
+        }
+
+        if !is_plausible {
+            self.counters.implausible += 1;
         }
         self.spread_event(now, &event.origin, &verified.signed);
         self.user_events.remember(now, verified);
@@ -522,11 +571,14 @@ impl Swim {
     pub fn recent_events(&mut self, now: Instant) -> impl Iterator<Item = &VerifiedEvent> {
         let keep = self.config.sync_every(self.members.live()) * 2;
         let events = &mut self.user_events;
-        let is_old = |(came_at, _): &(Instant, _)| now >= *came_at + keep;
-        while events.recent.front().is_some_and(is_old) {
+        while events
+            .recent
+            .front()
+            .is_some_and(|recent| now >= recent.arrived_at + keep)
+        {
             events.recent.pop_front();
         }
-        events.recent.iter().map(|(_, event)| event)
+        events.recent.iter().map(|recent| &recent.event)
     }
 
     /// Returns the event clock to send to `peer`. It tells the peer which of this node's events to
@@ -536,11 +588,14 @@ impl Swim {
     /// all events that this node has created so far.
     pub fn event_clock(&self, peer: &NodeId, boot: Option<BootId>) -> EventClock {
         let events = &self.user_events;
-        let is_known = |member: &&Member| Some(member.record.record.boot) == boot;
-        let member = self.members.get(peer).filter(|member| member.is_live());
-        let number = match member.filter(is_known) {
-            Some(_) => events.came_after.get(peer).copied().unwrap_or(0),
-            None => events.number,
+        let is_known = self
+            .members
+            .get_live(peer)
+            .is_some_and(|member| Some(member.record.record.boot) == boot);
+        let number = if is_known {
+            events.came_after.get(peer).copied().unwrap_or(0)
+        } else {
+            events.number
         };
         EventClock {
             boot: self.own.record.boot.0.to_vec(),
@@ -553,9 +608,13 @@ impl Swim {
     /// before this node joined. The clock must come from an authenticated connection. Call this
     /// function before you handle any event from that connection.
     pub fn handle_event_clock(&mut self, from: &NodeId, clock: &EventClock) {
-        let Some(member) = self.members.get(from).filter(|_| *from != self.id) else {
+        if *from == self.id {
+            return;
+        }
+        let Some(member) = self.members.get(from) else {
             return;
         };
+
         // Creates the duplicate filter (window) for the peer's process. Events up to `clock.number`
         // count as seen, because they date from before this node joined. Skips this step if the
         // process already has a window, or if its boot id differs from the stored record's.
@@ -565,6 +624,7 @@ impl Swim {
             let new = Window::new(boot, clock.number, events.forgotten);
             events.window_or(from, new);
         }
+
         if events.witness(clock.lamport) {
             events.floor.get_or_insert(clock.lamport);
         } else {
@@ -578,16 +638,16 @@ impl Swim {
     }
 
     fn classify(&self, event: &UserEvent) -> Class {
-        let origin = self.members.get(&event.origin);
-        let Some(member) = origin.filter(|member| member.is_live()) else {
+        let Some(member) = self.members.get_live(&event.origin) else {
             return Class::Stranger;
         };
         if member.record.record.boot != event.boot {
             return Class::Stale;
         }
         let events = &self.user_events;
-        let mut windows = events.windows.get(&event.origin).into_iter().flatten();
-        if let Some(window) = windows.find(|window| window.boot == event.boot) {
+        if let Some(windows) = events.windows.get(&event.origin)
+            && let Some(window) = windows.iter().find(|window| window.boot == event.boot)
+        {
             return window.classify(event);
         }
         Window::new(event.boot, 0, events.floor_without_clock()).classify(event)
@@ -598,15 +658,16 @@ impl Swim {
         if self.members.live() <= 1 {
             return;
         }
+
         let encoded = message::encode_event(signed);
         if encoded.len() > self.config.max_payload_bytes {
             self.counters.events_dropped += 1;
             return;
         }
+
         let queue = &mut self.user_events.queue;
-        if *origin != self.id {
-            let dropped = queue.make_room(origin, &self.id);
-            self.counters.events_dropped += u64::from(dropped.is_some());
+        if *origin != self.id && queue.make_room(origin, &self.id).is_some() {
+            self.counters.events_dropped += 1;
         }
         queue.push(origin.clone(), encoded);
         self.wake_gossip(now);

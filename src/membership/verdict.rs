@@ -137,6 +137,23 @@ use super::{
     timer::Timer,
 };
 
+/// What an accusation says, and how it has reached this node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Charge {
+    /// True if the accusation came directly from the accuser.
+    pub(super) first_hand: bool,
+    /// True if the accuser has declared the member dead, and does not only suspect it.
+    pub(super) is_dead: bool,
+}
+
+impl Charge {
+    /// The accusation that follows from a failed probe of this node.
+    pub(super) const SUSPECT_FIRST_HAND: Self = Self {
+        first_hand: true,
+        is_dead: false,
+    };
+}
+
 impl Swim {
     // ---- accusations
 
@@ -158,27 +175,35 @@ impl Swim {
             self.on_accused(now, *incarnation);
             return false;
         }
+
         // Ignores the accusation if the sender is not a live member, or if this node is the accuser. The
         // accuser must be live too.
-        let live = |node| self.members.get(node).filter(|member| member.is_live());
-        if live(from).is_none() || *accuser == self.id {
+        if self.members.get_live(from).is_none() || *accuser == self.id {
             return false;
         }
-        let (Some(by), Some(member)) = (live(accuser), self.members.get(node)) else {
+
+        let (Some(by), Some(member)) = (self.members.get_live(accuser), self.members.get(node))
+        else {
             self.counters.unknown_members += 1;
             return false;
         };
+
         // Uses the name from the member table to save memory: all clones of that name share one allocation.
         let node = &member.node().clone();
         let memory = self.config.refutation_memory();
         let is_doubtful = by.raises_false_alarms(now, memory);
         let is_dead = matches!(statement, Statement::Dead(_));
         let first_hand = from == accuser;
+        let charge = Charge {
+            first_hand,
+            is_dead,
+        };
         if member.incarnation() != *incarnation {
             self.counters.stale += 1;
             let is_behind = *incarnation < member.incarnation();
             return is_behind && first_hand && !member.is_live();
         }
+
         let is_relayed = match &member.belief {
             Belief::Alive if member.is_fresh(now, self.config.probe_interval) => {
                 self.counters.vetoes += 1;
@@ -192,7 +217,7 @@ impl Swim {
                 false
             }
             Belief::Alive => {
-                self.suspect(now, node, accuser.clone(), first_hand, is_dead);
+                self.suspect(now, node, accuser.clone(), charge);
                 if is_dead {
                     self.condemn(now, node);
                 } else if self.is_large() {
@@ -204,7 +229,7 @@ impl Swim {
                 if first_hand && suspicion.is_fast() {
                     self.heard_as_well(node);
                 }
-                self.note_accusation(now, node, accuser, first_hand, is_dead);
+                self.note_accusation(now, node, accuser, charge);
                 // Forwards a "dead" statement if it has shortened the suspicion.
                 is_dead && self.condemn(now, node)
             }
@@ -229,24 +254,27 @@ impl Swim {
         now: Instant,
         node: &NodeId,
         by: &NodeId,
-        first_hand: bool,
-        dead: bool,
+        charge: Charge,
     ) -> bool {
         let Some(suspicion) = self.members.suspicion_mut(node) else {
             return false;
         };
-        let counted = first_hand && suspicion.confirm(by);
+
+        let counted = charge.first_hand && suspicion.confirm(by);
         if counted {
             self.plan_verdict(now, node);
         }
         if let Some(case) = self.cases.running(node) {
-            let is_known = |a: &Accused| a.by == *by && a.dead == dead;
-            if counted || !case.accusations.iter().any(is_known) {
+            let is_known = case
+                .accusations
+                .iter()
+                .any(|known| known.by == *by && known.dead == charge.is_dead);
+            if counted || !is_known {
                 case.accuse(Accused {
                     by: by.clone(),
                     at: now,
-                    first_hand,
-                    dead,
+                    first_hand: charge.first_hand,
+                    dead: charge.is_dead,
                     counted,
                 });
             }
@@ -261,6 +289,7 @@ impl Swim {
         let Some(member) = self.members.get_mut(node) else {
             return false;
         };
+
         let is_fresh = member.is_fresh(now, self.config.probe_interval);
         let Some(suspicion) = member.suspicion_mut() else {
             return false;
@@ -272,17 +301,18 @@ impl Swim {
             }
             return false;
         }
-        let is_shortened = suspicion.condemn();
-        if is_shortened {
-            self.plan_verdict(now, node);
+        if !suspicion.condemn() {
+            return false;
         }
-        if is_shortened && self.is_large() {
+
+        self.plan_verdict(now, node);
+        if self.is_large() {
             // Another member has declared the suspect dead. In a large cluster, this node probes the
             // suspect only now. If every suspicion caused a probe, a slow member would get thousands
             // of pings.
             self.ask_soon(now, node);
         }
-        is_shortened
+        true
     }
 
     /// Reduces how many more times this node gossips its statement about `node`, because another
@@ -327,15 +357,19 @@ impl Swim {
         if gone.is_empty() {
             return;
         }
-        let accuser = self.members.get(to);
-        let corrected_at = accuser.and_then(|accuser| accuser.rare().corrected_at);
+
+        let corrected_at = self
+            .members
+            .get(to)
+            .and_then(|accuser| accuser.rare().corrected_at);
         let pause = self.config.gossip_interval;
         if corrected_at.is_some_and(|at| now.saturating_duration_since(at) < pause) {
             return;
         }
+
         let mut payload = Vec::new();
         for (node, known) in gone.iter().take(MAX_RECORDS) {
-            for piece in self.correction(node, *known).into_iter().flatten() {
+            for piece in self.correction(node, *known) {
                 // The pieces are the record of `node` and the statement that `node` is dead. If the record does not
                 // fit, `break` skips the statement too, because the receiver would ignore it without the record.
                 if payload.len() + piece.len() > self.config.max_payload_bytes {
@@ -344,7 +378,11 @@ impl Swim {
                 payload.extend(piece);
             }
         }
-        let Some(accuser) = self.members.get_mut(to).filter(|_| !payload.is_empty()) else {
+
+        if payload.is_empty() {
+            return;
+        }
+        let Some(accuser) = self.members.get_mut(to) else {
             return;
         };
         accuser.rare_mut().corrected_at = Some(now);
@@ -357,20 +395,22 @@ impl Swim {
     /// - The latest record of `node`, if it is newer than `known`.
     /// - The statement that `node` is dead, if it is dead.
     ///
-    /// The record comes first, because the accuser ignores a statement about an unknown record. Both
-    /// pieces are `None` if `node` had already died or left when this node first heard of it.
-    fn correction(&self, node: &NodeId, known: u64) -> [Option<Vec<u8>>; 2] {
+    /// The record comes first, because the accuser ignores a statement about an unknown record. There
+    /// are no pieces if `node` had already died or left when this node first heard of it.
+    fn correction(&self, node: &NodeId, known: u64) -> Vec<Vec<u8>> {
         let Some(member) = self.members.get(node).filter(|member| !member.hearsay) else {
-            return [None, None];
+            return Vec::new();
         };
-        let is_behind = known < member.incarnation();
-        let record = is_behind.then(|| message::encode_record(&member.record.signed));
-        let is_dead = member.status() == MemberStatus::Dead;
-        let verdict = is_dead.then(|| {
+
+        let mut pieces = Vec::new();
+        if known < member.incarnation() {
+            pieces.push(message::encode_record(&member.record.signed));
+        }
+        if member.status() == MemberStatus::Dead {
             let verdict = Statement::Dead(member.accusation(&self.id));
-            message::encode_statement(Some(&self.id), &verdict)
-        });
-        [record, verdict]
+            pieces.push(message::encode_statement(Some(&self.id), &verdict));
+        }
+        pieces
     }
 
     /// Gossips that this node suspects `node`.
@@ -379,9 +419,10 @@ impl Swim {
     /// statements reach all members of a large cluster. Each receiver still probes `node` and waits for a refutation.
     pub(super) fn accuse(&mut self, now: Instant, node: &NodeId) {
         if let Some(member) = self.members.get(node) {
-            let statement = match self.is_large() && member.is_refused() {
-                true => Statement::Dead(member.accusation(&self.id)),
-                false => Statement::Suspect(member.accusation(&self.id)),
+            let statement = if self.is_large() && member.is_refused() {
+                Statement::Dead(member.accusation(&self.id))
+            } else {
+                Statement::Suspect(member.accusation(&self.id))
             };
             self.spread_statement(now, node, &statement);
         }
@@ -391,17 +432,11 @@ impl Swim {
 
     /// Turns an alive member into a suspect. `by` is the accuser. If that is another member, this node
     /// also schedules its own probe of the suspect, except in a large cluster.
-    pub(super) fn suspect(
-        &mut self,
-        now: Instant,
-        node: &NodeId,
-        by: NodeId,
-        first_hand: bool,
-        dead: bool,
-    ) {
+    pub(super) fn suspect(&mut self, now: Instant, node: &NodeId, by: NodeId, charge: Charge) {
         let Some(member) = self.members.get(node) else {
             return;
         };
+
         let waits = self.waits();
         let mut suspicion = Suspicion::new(by.clone(), now, waits);
         let case = Case {
@@ -422,20 +457,22 @@ impl Swim {
         suspicion.is_refused = member.is_refused();
         let belief = Belief::Suspect(Box::new(suspicion));
         self.members.set_belief(node, belief, now);
-        self.note_accusation(now, node, &by, first_hand, dead);
+        self.note_accusation(now, node, &by, charge);
         self.plan_verdict(now, node);
+
         // If another member has accused `node`, this node plans a probe of its own. In a large cluster, it
         // probes only once a member has declared `node` dead; see `condemn`.
         if by != self.id && !waits.is_large {
             let wait = self.rng.between(Duration::ZERO, waits.min / 2);
             self.check_by(now + wait, node);
         }
+
         self.counters.suspicions += 1;
         let node = node.clone();
         self.events.push_back(Event::Suspect { node, by });
     }
 
-    /// Returns how long a new suspicion can last. If this node's host is short of processor time, suspicions last
+    /// Returns how long a new suspicion can last. If this node's host is short of CPU time, suspicions last
     /// longer, because refutations arrive late.
     fn waits(&self) -> Waits {
         let n = self.members.live();
@@ -468,18 +505,20 @@ impl Swim {
         let Some(suspicion) = self.members.suspicion_mut(node) else {
             return;
         };
+
         suspicion.note_answer();
         let interval = self.config.probe_interval;
         let again = now + self.rng.between(interval * 2, interval * 4);
+
         // Sets the suspicion timer to the deadline, or to `again` if the deadline has passed. A timer in
         // the past would fire right after each answer, and this node would probe the suspect nonstop.
-        let deadline = Some(suspicion.deadline()).filter(|at| *at > now);
-        if deadline.is_none() {
+        let mut deadline = suspicion.deadline();
+        if deadline <= now {
+            deadline = again;
             // The suspect answers, but does not refute the suspicion. Perhaps the suspect has forgotten this node and
             // ignores gossip from this node. A sync tells the suspect about this node and about the accusation.
             self.actions.push_back(Action::Sync { with: node.clone() });
         }
-        let deadline = deadline.unwrap_or(again);
         self.timers.set(Timer::Suspicion(node.clone()), deadline);
         self.timers.set(Timer::Check(node.clone()), again);
     }
@@ -489,6 +528,7 @@ impl Swim {
         let Some(suspicion) = self.members.suspicion_mut(node) else {
             return;
         };
+
         suspicion.note_failed_probe();
         let next_check = suspicion.next_check(now);
         let wants_second_probe = suspicion.wants_second_probe();
@@ -496,6 +536,7 @@ impl Swim {
             self.die(now, node);
             return;
         }
+
         self.plan_verdict(now, node);
         if wants_second_probe {
             self.ask_at_once(now, node);
@@ -519,18 +560,25 @@ impl Swim {
     // ---- death
 
     fn die(&mut self, now: Instant, node: &NodeId) {
-        let member = self.members.get(node);
-        let Some((member, suspicion)) = member.and_then(|it| Some((it, it.suspicion()?))) else {
+        let Some(member) = self.members.get(node) else {
             return;
         };
+        let Some(suspicion) = member.suspicion() else {
+            return;
+        };
+
         let by = suspicion.accuser.clone();
         let fast = suspicion.is_fast() && suspicion.is_refused;
-        self.counters.fast_deaths += u64::from(suspicion.is_fast());
+        if suspicion.is_fast() {
+            self.counters.fast_deaths += 1;
+        }
+
         // This node gossips its own "dead" statement only a limited number of times. In a large cluster,
         // it subtracts how often it has already forwarded another member's "dead" statement about `node`.
-        let sent = match self.is_large() && suspicion.is_condemned {
-            true => self.verdicts_sent(node),
-            false => 0,
+        let sent = if self.is_large() && suspicion.is_condemned {
+            self.verdicts_sent(node)
+        } else {
+            0
         };
         let verdict = Statement::Dead(member.accusation(&self.id));
         self.declare_dead(now, node, by, Ending::Dead { fast });
@@ -561,17 +609,22 @@ impl Swim {
 
     /// If an operator has forced a dead member out, changes the member's state from dead to left.
     pub(super) fn force_out_if_asked(&mut self, now: Instant, node: &NodeId) {
-        let member = self.members.get(node);
-        let Some((member, forced)) = member.and_then(|it| Some((it, it.forced()?.clone()))) else {
+        let Some(member) = self.members.get(node) else {
             return;
         };
+        let Some(forced) = member.forced().cloned() else {
+            return;
+        };
+
         // If `hearsay` is true, the member was already dead when this node first heard of it. This node never reported
         // `Event::Up` for the member, so it reports no `Event::Left` either.
-        let was_told = !member.hearsay;
+        let was_reported = !member.hearsay;
         self.bury(now, node, Belief::Left);
-        if was_told {
-            let (node, by) = (node.clone(), Some(forced.issuer.clone()));
-            self.events.push_back(Event::Left { node, by });
+        if was_reported {
+            self.events.push_back(Event::Left {
+                node: node.clone(),
+                by: Some(forced.issuer.clone()),
+            });
         }
         self.spread_statement(now, node, &Statement::ForcedLeave(forced));
     }

@@ -66,14 +66,14 @@ impl Node {
     /// - The node already has 32 applications.
     /// - The node has stopped.
     pub fn register(&self, name: &str) -> Result<App, RegisterError> {
-        App::register(&self.handle.shared.home, name)
+        App::register(&self.handle.shared.apps, name)
     }
 
     /// Returns an application that can send but receives no messages or requests. The commands of the program `nodosum`
     /// use this function.
     #[doc(hidden)]
     pub fn register_sender(&self, name: &str) -> Result<App, RegisterError> {
-        App::sender(&self.handle.shared.home, name)
+        App::sender(&self.handle.shared.apps, name)
     }
 
     /// Counts all threads of the process as this node's. Only the program `nodosum` uses this call.

@@ -139,12 +139,12 @@ impl Node {
     /// Returns the address at which other nodes connect to this node. Other nodes can use this address as a seed. The
     /// address can change if the settings do not fix it; see [`Builder::bind`].
     pub fn quic_addr(&self) -> SocketAddr {
-        self.handle.shared.told.lock().0
+        self.handle.shared.advertised.lock().quic
     }
 
     /// Returns the address to which other nodes send gossip datagrams.
     pub fn gossip_addr(&self) -> SocketAddr {
-        self.handle.shared.told.lock().1
+        self.handle.shared.advertised.lock().gossip
     }
 
     /// Returns the address of the HTTP server, or `None` if this node has no HTTP server.

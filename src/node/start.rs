@@ -21,7 +21,11 @@ use crate::{
     error::StartError,
     lease, membership,
     names::{BootId, ConnectionId},
-    reactor::{self, Reactor, commands::Command, shared::Shared},
+    reactor::{
+        self, Reactor,
+        commands::Command,
+        shared::{AdvertisedAddrs, Shared},
+    },
     roster::{
         Image,
         disk::{StateDir, Writer},
@@ -208,7 +212,7 @@ impl Builder {
             certificate: Mutex::new((self.identity.not_before(), self.identity.not_after())),
             context,
             snapshot: Arc::clone(&apps.snapshot),
-            home: Arc::clone(apps),
+            apps: Arc::clone(apps),
             counts: Mutex::default(),
             connections: Mutex::default(),
             subscribers: Arc::clone(&self.subscribers),
@@ -218,7 +222,10 @@ impl Builder {
             writer,
             commands,
             http_addr: addresses.http,
-            told: Mutex::new((addresses.quic, addresses.gossip)),
+            advertised: Mutex::new(AdvertisedAddrs {
+                quic: addresses.quic,
+                gossip: addresses.gossip,
+            }),
         }))
     }
 

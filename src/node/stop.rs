@@ -102,7 +102,7 @@ impl Handle {
         if let Some(leases) = &self.shared.leases {
             leases.withdraw(WITHDRAW_TIMEOUT.min(timeout / 2));
         }
-        self.shared.home.deferred.await_empty(halfway);
+        self.shared.apps.deferred.await_empty(halfway);
 
         // If a peer does not confirm the leave, the reactor replies only at `deadline`. So this function
         // must wait a little longer than that.
@@ -124,7 +124,7 @@ impl Handle {
 
         // Another thread may already be shutting the node down. It then holds the lock `ended` and
         // waits for all handlers to return. So a handler must not wait for that lock.
-        let is_handler = self.shared.home.workers.is_here();
+        let is_handler = self.shared.apps.workers.is_here();
         let until = if is_handler { now } else { deadline };
         let Some(mut ended) = self.ended.try_lock_until(until) else {
             return ShutdownReport {
@@ -160,12 +160,12 @@ impl Handle {
 
         // If a handler shuts down its own node, the request that it is handling cannot finish before this function
         // returns. So this function waits only a short time.
-        let is_handler = self.shared.home.workers.is_here();
+        let is_handler = self.shared.apps.workers.is_here();
         let late = soon.max(deadline - spare);
         let last = if is_handler { soon } else { late };
 
         self.await_idle_connections(soon, last);
-        if self.shared.home.loopback.await_idle(last) {
+        if self.shared.apps.loopback.await_idle(last) {
             // While this node was answering its own requests, their handlers may have sent data to
             // peers. So this node waits for the connections once more.
             self.await_idle_connections(Instant::now() + spare, last);
@@ -205,7 +205,7 @@ impl Handle {
         if let Some(leases) = &self.shared.leases {
             leases.stop();
         }
-        stuck.extend(self.shared.home.workers.await_end(deadline));
+        stuck.extend(self.shared.apps.workers.await_end(deadline));
 
         // Waits for the thread that writes to the state directory. Until it has ended, no other process can use the
         // directory.

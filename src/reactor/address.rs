@@ -94,6 +94,7 @@ impl Reactor {
         let Some(ip) = address::towards(canonical(peer)) else {
             return;
         };
+
         self.advertised.source = Source::Routes { is_settled: true };
         if self.cluster.mesh.seed_of(connection).is_some() {
             self.seed_routes.retain(|known| address::is_here(*known));
@@ -104,6 +105,7 @@ impl Reactor {
         if ip == own.ip() {
             return;
         }
+
         if !is_settled || !address::is_here(own.ip()) || self.is_better(ip, own.ip()) {
             self.advertise(now, SocketAddr::new(ip, own.port()));
         }
@@ -157,6 +159,7 @@ impl Reactor {
             _ => return,
         };
         let was_lost = std::mem::replace(is_lost, result.is_err());
+
         match result {
             Ok(addrs) => {
                 let same = addrs.iter().find(|addr| addr.is_ipv4() == own.is_ipv4());
@@ -170,7 +173,7 @@ impl Reactor {
             }
             Err(error) if !was_lost => {
                 log::warn!(target: "node", name = name.as_str(), error = error.as_str(), quic:% = own;
-                    "the name to advertise leads nowhere; others are told this address");
+                    "cannot resolve the name to advertise; advertising this address");
             }
             Err(_) => {}
         }
@@ -178,17 +181,18 @@ impl Reactor {
 
     fn advertise(&mut self, now: Instant, quic: SocketAddr) {
         let own = &self.cluster.swim.me().record;
-        let gossip = match self.advertised.is_gossip_fixed {
-            true => own.gossip_addr,
-            false => SocketAddr::new(quic.ip(), own.gossip_addr.port()),
+        let gossip = if self.advertised.is_gossip_fixed {
+            own.gossip_addr
+        } else {
+            SocketAddr::new(quic.ip(), own.gossip_addr.port())
         };
         if (quic, gossip) == (own.quic_addr, own.gossip_addr) || self.not_left().is_err() {
             return;
         }
-        log::info!(target: "node", quic:%, gossip:%; "others are told a new address of this node");
+        log::info!(target: "node", quic:%, gossip:%; "advertising a new address");
         self.cluster.swim.set_addrs(quic, gossip);
         // Signs the new record now, so that a new peer never gets the old one.
-        self.carry_out_all(now);
+        self.execute_all(now);
     }
 }
 

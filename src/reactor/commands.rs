@@ -26,7 +26,7 @@ use crate::{
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(5);
 
 /// The maximum time that a shutdown waits for all connections to end.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A call from another thread. The reactor runs all calls in the order in which they arrive.
 pub(crate) type Command = Box<dyn FnOnce(&mut Reactor, Instant) + Send>;
@@ -41,37 +41,46 @@ pub struct LeaveReport {
     pub unconfirmed: Vec<NodeId>,
 }
 
-impl Reactor {
-    /// Calls `take_next` repeatedly, until it returns `None` or [`QUEUE_TIME`] has passed. Returns
-    /// `true` if the time ran out, so that more items may be waiting.
-    fn take_all(&mut self, now: Instant, take_next: impl Fn(&mut Self) -> Option<()>) -> bool {
-        let started = now.elapsed();
-        while now.elapsed() < QUEUE_TIME + started {
-            if take_next(self).is_none() {
-                return false;
-            }
-            self.carry_out_all(now);
-        }
-        true
-    }
+/// A thread that waits until this node has left the cluster.
+pub(super) struct LeaveWaiter {
+    pub(super) deadline: Instant,
+    reply: Sender<LeaveReport>,
+}
 
-    /// Runs the commands that other threads have queued for the reactor, for up to `QUEUE_TIME`.
+/// A shutdown in progress.
+pub(super) struct Shutdown {
+    pub(super) deadline: Instant,
+    /// Gets the names of the connection threads that were still running at the end.
+    pub(super) reply: Sender<Vec<String>>,
+}
+
+impl Reactor {
+    /// Runs the commands that other threads have queued for the reactor, for up to [`QUEUE_TIME`].
     /// Returns `true` if the time ran out. More commands may then be waiting.
     pub(super) fn take_commands(&mut self, now: Instant) -> bool {
-        self.take_all(now, |reactor| {
-            let command = reactor.commands.try_recv().ok()?;
-            command(reactor, now);
-            Some(())
-        })
+        let deadline = Instant::now() + QUEUE_TIME;
+        while let Ok(command) = self.commands.try_recv() {
+            command(self, now);
+            self.execute_all(now);
+            if Instant::now() >= deadline {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Handles the notices that connections have queued for the reactor.
+    /// Handles the notices that connections have queued for the reactor, within the same limit.
     pub(super) fn take_notices(&mut self, now: Instant) -> bool {
-        self.take_all(now, |reactor| {
-            let (connection, notice) = *reactor.notices.try_recv().ok()?;
-            reactor.handle_notice(now, connection, notice);
-            Some(())
-        })
+        let deadline = Instant::now() + QUEUE_TIME;
+        while let Ok(notice) = self.notices.try_recv() {
+            let (connection, notice) = *notice;
+            self.handle_notice(now, connection, notice);
+            self.execute_all(now);
+            if Instant::now() >= deadline {
+                return true;
+            }
+        }
+        false
     }
 
     /// Dials the members to which applications need a connection. In a large cluster, also puts the names of this
@@ -81,9 +90,9 @@ impl Reactor {
             self.cluster.mesh.ask(now, &node, until);
         }
         let registry = &self.shared.context.registry;
-        if self.cluster.swim.is_large() && registry.version() != self.told_apps {
-            let names;
-            (self.told_apps, names) = registry.names();
+        if self.cluster.swim.is_large() && self.advertised_apps != Some(registry.version()) {
+            let (version, names) = registry.names();
+            self.advertised_apps = Some(version);
             self.cluster.swim.set_apps(names);
         }
     }
@@ -101,8 +110,10 @@ impl Reactor {
     /// Returns an error if this node is leaving the cluster or has left it. New tags or gossip keys would then not
     /// reach the other nodes.
     pub(crate) fn not_left(&self) -> Result<(), CommandError> {
-        let leaving = self.cluster.leaving();
-        leaving.map_or(Ok(()), |_| Err(CommandError::Left))
+        if self.cluster.leaving().is_some() {
+            return Err(CommandError::Left);
+        }
+        Ok(())
     }
 
     /// Sends an event to every member. If `query` is set, the event asks the members a question. The [`Slot`] in
@@ -118,22 +129,29 @@ impl Reactor {
         if query.is_some() && !queries.has_room() {
             return Err(EventError::TooManyQueries(MAX_QUERIES));
         }
+
         let cluster = &mut self.cluster;
         let (query, slot) = query.unzip();
         let event = cluster.swim.prepare_event(name, payload, query)?;
         let encoded = event.encode();
-        let signature = self.identity.sign_event(&encoded);
-        let signature = signature.map_err(|error| EventError::System(error.to_string()))?;
+        let signature = self
+            .identity
+            .sign_event(&encoded)
+            .map_err(|error| EventError::System(error.to_string()))?;
+
         if let (Some(query), Some(slot)) = (&event.query, slot) {
-            let asked = cluster.swim.members().filter_map(|member| {
-                let record = &member.record.record;
-                let is_alive = member.status == MemberStatus::Alive;
-                let is_asked = is_alive && query.filter.matches(&record.node, &record.tags);
-                is_asked.then(|| record.node.clone())
-            });
-            slot.expect(asked.collect());
+            let asked = cluster
+                .swim
+                .members()
+                .filter(|member| member.status == MemberStatus::Alive)
+                .map(|member| &member.record.record)
+                .filter(|record| query.filter.matches(&record.node, &record.tags))
+                .map(|record| record.node.clone())
+                .collect();
+            slot.expect(asked);
             queries.insert(event.number, &slot);
         }
+
         let signed = membership::SignedEvent {
             payload: encoded,
             signature,
@@ -153,10 +171,10 @@ impl Reactor {
         change(&mut tags);
         self.cluster.swim.set_tags(tags.clone())?;
         // Tags and application names share the limited space in the record, so names that did not fit may
-        // fit now. Resetting `told_apps` makes `serve_far_members` copy the names into the record again.
-        self.told_apps = 0;
+        // fit now. So `serve_far_members` must copy the names into the record again.
+        self.advertised_apps = None;
         // Publishes the change now. So the caller finds the new tags in the list of members when this function returns.
-        self.carry_out_all(now);
+        self.execute_all(now);
         Ok(tags)
     }
 
@@ -175,7 +193,7 @@ impl Reactor {
 
     /// Starts to leave the cluster. The caller gets the reply when every peer has confirmed, or at the deadline.
     pub(crate) fn leave(&mut self, now: Instant, deadline: Instant, reply: Sender<LeaveReport>) {
-        self.leave_replies.push((deadline, reply));
+        self.leave_waiters.push(LeaveWaiter { deadline, reply });
         if self.cluster.leaving().is_some() {
             return;
         }
@@ -189,12 +207,13 @@ impl Reactor {
         let Some(progress) = self.cluster.leaving() else {
             return;
         };
+
         let is_over = self.cluster.has_left();
-        self.leave_replies.retain(|(deadline, reply)| {
-            if !is_over && now < *deadline {
+        self.leave_waiters.retain(|waiter| {
+            if !is_over && now < waiter.deadline {
                 return true;
             }
-            let _ = reply.try_send(LeaveReport {
+            let _ = waiter.reply.try_send(LeaveReport {
                 confirmed: progress.confirmed.clone(),
                 unconfirmed: progress.unconfirmed.iter().cloned().collect(),
             });
@@ -209,10 +228,15 @@ impl Reactor {
         log::debug!(target: "node", node:% = self.shared.node; "closing connections");
         self.endpoint.stop_accepting();
         self.cluster.mesh.stop();
+
         // Lets `cluster` process its pending membership events first, so that the saved roster shows the members that
         // died or left just now.
         self.cluster.pass_on(now);
-        self.shutdown = Some((now + CLOSE_PATIENCE, reply));
+        self.shutdown = Some(Shutdown {
+            deadline: now + CLOSE_TIMEOUT,
+            reply,
+        });
+
         if !silently && self.cluster.roster.is_changed() {
             self.save_roster(now);
         }
@@ -225,11 +249,16 @@ impl Reactor {
         if has_failed && self.shared.snapshot.stage() == Stage::Joining {
             // Logs no warning, because a failed join is normal for the first node of a cluster.
             log::info!(target: "node", seeds = failed.join("; ").as_str();
-                "no seed answered yet; going on alone, and trying them again");
+                "no seed answered yet; running alone, and retrying");
         }
+
         if let Some(reply) = self.joins.remove(&round) {
-            let failure = has_failed.then_some(CommandError::JoinFailed(failed));
-            let _ = reply.try_send(failure.map_or(Ok(reached), Err));
+            let outcome = if has_failed {
+                Err(CommandError::JoinFailed(failed))
+            } else {
+                Ok(reached)
+            };
+            let _ = reply.try_send(outcome);
         }
     }
 }

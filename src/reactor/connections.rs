@@ -3,7 +3,7 @@
 
 use std::{
     net::SocketAddr,
-    time::{Instant, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use crate::{
@@ -11,13 +11,27 @@ use crate::{
     mesh,
     names::{ConnectionId, Fingerprint, KeyId, NodeId, full_name},
     observe::rows::{ClosedConnection, MemberStatus, Side},
-    reactor::{REFUSAL_LINES, Reactor, SUPERSEDED_LINES},
+    reactor::{Reactor, rate_limit::Rate, sync::SyncKey},
     transport::{Command as WorkerCommand, Notice},
     trust,
     wire::{
         close::{CloseCode, CloseReason},
         control::Control,
     },
+};
+
+/// Limits the warnings about handshakes in which a certificate was refused, so that strangers cannot fill the log. In
+/// one minute, this node logs at most one warning for each remote address, and at most 1,024 in total.
+pub(super) const REFUSAL_LINES: Rate = Rate {
+    max: 1_024,
+    period: Duration::from_secs(60),
+};
+
+/// The rate limit for the warning that two running processes use the same node id: once a minute
+/// for each id.
+pub(super) const SUPERSEDED_LINES: Rate = Rate {
+    max: 1_024,
+    period: Duration::from_secs(60),
 };
 
 impl Reactor {
@@ -41,25 +55,30 @@ impl Reactor {
                     self.endpoint.command(connection, close);
                     return;
                 }
+
                 self.settle_address(now, connection, addr);
                 self.count_up(side);
                 if let Some(link) = self.endpoint.connection(connection) {
                     self.shared.snapshot.count(link, &peer);
                 }
+
                 self.learn_from_handshake(now, &peer, &certificate);
                 let rings_differ = self.keyring.digest().as_slice() != keyring_digest;
                 if self.cluster.mesh.is_asked_for(now, &peer) {
                     self.endpoint.command(connection, WorkerCommand::Reserve);
                 }
+
                 let cluster = &mut self.cluster;
                 cluster.mesh.handle_version(&peer, is_old);
                 let is_kept =
                     cluster.handle_up(now, connection, &peer, boot, side, addr, rings_differ);
+
                 // Handles the peer's records that arrived before this handshake. They had to wait for the peer's
                 // certificate, which this node needs to verify them.
                 for record in self.verifier.take_verified(&fingerprint.0) {
                     cluster.swim.handle_heard(now, &peer, record);
                 }
+
                 if is_kept {
                     self.endpoint.command(connection, WorkerCommand::Accept);
                     self.on_up(connection, &peer);
@@ -75,10 +94,10 @@ impl Reactor {
             Notice::Sync { .. } | Notice::SyncEnd { .. }
                 if self.overloading.contains(&connection) => {}
             Notice::Sync { stream, frame } => {
-                self.handle_sync_frame(now, (connection, stream), frame);
+                self.handle_sync_frame(now, SyncKey { connection, stream }, frame);
             }
             Notice::SyncEnd { stream, is_whole } => {
-                self.handle_sync_end(now, (connection, stream), is_whole);
+                self.handle_sync_end(now, SyncKey { connection, stream }, is_whole);
             }
             Notice::Stray { datagram } => self.handle_datagram(now, datagram),
             Notice::Down {
@@ -86,30 +105,41 @@ impl Reactor {
                 unacknowledged,
                 may_have_missed,
             } => {
-                let peer = self.cluster.peer_of(connection).cloned();
-                self.unacknowledged = unacknowledged;
-                self.on_down(now, connection, &reason);
-                self.cluster.handle_down(now, connection, &reason);
-                self.carry_out_all(now);
-                // Reports the messages that the peer has not acknowledged on this connection, unless the event
-                // `Disconnected` has already reported them.
-                let messages = std::mem::take(&mut self.unacknowledged);
-                let Some(peer) = peer else {
-                    return;
-                };
-                if messages > 0 {
-                    let node = peer.clone();
-                    self.emit(EventKind::Unacknowledged { node, messages });
-                }
-                self.confess_giving_up(now, &peer);
-                if may_have_missed && self.shutdown.is_none() {
-                    self.on_broken(peer, &reason);
-                }
+                self.handle_down(now, connection, &reason, unacknowledged, may_have_missed);
             }
             Notice::Gone => {
                 self.endpoint.handle_gone(connection);
                 self.shared.snapshot.remove_link(connection);
             }
+        }
+    }
+
+    fn handle_down(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        reason: &CloseReason,
+        unacknowledged: u64,
+        may_have_missed: bool,
+    ) {
+        let peer = self.cluster.peer_of(connection).cloned();
+        self.on_down(now, connection, reason, unacknowledged);
+        self.cluster.handle_down(now, connection, reason);
+        let unreported = self.execute_all_after_close(now, unacknowledged);
+        let Some(peer) = peer else {
+            return;
+        };
+
+        if unreported > 0 {
+            self.emit(EventKind::Unacknowledged {
+                node: peer.clone(),
+                messages: unreported,
+            });
+        }
+
+        self.report_giving_up(now, &peer);
+        if may_have_missed && self.shutdown.is_none() {
+            self.on_broken(peer, reason);
         }
     }
 
@@ -130,7 +160,7 @@ impl Reactor {
     }
 
     /// Tells each connection to `node` whether `node` is considered dead. A connection to such a node
-    /// closes as soon as the node stops answering, so that requests fail before the idle time-out.
+    /// closes as soon as the node stops answering, so that requests fail before the idle timeout.
     pub(super) fn doubt(&self, node: &NodeId, is_dead: bool) {
         for connection in self.cluster.mesh.links(node) {
             let doubt = WorkerCommand::Doubt(is_dead);
@@ -138,23 +168,34 @@ impl Reactor {
         }
     }
 
-    fn on_down(&mut self, now: Instant, connection: ConnectionId, reason: &CloseReason) {
+    fn on_down(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        reason: &CloseReason,
+        unacknowledged: u64,
+    ) {
         self.drop_syncs_of(connection);
         self.trust.handle_down(connection);
         self.overloading.remove(&connection);
         let Some(link) = self.endpoint.connection(connection) else {
             return;
         };
-        let (info, addr, side) = (link.info(), link.addr, link.side);
+
+        let info = link.info();
+        let addr = link.addr;
+        let side = link.side;
         let was_up = self.cluster.peer_of(connection).is_some();
         let peer = info.peer.as_ref().map_or("unknown", NodeId::as_str);
-        let what = match was_up {
-            true => "connection closed",
-            false => "handshake ended",
+        let what = if was_up {
+            "connection closed"
+        } else {
+            "handshake ended"
         };
         log::debug!(target: "transport", peer, addr:%, side = side.as_str(), reason:%; "{what}");
         self.shared.snapshot.fold(link);
         self.count_down(side, was_up, reason);
+
         self.shared.snapshot.note_closed(ClosedConnection {
             peer: info.peer.clone(),
             addr,
@@ -162,53 +203,60 @@ impl Reactor {
             at: SystemTime::now(),
             kind: reason.kind(),
             reason: reason.to_string(),
-            up: info.up.filter(|_| was_up),
+            up: if was_up { info.up } else { None },
             sent_bytes: info.sent_bytes,
             received_bytes: info.received_bytes,
-            unacknowledged: self.unacknowledged,
+            unacknowledged,
             count: 1,
         });
+
         let is_alarming = matches!(reason.kind(), "tls" | "identity" | "denied");
         // Logs no warning if this node has dialled the last known address of a dead or former member. Another node may
         // use the address now, so a wrong certificate is normal there.
         if is_alarming && !self.cluster.mesh.is_long_shot(connection) {
-            self.identity_line(now, addr, side, reason);
+            self.log_refused_handshake(now, addr, side, reason);
         }
     }
 
     fn count_up(&self, side: Side) {
-        let mut figures = self.shared.connections.lock();
+        let mut stats = self.shared.connections.lock();
         match side {
             Side::Dialed => {
-                figures.opened_dialed += 1;
-                *figures.dials.entry("ok").or_default() += 1;
+                stats.opened_dialed += 1;
+                *stats.dials.entry("ok").or_default() += 1;
             }
-            Side::Accepted => figures.opened_accepted += 1,
+            Side::Accepted => stats.opened_accepted += 1,
         }
     }
 
     fn count_down(&self, side: Side, was_up: bool, reason: &CloseReason) {
-        let mut figures = self.shared.connections.lock();
+        let mut stats = self.shared.connections.lock();
         let kind = reason.kind();
         if was_up {
-            *figures.closed.entry(kind).or_default() += 1;
+            *stats.closed.entry(kind).or_default() += 1;
         } else if side == Side::Dialed {
-            *figures.dials.entry(kind).or_default() += 1;
+            *stats.dials.entry(kind).or_default() += 1;
         }
         if reason.is_fault() {
-            *figures.errors.entry(kind).or_default() += 1;
+            *stats.errors.entry(kind).or_default() += 1;
         }
     }
 
     /// Logs a warning that this node has refused a peer's certificate, or that the peer has refused this node's
     /// certificate. Each address causes at most one such warning in a minute.
-    fn identity_line(&mut self, now: Instant, addr: SocketAddr, side: Side, why: &CloseReason) {
+    fn log_refused_handshake(
+        &mut self,
+        now: Instant,
+        addr: SocketAddr,
+        side: Side,
+        why: &CloseReason,
+    ) {
         // Incoming connections come from a new port each time. So the rate limit ignores their port.
         let key = match side {
             Side::Dialed => addr,
             Side::Accepted => SocketAddr::new(addr.ip(), 0),
         };
-        if self.is_rare(now, key, REFUSAL_LINES) {
+        if self.limiters.refusal_lines.try_acquire_for(now, &key) {
             log::warn!(target: "transport", addr:%, side = side.as_str(), error:% = why;
                 "peer and this node do not accept each other");
         }
@@ -217,7 +265,7 @@ impl Reactor {
     pub(super) fn tell(&self, connection: ConnectionId, frames: Vec<Control>) {
         let command = WorkerCommand::Controls(frames);
         if !self.endpoint.command(connection, command) {
-            log::debug!(target: "reactor", connection:%; "control frames not taken");
+            log::debug!(target: "reactor", connection:%; "control frames not queued");
         }
     }
 
@@ -225,6 +273,7 @@ impl Reactor {
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
+
         match frame {
             Control::Record(signed) => {
                 for record in self.verify(now, &[signed]) {
@@ -244,11 +293,12 @@ impl Reactor {
         }
     }
 
-    pub(super) fn carry_out_for_mesh(&mut self, now: Instant, action: mesh::Action) {
+    pub(super) fn execute_for_mesh(&mut self, now: Instant, action: mesh::Action) {
         let (connection, command) = match action {
             mesh::Action::Resolve { seed } => {
                 self.publish_seeds();
-                return self.resolver.resolve(seed);
+                self.resolver.resolve(seed);
+                return;
             }
             mesh::Action::Dial {
                 connection,
@@ -270,7 +320,10 @@ impl Reactor {
                 }
                 return;
             }
-            mesh::Action::MakeRoom => return self.make_room(),
+            mesh::Action::MakeRoom => {
+                self.make_room();
+                return;
+            }
             mesh::Action::Use { connection } => (connection, WorkerCommand::Use),
             mesh::Action::Drain { connection } => (connection, WorkerCommand::Drain),
             mesh::Action::Close { connection, code } => (connection, WorkerCommand::Close(code)),
@@ -278,7 +331,8 @@ impl Reactor {
         self.endpoint.command(connection, command);
     }
 
-    pub(super) fn on_peer(&mut self, now: Instant, event: mesh::Event) {
+    /// Handles an event of the mesh. `Disconnected` takes and reports the count `unacknowledged`.
+    pub(super) fn on_peer(&mut self, now: Instant, event: mesh::Event, unacknowledged: &mut u64) {
         self.publish_seeds();
         self.publish_limits();
         match event {
@@ -287,14 +341,16 @@ impl Reactor {
                 let Some(link) = self.endpoint.connection(connection).cloned() else {
                     return;
                 };
+
                 let old = self.shared.snapshot.peer(&node).map(|old| old.past());
                 let name = full_name(&node, &self.shared.cluster);
                 // Uses INFO only for a peer that this node keeps connected, and only if it was not connected
                 // already. On-demand connections come and go all the time.
                 let is_kept = self.cluster.mesh.peer(&node).is_some_and(|it| it.is_kept);
-                let level = match is_kept && old.is_none() {
-                    true => log::Level::Info,
-                    false => log::Level::Debug,
+                let level = if is_kept && old.is_none() {
+                    log::Level::Info
+                } else {
+                    log::Level::Debug
                 };
                 log::log!(target: "transport", level, peer:% = node, addr:% = link.addr,
                     side = link.side.as_str(), certificate = name.as_str(), again = old.is_some();
@@ -303,7 +359,7 @@ impl Reactor {
                 let past = old.or_else(|| self.pasts.remove(&node));
                 link.inherit(past.unwrap_or_default());
                 self.shared.snapshot.set_peer(&node, Some(link));
-                self.confess_giving_up(now, &node);
+                self.report_giving_up(now, &node);
             }
             mesh::Event::Disconnected { node, reason } => {
                 let level = match reason.kind() {
@@ -319,8 +375,9 @@ impl Reactor {
                     }
                     self.pasts.insert(node.clone(), old.past());
                 }
+
                 self.shared.snapshot.set_peer(&node, None);
-                let unacknowledged = std::mem::take(&mut self.unacknowledged);
+                let unacknowledged = std::mem::take(unacknowledged);
                 let reason = reason.to_string();
                 self.emit(EventKind::Disconnected {
                     node,
@@ -337,7 +394,7 @@ impl Reactor {
             }
             mesh::Event::Alone { failed } => {
                 log::warn!(target: "mesh", seeds = failed.join("; ").as_str();
-                    "alone: no seed answers; they are tried again and again");
+                    "alone: no seed answers; retrying with backoff");
             }
             mesh::Event::JoinRoundOver {
                 round,
@@ -347,9 +404,9 @@ impl Reactor {
                 self.on_join_round(round, reached, failed);
             }
             mesh::Event::SupersededBoot { node } => {
-                if self.is_rare(now, &node, SUPERSEDED_LINES) {
+                if self.limiters.superseded_lines.try_acquire_for(now, &node) {
                     log::warn!(target: "mesh", node:%;
-                        "an earlier process of this node came back: two processes have one identity");
+                        "an earlier process of this member has reconnected: two processes share one identity");
                 }
             }
         }

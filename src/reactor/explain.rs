@@ -64,13 +64,18 @@ fn note(moments: &mut Moments, node: &NodeId, status: MemberStatus, moment: Mome
 impl Reactor {
     pub(crate) fn explain(&self, now: Instant, node: &NodeId) -> Option<Explanation> {
         let membership = self.cluster.swim.explain(node)?;
-        let moment = |status| self.moments.get(&(node.clone(), status)).cloned();
         Some(Explanation {
             membership,
             connection: self.connection_to(now, node),
             on_demand: self.cluster.mesh.peer(node).is_some_and(|it| !it.is_kept),
-            when_suspected: moment(MemberStatus::Suspect),
-            when_dead: moment(MemberStatus::Dead),
+            when_suspected: self
+                .moments
+                .get(&(node.clone(), MemberStatus::Suspect))
+                .cloned(),
+            when_dead: self
+                .moments
+                .get(&(node.clone(), MemberStatus::Dead))
+                .cloned(),
         })
     }
 
@@ -83,14 +88,18 @@ impl Reactor {
     /// why.
     fn connection_to(&self, now: Instant, node: &NodeId) -> ConnectionInfo {
         let cluster = &self.cluster;
-        let link = cluster.mesh.connection_to(node);
-        let link = link.and_then(|link| self.endpoint.connection(link));
+        let link = cluster
+            .mesh
+            .connection_to(node)
+            .and_then(|link| self.endpoint.connection(link));
         let mut info = if let Some(link) = link {
             (*link.info()).clone()
         } else {
             let unknown = SocketAddr::from(([0, 0, 0, 0], 0));
-            let member = cluster.swim.member(node);
-            let addr = member.map_or(unknown, |member| member.record.record.quic_addr);
+            let addr = cluster
+                .swim
+                .member(node)
+                .map_or(unknown, |member| member.record.record.quic_addr);
             ConnectionInfo::empty(addr, ConnectionState::Down)
         };
         info.peer = Some(node.clone());
@@ -103,8 +112,11 @@ impl Reactor {
     /// Returns why this node has declared a member dead. Either the member's host reported closed ports (ICMP "port
     /// unreachable"), or the member did not prove in time that it was alive.
     pub(super) fn why_dead(&self, node: &NodeId) -> &'static str {
-        let explained = self.cluster.swim.explain(node);
-        let verdict = explained.and_then(|explained| explained.case?.verdict);
+        let verdict = self
+            .cluster
+            .swim
+            .explain(node)
+            .and_then(|explained| explained.case?.verdict);
         let fast = membership::Ending::Dead { fast: true };
         if verdict.is_some_and(|verdict| verdict.ending == fast) {
             "its ports refused"

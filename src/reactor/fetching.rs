@@ -16,7 +16,7 @@ use std::{
 use crate::{
     membership::SignedEvent,
     names::NodeId,
-    reactor::{Limit, Reactor},
+    reactor::{Reactor, rate_limit::Rate},
     trust,
 };
 
@@ -42,7 +42,10 @@ const COOLDOWN: Duration = Duration::from_secs(30);
 const MAX_HELD_EVENTS: usize = 256;
 
 /// Limits the warnings about certificates of members: one a minute for each member, and 16 in total.
-const CERTIFICATE_LINES: Limit = ("certificate", Duration::from_secs(60), 16);
+pub(super) const CERTIFICATE_LINES: Rate = Rate {
+    max: 16,
+    period: Duration::from_secs(60),
+};
 
 #[derive(Default)]
 pub(super) struct Fetches {
@@ -176,7 +179,12 @@ impl Reactor {
 
     fn give_up_fetch(&mut self, now: Instant, member: NodeId) {
         let events = self.fetches.take_events_of(&member).len();
-        if self.is_living(&member) && self.is_rare(now, &member, CERTIFICATE_LINES) {
+        if self.is_living(&member)
+            && self
+                .limiters
+                .certificate_lines
+                .try_acquire_for(now, &member)
+        {
             log::warn!(target: "swim", node:% = member, events;
                 "no known certificate matches what arrives in the name of a member; it is ignored");
         }
@@ -200,7 +208,7 @@ impl Reactor {
         if !is_expected
             && let Ok((node, _)) = trust::certified_names(der)
             && self.is_living(&node)
-            && self.is_rare(now, &node, CERTIFICATE_LINES)
+            && self.limiters.certificate_lines.try_acquire_for(now, &node)
         {
             log::warn!(target: "swim", node:%, error;
                 "certificate of a member refused; the tags, events and queries that it signs are ignored");
@@ -210,7 +218,11 @@ impl Reactor {
     }
 
     fn is_living(&self, node: &NodeId) -> bool {
-        let member = self.cluster.swim.member(node);
-        *node != self.shared.node && member.is_some_and(|member| member.status.is_here())
+        *node != self.shared.node
+            && self
+                .cluster
+                .swim
+                .member(node)
+                .is_some_and(|member| member.status.is_here())
     }
 }

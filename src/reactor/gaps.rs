@@ -30,7 +30,7 @@ pub(super) struct GivenUp {
     boot: BootId,
     since: Instant,
     /// The connection on which the member was told last.
-    told_on: Option<ConnectionId>,
+    reported_on: Option<ConnectionId>,
 }
 
 impl Reactor {
@@ -38,7 +38,7 @@ impl Reactor {
     pub(super) fn note_absence(&mut self, now: Instant, event: &membership::Event) {
         match event {
             membership::Event::Dead { node, .. } => self.note_giving_up(now, node),
-            membership::Event::Up { node } => self.confess_giving_up(now, node),
+            membership::Event::Up { node } => self.report_giving_up(now, node),
             membership::Event::Forgotten { node } => {
                 self.given_up.remove(node);
             }
@@ -50,6 +50,7 @@ impl Reactor {
         let Some(member) = self.cluster.swim.member(node) else {
             return;
         };
+
         let record = &member.record.record;
         if record.protocol.1 < FIRST_VERSION {
             return;
@@ -62,20 +63,20 @@ impl Reactor {
         let given_up = GivenUp {
             boot: record.boot,
             since,
-            told_on: None,
+            reported_on: None,
         };
         self.given_up.insert(node.clone(), given_up);
     }
 
     /// If this node had given up the member, tells it so, or asks for the connection that this takes.
-    pub(super) fn confess_giving_up(&mut self, now: Instant, node: &NodeId) {
+    pub(super) fn report_giving_up(&mut self, now: Instant, node: &NodeId) {
         let Some(given_up) = self.given_up.get_mut(node) else {
             return;
         };
 
         if let Some(connection) = self.cluster.mesh.current(node) {
-            if given_up.told_on != Some(connection) {
-                given_up.told_on = Some(connection);
+            if given_up.reported_on != Some(connection) {
+                given_up.reported_on = Some(connection);
                 let frame = Control::GaveUp(given_up.boot.0.to_vec());
                 self.tell(connection, vec![frame]);
             }
@@ -99,8 +100,8 @@ impl Reactor {
     }
 
     pub(super) fn on_gave_up_ack(&mut self, connection: ConnectionId, peer: &NodeId) {
-        let told_on = self.given_up.get(peer).and_then(|it| it.told_on);
-        if told_on == Some(connection) {
+        let reported_on = self.given_up.get(peer).and_then(|it| it.reported_on);
+        if reported_on == Some(connection) {
             self.given_up.remove(peer);
         }
     }

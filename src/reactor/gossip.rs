@@ -11,7 +11,7 @@ use std::{
 use crate::{
     membership,
     names::NodeId,
-    reactor::{Limit, Reactor},
+    reactor::{Reactor, rate_limit::Rate},
     sys::waker::rest_after,
     transport::Datagram,
     trust::{self, Header, OpenError, Verdict},
@@ -37,7 +37,10 @@ const MAX_FORCED_LEAVES: usize = 8;
 /// Limits the syncs that this node starts because a member's gossip uses an unknown key. Within
 /// 10 s, it starts at most one such sync per member, and eight in total. One sync usually fetches
 /// the key, because all members have the same keys.
-const KEY_SYNCS: Limit = ("key sync", Duration::from_secs(10), 8);
+pub(super) const KEY_SYNCS: Rate = Rate {
+    max: 8,
+    period: Duration::from_secs(10),
+};
 
 impl Reactor {
     /// Reads the waiting gossip datagrams, within the limits [`GOSSIP_BUDGET`] and [`GOSSIP_TIME`]. Returns `true` if
@@ -53,7 +56,7 @@ impl Reactor {
                         break;
                     }
                 }
-                Err(error) if is_passing("swim", &error) => {}
+                Err(error) if is_transient("swim", &error) => {}
                 Err(_) => return false,
             }
         }
@@ -64,9 +67,11 @@ impl Reactor {
         match self.open_gossip(now, from, datagram) {
             Ok((sender, message)) => {
                 log::trace!(target: "swim", from:% = sender; "{} bytes", datagram.len());
-                let certificates = message.certificates.iter();
-                let mut records: Vec<_> =
-                    certificates.flat_map(|der| self.learn(now, der)).collect();
+                let mut records: Vec<_> = message
+                    .certificates
+                    .iter()
+                    .flat_map(|der| self.learn(now, der))
+                    .collect();
                 records.extend(self.verify(now, &message.records));
                 let forced: Vec<_> = message.forced_leaves().cloned().collect();
                 let events = message.events.clone();
@@ -77,7 +82,7 @@ impl Reactor {
                 for event in events {
                     self.handle_event(now, event);
                 }
-                self.carry_out_all(now);
+                self.execute_all(now);
             }
             Err(why) => {
                 self.shared.counts.lock().refused.gossip += 1;
@@ -101,10 +106,16 @@ impl Reactor {
                 continue;
             }
             verified += 1;
-            let (payload, signature) = (leave.signed_bytes(), leave.signature.clone());
-            let signed = Signed { payload, signature };
-            let is_signed = || self.verifier.verify_statement(&leave.issuer, &signed);
-            if verified <= most && is_signed().is_ok() {
+            let signed = Signed {
+                payload: leave.signed_bytes(),
+                signature: leave.signature.clone(),
+            };
+            if verified <= most
+                && self
+                    .verifier
+                    .verify_statement(&leave.issuer, &signed)
+                    .is_ok()
+            {
                 self.cluster.swim.handle_forced_leave(now, leave);
             } else {
                 self.shared.counts.lock().refused.statements += 1;
@@ -147,16 +158,20 @@ impl Reactor {
         if sender == self.shared.node {
             return Err("datagram in this node's own name".into());
         }
+
         // Decrypts only datagrams from members. So strangers cannot keep this node busy.
-        let member = self.cluster.swim.member(&sender);
-        let record = &member.ok_or("sender is no member")?.record.record;
+        let Some(member) = self.cluster.swim.member(&sender) else {
+            return Err("sender is not a member".into());
+        };
+
+        let record = &member.record.record;
         let gossip_addr = record.gossip_addr;
         let payload = self
             .opener
             .open(&self.keyring, &header, datagram, record.boot);
         if matches!(payload, Err(OpenError::UnknownKey(_)))
             && from == gossip_addr
-            && self.is_rare(now, &sender, KEY_SYNCS)
+            && self.limiters.key_syncs.try_acquire_for(now, &sender)
         {
             // This node lacks the key of the datagram. A sync fetches it, because a sync also carries the gossip keys.
             self.cluster.sync_with(now, &sender);
@@ -220,9 +235,11 @@ impl Reactor {
                 Verdict::Verified(record) => verified.push(record),
                 Verdict::Waiting(record) => {
                     self.shared.counts.lock().refused.unproven_records += 1;
-                    let member = self.cluster.swim.member(&record.node);
-                    let is_news =
-                        member.is_some_and(|it| it.record.record.incarnation < record.incarnation);
+                    let is_news = self
+                        .cluster
+                        .swim
+                        .member(&record.node)
+                        .is_some_and(|it| it.record.record.incarnation < record.incarnation);
                     if is_news && record.node != self.shared.node {
                         self.fetches.start(now, &record.node);
                     }
@@ -245,10 +262,11 @@ impl Reactor {
         // Drops the datagram if this node has no gossip key to encrypt it, or if the receiver is no longer in the list
         // of members.
         let member = self.cluster.swim.member(&transmit.to);
-        let Some((key, member)) = self.keyring.send_key().zip(member) else {
+        let (Some(key), Some(member)) = (self.keyring.send_key(), member) else {
             self.shared.counts.lock().lost.gossip += 1;
             return;
         };
+
         let to = (&transmit.to, member.record.record.boot);
         let datagram = self.sealer.seal(key, to, &transmit.payload);
         match self.gossip.send_to(&datagram, transmit.destination) {
@@ -273,7 +291,7 @@ impl Reactor {
                     };
                     self.handle_datagram(now, datagram);
                 }
-                Err(error) if is_passing("transport", &error) => {}
+                Err(error) if is_transient("transport", &error) => {}
                 Err(_) => return false,
             }
         }
@@ -293,7 +311,7 @@ impl Reactor {
 /// Returns true if the caller can retry the read at once. That is the case if a signal interrupted
 /// the read, or if an earlier datagram caused an ICMP "port unreachable". Logs all other errors
 /// except `WouldBlock`.
-fn is_passing(target: &str, error: &io::Error) -> bool {
+fn is_transient(target: &str, error: &io::Error) -> bool {
     match error.kind() {
         io::ErrorKind::Interrupted | io::ErrorKind::ConnectionRefused => return true,
         io::ErrorKind::WouldBlock => {}

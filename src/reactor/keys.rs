@@ -12,10 +12,9 @@ use crate::{
     apps::events::EventKind,
     cluster::Cluster,
     error::CommandError,
-    membership,
     names::{ConnectionId, Fingerprint, NodeId},
     observe::rows::{KeyInfo, Keys},
-    reactor::{Limit, Reactor},
+    reactor::{Reactor, rate_limit::Rate},
     trust::{DenyList, GroupKey, KeyId, Keyring},
     wire::{close::CloseCode, control::Control},
 };
@@ -38,11 +37,17 @@ const REKEY_DOUBT: Duration = Duration::from_secs(1);
 /// Each key has a generation number, which each rotation raises by one. A malicious member could send one new key after
 /// another, until the generation reaches its maximum. No further rotation would then be possible. With this rate limit,
 /// the attack takes seventeen years. Honest members stay far below the limit.
-const RING_CHANGES: Limit = ("ring change", Duration::from_secs(1), 8);
+pub(super) const RING_CHANGES: Rate = Rate {
+    max: 8,
+    period: Duration::from_secs(1),
+};
 
 /// When a peer sends a keyring that differs from this node's, this node replies with its own. It
 /// sends at most 64 such replies per second. A peer whose reply is skipped gets the keys later.
-const RING_ANSWERS: Limit = ("ring answer", Duration::from_secs(1), 64);
+pub(super) const RING_ANSWERS: Rate = Rate {
+    max: 64,
+    period: Duration::from_secs(1),
+};
 
 /// The maximum number of names in [`KeyInfo::missing`].
 const MAX_MISSING_NAMED: usize = 32;
@@ -82,16 +87,16 @@ impl Reactor {
             log::debug!(target: "swim", peer:%; "malformed keyring");
             return;
         };
-        self.merges += 1;
+
         // While this node has no key, it always accepts the peer's keys, because it cannot send gossip without one. The
         // rate limit `RING_CHANGES` applies only to later changes.
         let is_first = self.keyring.is_empty();
-        if !is_first && offer.moves(&self.keyring) && !self.is_rare(now, self.merges, RING_CHANGES)
-        {
+        if !is_first && offer.moves(&self.keyring) && !self.limiters.ring_changes.try_acquire(now) {
             self.shared.counts.lock().refused.keyrings += 1;
             log::debug!(target: "swim", peer:%; "too many new keyrings; not merged");
             return;
         }
+
         let merged = self.keyring.merge(&offer);
         // Notes that the peer has the keys that it has just sent. A delayed offer can contain removed keys that the
         // peer no longer has.
@@ -102,11 +107,12 @@ impl Reactor {
                 "keyring changed");
             self.on_keyring_changed(now);
         } else if offer.digest() != self.keyring.digest()
-            && self.is_rare(now, self.merges, RING_ANSWERS)
+            && self.limiters.ring_answers.try_acquire(now)
         {
             // The peer has different keys, so this node sends its own keys back. The peer then adds them to its set.
             self.tell(connection, vec![Control::Keyring(self.keyring.encode())]);
         }
+
         if merged.ahead {
             self.shared.counts.lock().refused.keyrings += 1;
         }
@@ -127,24 +133,35 @@ impl Reactor {
         let send = self.keyring.send_key().map(GroupKey::id);
         let keys = self.keyring.keys().iter().rev().map(|key| {
             let id = key.id();
-            let has = |node: &&&NodeId| self.keyring.has_confirmed(node, id);
-            let confirmed = others.iter().filter(has).count();
-            let missing = others.iter().filter(|node| !has(node));
-            let missing = missing.take(MAX_MISSING_NAMED).copied().cloned();
+            let missing: Vec<&NodeId> = others
+                .iter()
+                .copied()
+                .filter(|node| !self.keyring.has_confirmed(node, id))
+                .collect();
+            let confirmed = others.len() - missing.len();
             KeyInfo {
                 id,
                 generation: key.generation(),
                 seals: send == Some(id),
                 confirmed: confirmed + 1,
-                missing: missing.collect(),
+                missing: missing
+                    .into_iter()
+                    .take(MAX_MISSING_NAMED)
+                    .cloned()
+                    .collect(),
             }
         });
+
         let removal_unconfirmed = others
             .iter()
             .filter(|node| self.keyring.may_have_removed_key(node))
-            .take(MAX_MISSING_NAMED);
+            .take(MAX_MISSING_NAMED)
+            .copied()
+            .cloned()
+            .collect();
+
         Keys {
-            removal_unconfirmed: removal_unconfirmed.copied().cloned().collect(),
+            removal_unconfirmed,
             fixed: false,
             members: others.len() + 1,
             keys: keys.collect(),
@@ -184,6 +201,7 @@ impl Reactor {
                 self.tell(*connection, frames.clone());
             }
         }
+
         let newest = self.newest_key();
         if let Some(rekey) = &mut self.rekey
             && now < rekey.denied_at + REKEY_DOUBT
@@ -208,6 +226,7 @@ impl Reactor {
             log::error!(target: "node", node:% = self.shared.node;
                 "this node's own certificate is denied; others that deny it refuse this node");
         }
+
         self.endpoint.close_denied(&denied, &[]);
         self.is_expelling = true;
         self.expel(now);
@@ -229,6 +248,7 @@ impl Reactor {
         if !self.is_expelling {
             return false;
         }
+
         let certificates = &self.verifier.certificates;
         let own = self.identity.fingerprint();
         let is_denied = |print: &[u8; 32]| *print != own && certificates.is_denied(print);
@@ -241,15 +261,18 @@ impl Reactor {
             .map(|record| record.node.clone())
             .collect();
         let expelled = cluster.expel(now, MAX_EXPELLED, is_denied);
-        let is_left = |m: membership::MemberView<'_>| is_denied(&m.record.record.certificate);
-        self.is_expelling = cluster.swim.members().any(is_left);
+        self.is_expelling = cluster
+            .swim
+            .members()
+            .any(|member| is_denied(&member.record.record.certificate));
         self.endpoint.close_denied(&DenyList::default(), &expelled);
         self.publish_changes();
+
         for node in expelled {
             if of_removed_ca.contains(&node) {
-                log::warn!(target: "swim", node:%; "certificate of a removed CA; member given up");
+                log::warn!(target: "swim", node:%; "certificate of a removed CA; member removed");
             } else {
-                log::warn!(target: "swim", node:%; "certificate denied; member given up");
+                log::warn!(target: "swim", node:%; "certificate denied; member removed");
             }
             let reason = CloseCode::Denied.to_string();
             self.emit(EventKind::MemberLeft { node, reason });
@@ -258,11 +281,11 @@ impl Reactor {
     }
 
     fn plan_rekey(&mut self, now: Instant) {
-        let mut chance = [0];
+        let mut random = [0];
         // If the random generator fails, the rotation only loses its random delay. So this code ignores the error.
-        let _ = SystemRandom::new().fill(&mut chance);
+        let _ = SystemRandom::new().fill(&mut random);
         self.rekey = Some(Rekey {
-            at: now + REKEY_AFTER + REKEY_AFTER * u32::from(chance[0]) / 256,
+            at: now + REKEY_AFTER + REKEY_AFTER * u32::from(random[0]) / 256,
             denied_at: now,
             known: self.newest_key(),
             is_repeated: false,
@@ -304,10 +327,12 @@ impl Reactor {
     /// Disconnected members do not count, because they get the key when they connect again.
     pub(super) fn select_key(&mut self) {
         let Cluster { swim, mesh, .. } = &self.cluster;
-        let is_here = |node: &&NodeId| swim.member(node).is_some_and(|it| it.status.is_here());
-        let connected = mesh.connected().map(|(node, _)| node);
-        if let Some(key) = self.keyring.select(connected.filter(is_here)) {
-            log::debug!(target: "swim", key:%; "gossip is sealed with another key now");
+        let connected = mesh.connected().map(|(node, _)| node).filter(|node| {
+            swim.member(node)
+                .is_some_and(|member| member.status.is_here())
+        });
+        if let Some(key) = self.keyring.select(connected) {
+            log::debug!(target: "swim", key:%; "gossip is now encrypted with another key");
         }
     }
 
@@ -318,10 +343,10 @@ impl Reactor {
         }
         match self.keyring.rotate(&SystemRandom::new()) {
             Ok(key) => {
-                log::debug!(target: "swim", key:%; "no gossip key was there; made one");
+                log::debug!(target: "swim", key:%; "created the first gossip key");
                 self.on_keyring_changed(now);
             }
-            Err(error) => log::error!(target: "swim", error:%; "cannot make a gossip key"),
+            Err(error) => log::error!(target: "swim", error:%; "cannot create a gossip key"),
         }
     }
 }

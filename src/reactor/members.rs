@@ -20,7 +20,8 @@ impl Reactor {
     /// Does nothing while a sync is arriving, because a sync brings certificates of nodes that will soon be members.
     pub(super) fn forget_strangers(&mut self) {
         let cluster = &self.cluster;
-        if self.syncs.is_empty() && std::mem::take(&mut self.has_strangers) {
+        if self.syncs.is_empty() && self.has_strangers {
+            self.has_strangers = false;
             self.verifier.retain(|node| {
                 cluster.swim.member(node).is_some() || cluster.mesh.life(node).is_some()
             });
@@ -102,7 +103,7 @@ impl Reactor {
             }
             membership::Event::AddressConflict { node, other, addr } => {
                 log::warn!(target: "swim", node:%, other:%, addr:%;
-                    "two members give the same gossip address");
+                    "two members advertise the same gossip address");
             }
             membership::Event::User(event) => self.on_user_event(now, &event),
         }
@@ -141,10 +142,15 @@ impl Reactor {
     pub(super) fn departure_level(&mut self, node: &NodeId) -> log::Level {
         // A peer that is not a member always gets INFO. Its departure causes only one log line,
         // "disconnected".
-        if self.cluster.swim.member(node).is_some() && !self.gone.insert(node.clone()) {
-            log::Level::Debug
-        } else {
+        if self.cluster.swim.member(node).is_none() {
+            return log::Level::Info;
+        }
+
+        let is_first = self.gone.insert(node.clone());
+        if is_first {
             log::Level::Info
+        } else {
+            log::Level::Debug
         }
     }
 
@@ -152,7 +158,7 @@ impl Reactor {
     /// fewer handshakes at the same time. The interval is also longer if the cluster has many live members.
     pub(super) fn pass_on_strain(&mut self) {
         let context = &self.shared.context;
-        // Pings keep an idle connection open. So the time between two pings must be shorter than the idle time-out.
+        // Pings keep an idle connection open. So the time between two pings must be shorter than the idle timeout.
         let most = context.config.idle_timeout / 3;
         let mesh = &self.cluster.mesh;
         let interval = mesh.ping_interval(context.config.ping_interval, most);

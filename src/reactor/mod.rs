@@ -29,6 +29,7 @@ mod gossip;
 mod keys;
 mod members;
 pub(crate) mod publish;
+mod rate_limit;
 mod renewal;
 mod room;
 mod saved;
@@ -40,9 +41,9 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use crossbeam_channel::{Receiver, Sender};
@@ -57,10 +58,11 @@ use crate::{
     reactor::{
         address::Advertised,
         census::Census,
-        commands::{Command, LeaveReport},
+        commands::{Command, LeaveWaiter, Shutdown},
         explain::Moments,
         fetching::Fetches,
         keys::Rekey,
+        rate_limit::RateLimiter,
         renewal::Trust,
         saved::Saved,
         shared::Shared,
@@ -85,17 +87,28 @@ const _: () = assert!(resolver::CAPACITY >= mesh::MAX_SEEDS);
 /// The size of the buffer for one datagram from the QUIC listener. Every UDP datagram fits into this buffer.
 const MAX_LISTENED_BYTES: usize = 65_536;
 
-/// Limits the warnings about handshakes in which a certificate was refused, so that strangers cannot fill the log. In
-/// one minute, this node logs at most one warning for each remote address, and at most 1,024 in total.
-const REFUSAL_LINES: Limit = ("refusal", Duration::from_secs(60), 1_024);
+/// All rate limiters of the reactor. Each rate stands beside the code that it limits.
+struct RateLimiters {
+    refusal_lines: RateLimiter<SocketAddr>,
+    superseded_lines: RateLimiter<NodeId>,
+    certificate_lines: RateLimiter<NodeId>,
+    key_syncs: RateLimiter<NodeId>,
+    ring_changes: RateLimiter,
+    ring_answers: RateLimiter,
+}
 
-/// The rate limit for the warning that two running processes use the same node id: once a minute
-/// for each id.
-const SUPERSEDED_LINES: Limit = ("superseded", Duration::from_secs(60), 1_024);
-
-/// A rate limit for `Reactor::is_rare`: `(action name, period, maximum)`. In each period, the
-/// action is allowed once per key, such as a node or an address, and `maximum` times in total.
-type Limit = (&'static str, Duration, usize);
+impl RateLimiters {
+    fn new() -> Self {
+        Self {
+            refusal_lines: RateLimiter::new(connections::REFUSAL_LINES),
+            superseded_lines: RateLimiter::new(connections::SUPERSEDED_LINES),
+            certificate_lines: RateLimiter::new(fetching::CERTIFICATE_LINES),
+            key_syncs: RateLimiter::new(gossip::KEY_SYNCS),
+            ring_changes: RateLimiter::new(keys::RING_CHANGES),
+            ring_answers: RateLimiter::new(keys::RING_ANSWERS),
+        }
+    }
+}
 
 pub(crate) struct Reactor {
     shared: Arc<Shared>,
@@ -123,19 +136,11 @@ pub(crate) struct Reactor {
     syncs: BTreeMap<SyncKey, Incoming>,
     /// The connections that this node is closing, because the peer had too many unfinished syncs at the same time.
     overloading: BTreeSet<ConnectionId>,
-    /// The earliest time at which each rate-limited action may run again. The key is the action's name
-    /// and its subject, such as a peer. See [`is_rare`](Self::is_rare).
-    lately: BTreeMap<(&'static str, String), Instant>,
+    limiters: RateLimiters,
     /// This node's record lists its applications, but only in a large cluster. This is the version of
-    /// the application registry from which that list was copied. Set it to 0 to force a new copy.
-    told_apps: u64,
-    /// How many keyrings this node has received from peers. The rate limits for keyrings use this
-    /// number as their key in `is_rare`, so that each keyring counts separately.
-    merges: u64,
+    /// the application registry from which that list was copied. `None` forces a new copy.
+    advertised_apps: Option<u64>,
     rekey: Option<Rekey>,
-    /// While the reactor handles a `Notice::Down`, this is the number of messages that the peer has
-    /// not acknowledged on the ended connection. At all other times, it is 0.
-    unacknowledged: u64,
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
     pasts: BTreeMap<NodeId, Past>,
@@ -145,12 +150,8 @@ pub(crate) struct Reactor {
     /// INFO. Further such lines, except "dead", have level DEBUG, until the member comes back.
     gone: BTreeSet<NodeId>,
     moments: Moments,
-    /// The threads that wait until this node has left the cluster. Each entry has a deadline and a channel for the
-    /// reply.
-    leave_replies: Vec<(Instant, Sender<LeaveReport>)>,
-    /// Set during a shutdown: its deadline, and the channel that reports its end. The report lists the
-    /// connection threads that were still running at the deadline.
-    shutdown: Option<(Instant, Sender<Vec<String>>)>,
+    leave_waiters: Vec<LeaveWaiter>,
+    shutdown: Option<Shutdown>,
     /// True if this node has forgotten a member, but still has its certificate. `forget_strangers`
     /// deletes such certificates.
     has_strangers: bool,
@@ -168,6 +169,7 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
     let shared = Arc::clone(&reactor.shared);
     let snapshot = &shared.snapshot;
     let commands = reactor.commands.clone();
+
     // The application's logger runs on this thread too, and may call methods of the node. Such a method must not wait
     // for a connection, because only this thread could open it. `run_inline` prevents the wait.
     let drive = move || run_inline(|| reactor.drive(seeds, image));
@@ -175,16 +177,18 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
         Ok(()) => snapshot.set_stage(Stage::Stopped),
         Err(why) => {
             log::error!(target: "reactor", panic:% = why; "the reactor panicked; the node stops");
-            // Closes the connections. Otherwise, the peers would notice the end of this node only after a time-out.
+            // Closes the connections. Otherwise, the peers would notice the end of this node only after a timeout.
             for connection in snapshot.links() {
                 connection.command(WorkerCommand::Close(CloseCode::Internal));
             }
             snapshot.set_stage(Stage::Failed(format!("reactor panicked: {why}")));
         }
     }
+
     for node in snapshot.peers().keys() {
         snapshot.set_peer(node, None);
     }
+
     // Drops the commands that nobody will run any more, together with their reply channels. The threads that wait for a
     // reply thus get an error immediately.
     while commands.try_recv().is_ok() {}
@@ -192,9 +196,10 @@ pub(crate) fn run(mut reactor: Reactor, seeds: Vec<String>, image: Option<Image>
     if let Some(writer) = &shared.writer {
         writer.close();
     }
+
     shared.subscribers.close();
     shared.queries.close();
-    shared.home.close();
+    shared.apps.close();
 }
 
 impl Reactor {
@@ -224,17 +229,15 @@ impl Reactor {
             joins: BTreeMap::new(),
             syncs: BTreeMap::new(),
             overloading: BTreeSet::new(),
-            told_apps: 0,
-            merges: 0,
+            advertised_apps: None,
             rekey: None,
-            unacknowledged: 0,
             pasts: BTreeMap::new(),
             given_up: BTreeMap::new(),
             gone: BTreeSet::new(),
             moments: Moments::new(),
-            leave_replies: Vec::new(),
+            leave_waiters: Vec::new(),
             shutdown: None,
-            lately: BTreeMap::new(),
+            limiters: RateLimiters::new(),
             has_strangers: false,
             is_expelling: false,
             listened: vec![0; MAX_LISTENED_BYTES].into_boxed_slice(),
@@ -247,6 +250,7 @@ impl Reactor {
             notices,
             commands,
         };
+
         // Publishes this node's own row now, so that applications find it in the list of members from the start.
         reactor.publish_changes();
         reactor.publish_limits();
@@ -259,40 +263,56 @@ impl Reactor {
         if let Some(image) = image {
             self.remember(now, image);
         }
+
         self.cluster.start(now, seeds);
         self.publish_seeds();
-        self.carry_out_all(now);
+        self.execute_all(now);
         loop {
             let now = Instant::now();
             self.shared.context.reactor_turned(now);
-            let is_busy = self.read_gossip(now)
-                | self.take_notices(now)
-                | self.take_commands(now)
-                | self.read_listener(now)
-                | self.verify_saved(now)
-                | self.recheck_certificates(now)
-                | self.expel(now);
+
+            // Every step gets its share of the iteration, and reports whether it has more work.
+            let has_more = [
+                self.read_gossip(now),
+                self.take_notices(now),
+                self.take_commands(now),
+                self.read_listener(now),
+                self.verify_saved(now),
+                self.recheck_certificates(now),
+                self.expel(now),
+            ];
             self.serve_far_members(now);
             self.on_time(now);
             self.publish();
-            if self.is_over(now) || !is_busy && !self.sleep(now) {
-                return self.end();
+
+            if self.is_over(now) {
+                break;
+            }
+            if !has_more.contains(&true)
+                && let Err(error) = self.sleep(now)
+            {
+                log::error!(target: "reactor", error:%; "poll failed; the node stops");
+                break;
             }
         }
+        self.end();
     }
 
-    fn sleep(&self, now: Instant) -> bool {
-        let deadline = [
+    fn sleep(&self, now: Instant) -> std::io::Result<()> {
+        let deadlines = [
             self.cluster.poll_timeout(),
-            self.shutdown.as_ref().map(|(until, _)| *until),
+            self.shutdown.as_ref().map(|shutdown| shutdown.deadline),
             self.rekey.as_ref().map(|rekey| rekey.at),
-            self.leave_replies.iter().map(|(at, _)| *at).min(),
+            self.leave_waiters
+                .iter()
+                .map(|waiter| waiter.deadline)
+                .min(),
             self.next_look_up(),
             self.trust.poll_timeout(),
             self.fetches.poll_timeout(),
             self.census.poll_timeout(),
         ];
-        let deadline = deadline.into_iter().flatten().min();
+        let deadline = deadlines.into_iter().flatten().min();
         let fds = [
             (self.shared.context.reactor.as_fd(), Interest::IN),
             (self.gossip.as_fd(), Interest::IN),
@@ -300,17 +320,13 @@ impl Reactor {
         ];
         let slept = sleep(&fds, now, deadline);
         self.shared.context.reactor.clear();
-        slept
-            .inspect_err(|error| {
-                log::error!(target: "reactor", error:%; "poll failed; the node stops");
-            })
-            .is_ok()
+        slept.map(drop)
     }
 
     fn is_over(&self, now: Instant) -> bool {
         self.shutdown
             .as_ref()
-            .is_some_and(|(until, _)| now >= *until || self.endpoint.len() == 0)
+            .is_some_and(|shutdown| now >= shutdown.deadline || self.endpoint.len() == 0)
     }
 
     fn end(&self) {
@@ -318,8 +334,8 @@ impl Reactor {
         if !stuck.is_empty() {
             log::warn!(target: "node", threads = stuck.len(); "connection threads did not end");
         }
-        if let Some((_, reply)) = &self.shutdown {
-            let _ = reply.try_send(stuck);
+        if let Some(shutdown) = &self.shutdown {
+            let _ = shutdown.reply.try_send(stuck);
         }
         for link in self.shared.snapshot.links() {
             self.shared.snapshot.remove_link(link.id);
@@ -333,30 +349,37 @@ impl Reactor {
             self.on_own_name(now, &seed, &result);
             self.cluster.mesh.handle_resolved(now, &seed, result);
         }
+
         self.replace_stale(now);
         self.fetch_certificates(now);
         self.advance_census(now);
         self.cluster.handle_timeout(now);
         self.pass_on_strain();
         self.rekey_if_due(now);
-        self.carry_out_all(now);
+        self.execute_all(now);
         self.answer_leave(now);
     }
 
     /// Carries out all actions that the [`Cluster`] requests. Also handles its events, and sends its gossip datagrams.
-    fn carry_out_all(&mut self, now: Instant) {
+    fn execute_all(&mut self, now: Instant) {
+        self.execute_all_after_close(now, 0);
+    }
+
+    /// Does the same as [`execute_all`](Self::execute_all) after a connection has ended with `unacknowledged` messages.
+    /// The event `Disconnected` reports them. Returns their number if no such event has come, and otherwise 0.
+    fn execute_all_after_close(&mut self, now: Instant, mut unacknowledged: u64) -> u64 {
         loop {
             self.cluster.pass_on(now);
             self.publish_changes();
             if let Some(action) = self.cluster.poll_action() {
-                self.carry_out(now, action);
+                self.execute(now, action);
             } else if let Some(event) = self.cluster.poll_event() {
                 match event {
                     cluster::Event::Member(event) => {
                         self.note_absence(now, &event);
                         self.on_member(now, event);
                     }
-                    cluster::Event::Peer(event) => self.on_peer(now, event),
+                    cluster::Event::Peer(event) => self.on_peer(now, event, &mut unacknowledged),
                     cluster::Event::Met { node } => {
                         // The peer may be a seed that this node failed to dial earlier. The published list of seeds
                         // must now show it as connected.
@@ -369,13 +392,15 @@ impl Reactor {
                 break;
             }
         }
+
         self.select_key();
         while let Some(transmit) = self.cluster.swim.poll_transmit() {
             self.send_gossip(&transmit);
         }
+        unacknowledged
     }
 
-    fn carry_out(&mut self, now: Instant, action: cluster::Action) {
+    fn execute(&mut self, now: Instant, action: cluster::Action) {
         match action {
             cluster::Action::Sign(record) => match self.identity.sign(record) {
                 Ok(signed) => self.cluster.handle_signed(now, signed),
@@ -395,7 +420,7 @@ impl Reactor {
                     }
                 }
             }
-            cluster::Action::Mesh(action) => self.carry_out_for_mesh(now, action),
+            cluster::Action::Mesh(action) => self.execute_for_mesh(now, action),
             cluster::Action::Tell { connection, frames } => self.tell(connection, frames),
             cluster::Action::SendSync {
                 connection,
@@ -410,21 +435,5 @@ impl Reactor {
                 self.save_roster(now);
             }
         }
-    }
-
-    /// Applies a rate limit to the action `what`. Returns true if the caller may do the action now, and
-    /// then counts it as done.
-    ///
-    /// Within the time `pause`, the action is allowed once per `key`, and `most` times in total. A key
-    /// is, for example, the address that a warning is about.
-    fn is_rare(&mut self, now: Instant, key: impl ToString, (what, pause, most): Limit) -> bool {
-        self.lately.retain(|_, until| now < *until);
-        let key = (what, key.to_string());
-        let done = self.lately.keys().filter(|(it, _)| *it == what).count();
-        let is_rare = done < most && !self.lately.contains_key(&key);
-        if is_rare {
-            self.lately.insert(key, now + pause);
-        }
-        is_rare
     }
 }

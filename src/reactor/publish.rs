@@ -19,7 +19,11 @@ use crate::{
         },
     },
     published::{Row, Stage},
-    reactor::{Reactor, explain::Explanation, shared::Shared},
+    reactor::{
+        Reactor,
+        explain::Explanation,
+        shared::{AdvertisedAddrs, Shared},
+    },
     sys::threads,
     transport::{Connection, IDLE_THREADS, QUICHE_VERSION, process_queued},
 };
@@ -31,7 +35,8 @@ impl Reactor {
 
     pub(super) fn publish(&self) {
         let swim = &self.cluster.swim;
-        let (is_blocked, gossip_addr) = (swim.is_gossip_blocked(), swim.me().record.gossip_addr);
+        let is_blocked = swim.is_gossip_blocked();
+        let gossip_addr = swim.me().record.gossip_addr;
         let mut counts = self.shared.counts.lock();
         counts.health_score = swim.health_score();
         counts.strain = swim.strain().delay();
@@ -60,7 +65,11 @@ impl Reactor {
         while let Some(node) = self.cluster.poll_changed() {
             let cluster = &self.cluster;
             let own = &cluster.swim.me().record;
-            *self.shared.told.lock() = (own.quic_addr, own.gossip_addr);
+            *self.shared.advertised.lock() = AdvertisedAddrs {
+                quic: own.quic_addr,
+                gossip: own.gossip_addr,
+            };
+
             let member = cluster.swim.member(&node).map(|member| {
                 let record = &member.record.record;
                 MemberInfo {
@@ -93,10 +102,12 @@ impl Reactor {
         if first_seed.is_none_or(|seed| seed.is_this_node()) {
             self.ensure_key(now);
         }
+
         // A node that is leaving the cluster must not look ready.
         if self.cluster.leaving().is_some() || self.shutdown.is_some() {
             return;
         }
+
         self.shared.snapshot.set_stage(Stage::Started);
         log::info!(target: "node", node:% = self.shared.node,
             members = self.cluster.swim.alive_count(); "ready");
@@ -127,13 +138,14 @@ impl Shared {
     pub(crate) fn status(&self) -> Status {
         let snapshot = &self.snapshot;
         let links = snapshot.connections(Connection::last_info);
-        let connections = |state| links.iter().filter(|it| it.state == state).count();
         let saves = self.writer.as_ref().map(|it| &it.counters);
         let counts = *self.counts.lock();
-        let (membership, transport) = (&counts.membership, &self.context.counters);
+        let membership = &counts.membership;
+        let transport = &self.context.counters;
         let queries = &self.queries.counters;
         let (certificate_begins, certificate_ends) = *self.certificate.lock();
         let stage = snapshot.stage();
+
         Status {
             node: self.node.clone(),
             cluster: self.cluster.clone(),
@@ -144,10 +156,10 @@ impl Shared {
             leaving: matches!(stage, Stage::Leaving | Stage::Stopped),
             members: snapshot.member_counts(),
             connections: ConnectionCounts {
-                established: connections(ConnectionState::Established),
-                handshaking: connections(ConnectionState::Handshaking),
-                draining: connections(ConnectionState::Draining),
-                down: connections(ConnectionState::Down),
+                established: count_in(&links, ConnectionState::Established),
+                handshaking: count_in(&links, ConnectionState::Handshaking),
+                draining: count_in(&links, ConnectionState::Draining),
+                down: count_in(&links, ConnectionState::Down),
             },
             seeds: snapshot.seeds(),
             health_score: counts.health_score,
@@ -182,7 +194,7 @@ impl Shared {
             },
             transport: transport.counts(),
             http_addr: self.http_addr,
-            quic_addr: self.told.lock().0,
+            quic_addr: self.advertised.lock().quic,
             certificate_begins,
             certificate_ends,
         }
@@ -190,7 +202,7 @@ impl Shared {
 
     /// Returns the number of threads of this node for each role.
     fn threads(&self) -> BTreeMap<&'static str, usize> {
-        let runs = !matches!(self.snapshot.stage(), Stage::Stopped | Stage::Failed(_));
+        let is_running = !self.snapshot.is_stopped();
         let links = self.snapshot.links();
         let alone = links.iter().filter(|link| link.has_own_thread()).count();
         let shared = match self.context.config.workers {
@@ -198,13 +210,14 @@ impl Shared {
             workers => workers,
         };
         let peer_threads = alone + (links.len() - alone).min(shared);
+
         let mut by_role = BTreeMap::from([
-            ("reactor", usize::from(runs)),
-            ("time", usize::from(runs)),
-            ("roster", usize::from(runs && self.writer.is_some())),
+            ("reactor", usize::from(is_running)),
+            ("time", usize::from(is_running)),
+            ("roster", usize::from(is_running && self.writer.is_some())),
             ("peer", peer_threads),
-            ("work", self.home.workers.count()),
-            ("http", usize::from(runs && self.http_addr.is_some())),
+            ("work", self.apps.workers.count()),
+            ("http", usize::from(is_running && self.http_addr.is_some())),
         ]);
 
         let owns_process = self.counts.lock().owns_process;
@@ -218,11 +231,6 @@ impl Shared {
     pub(crate) fn figures(&self) -> Figures {
         let (peers, other_peers) = self.snapshot.peer_figures();
         let (outbox_bytes, outbox_capacity_bytes) = process_queued();
-        let queue = |name, length, capacity: Option<usize>| QueueFigures {
-            name,
-            length,
-            capacity: capacity.unwrap_or(0),
-        };
         let notices = &self.context.notices;
         let commands = &self.commands;
         Figures {
@@ -234,8 +242,8 @@ impl Shared {
             pings: *self.context.counters.pings.lock(),
             gossip: self.gossip(),
             queues: vec![
-                queue("notices", notices.len(), notices.capacity()),
-                queue("commands", commands.len(), commands.capacity()),
+                queue_stats("notices", notices.len(), notices.capacity()),
+                queue_stats("commands", commands.len(), commands.capacity()),
             ],
             outbox_bytes,
             outbox_capacity_bytes,
@@ -246,8 +254,6 @@ impl Shared {
     fn gossip(&self) -> GossipFigures {
         let counts = *self.counts.lock();
         let counters = counts.membership;
-        let by_type =
-            |counts: [u64; 5]| membership::MESSAGE_TYPES.into_iter().zip(counts).collect();
         GossipFigures {
             probes: BTreeMap::from([
                 ("direct", counters.probes_direct),
@@ -267,4 +273,24 @@ impl Shared {
             received_bytes: counts.received_bytes,
         }
     }
+}
+
+fn count_in(connections: &[ConnectionInfo], state: ConnectionState) -> usize {
+    connections
+        .iter()
+        .filter(|connection| connection.state == state)
+        .count()
+}
+
+fn queue_stats(name: &'static str, length: usize, capacity: Option<usize>) -> QueueFigures {
+    QueueFigures {
+        name,
+        length,
+        capacity: capacity.unwrap_or(0),
+    }
+}
+
+/// Labels the counts of gossip messages with the names of their types.
+fn by_type(counts: [u64; 5]) -> BTreeMap<&'static str, u64> {
+    membership::MESSAGE_TYPES.into_iter().zip(counts).collect()
 }

@@ -89,6 +89,7 @@ impl Reactor {
         if self.identity.fingerprint() != before.fingerprint() {
             self.announce_certificate(now, &before);
         }
+
         if !self.identity.trusts_all_of(&before) {
             self.on_ca_removed(now);
         } else if !self.trust.unchecked.is_empty() || self.is_expelling {
@@ -115,9 +116,9 @@ impl Reactor {
 
     fn announce_certificate(&mut self, now: Instant, before: &Identity) {
         self.cluster.swim.renew_record();
-        self.carry_out_all(now);
+        self.execute_all(now);
 
-        // A sync carries no intermediate certificates. And peers of the first release accept an older certificate than
+        // A sync carries no intermediate certificates. And peers before protocol version 3 accept an older certificate than
         // the known ones only in a handshake.
         let needs_handshake = self.identity.not_before() < before.not_before()
             || !self.identity.shares_intermediates_with(before);
@@ -134,6 +135,7 @@ impl Reactor {
                 self.cluster.mesh.replace(now, connection);
             }
         }
+
         if needs_handshake {
             self.dial_on_demand_members();
         }
@@ -151,6 +153,7 @@ impl Reactor {
                 stale.push(*connection);
             }
         }
+
         for connection in stale {
             self.on_stale(now, connection);
         }
@@ -250,6 +253,7 @@ impl Reactor {
             };
             self.verifier.certificates.recheck(&certificate);
         }
+
         if self.trust.unchecked.is_empty() {
             self.is_expelling = true;
         }

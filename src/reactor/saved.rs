@@ -34,7 +34,7 @@ impl Reactor {
     /// verifying all of them together would take too long.
     pub(super) fn remember(&mut self, now: Instant, image: Image) {
         log::info!(target: "node", members = image.entries.len(),
-            incarnation = image.incarnation; "members remembered from an earlier life");
+            incarnation = image.incarnation; "members restored from the state directory");
 
         let mut has_denied = false;
         for entry in image.entries {
@@ -50,6 +50,7 @@ impl Reactor {
                 Err(error) => log::debug!(target: "swim", error:%; "saved record refused"),
             }
         }
+
         if has_denied {
             self.request_rekey(now);
         }
@@ -90,7 +91,7 @@ impl Reactor {
                 .swim
                 .handle_heard(now, &self.shared.node, record);
         }
-        self.carry_out_all(now);
+        self.execute_all(now);
     }
 
     fn forget_untrusted(&mut self, now: Instant) {
@@ -98,6 +99,7 @@ impl Reactor {
         if untrusted.is_empty() {
             return;
         }
+
         self.request_rekey(now);
 
         // If no member is trusted, the whole cluster may have changed its CA while it was stopped. The saved addresses
@@ -105,6 +107,7 @@ impl Reactor {
         if !self.saved.has_trusted_member {
             return;
         }
+
         for node in self.cluster.roster.expel(|print| untrusted.contains(print)) {
             log::debug!(target: "swim", node:%; "saved member is of a removed CA");
             self.cluster.mesh.member_forgotten(now, &node);

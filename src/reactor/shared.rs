@@ -11,12 +11,16 @@ use crossbeam_channel::{RecvTimeoutError, SendTimeoutError, Sender};
 use parking_lot::Mutex;
 
 use crate::{
-    apps::{home::Home, leases::Leases, queries::Queries, rtts::Rtts, subscribers::Subscribers},
+    apps::{
+        context::AppContext, leases::Leases, queries::Queries, rtts::Rtts, subscribers::Subscribers,
+    },
     error::CommandError,
     membership,
     names::{ClusterName, NodeId},
-    observe::counts::ConnectionFigures,
-    observe::rows::{LostCounts, RefusedCounts},
+    observe::{
+        counts::ConnectionFigures,
+        rows::{LostCounts, RefusedCounts},
+    },
     published::Snapshot,
     reactor::{Reactor, THREAD, commands::Command},
     roster::disk,
@@ -28,7 +32,7 @@ use crate::{
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) health_score: u32,
-    /// The longest recent delay of a timer. A long delay means that the host is short of processor time.
+    /// The longest recent delay of a timer. A long delay means that the host is short of CPU time.
     pub(crate) strain: Duration,
     /// True if other members answer over QUIC connections, but not by gossip datagrams.
     pub(super) gossip_blocked: bool,
@@ -41,6 +45,12 @@ pub(crate) struct Counts {
     pub(super) sent_bytes: u64,
     /// The number of bytes in all gossip datagrams that this node has received.
     pub(super) received_bytes: u64,
+}
+
+/// The addresses that this node advertises.
+pub(crate) struct AdvertisedAddrs {
+    pub(crate) quic: SocketAddr,
+    pub(crate) gossip: SocketAddr,
 }
 
 /// The data that all threads of a running node share.
@@ -59,13 +69,12 @@ pub(crate) struct Shared {
     pub(crate) rtts: Rtts,
     /// `None` if the node has no list of voters.
     pub(crate) leases: Option<Arc<Leases>>,
-    pub(crate) home: Arc<Home>,
+    pub(crate) apps: Arc<AppContext>,
     /// Writes the list of known members to the disk. `None` if the node has no state directory.
     pub(crate) writer: Option<disk::Writer>,
     pub(crate) commands: Sender<Command>,
     pub(crate) http_addr: Option<SocketAddr>,
-    /// The QUIC address and the gossip address that this node advertises.
-    pub(crate) told: Mutex<(SocketAddr, SocketAddr)>,
+    pub(crate) advertised: Mutex<AdvertisedAddrs>,
 }
 
 impl Shared {
@@ -105,7 +114,7 @@ impl Shared {
         command: impl FnOnce(&mut Reactor, Instant, Sender<T>) + Send + 'static,
     ) -> Result<T, CommandError> {
         // The application's logger may call this function from inside the library. In two cases, waiting
-        // for the reactor could then deadlock, so the time-out is zero:
+        // for the reactor could then deadlock, so the timeout is zero:
         // - This thread is the reactor itself.
         // - This thread holds the lock of a connection. The reactor may be waiting for that lock, inside
         //   its own call of the logger.

@@ -32,13 +32,17 @@ const MAX_SYNCS: usize = 128;
 const MAX_SYNCS_PER_CONNECTION: usize = 2;
 
 /// The connection and the QUIC stream on which a sync message arrives.
-pub(super) type SyncKey = (ConnectionId, u64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SyncKey {
+    pub(super) connection: ConnectionId,
+    pub(super) stream: u64,
+}
 
 /// A sync message that has begun to arrive. Its entries are not stored here, because this node handles each at once.
 #[derive(Default)]
 pub(super) struct Incoming {
     /// True if this node ignores this message, because `MAX_SYNCS` others were already arriving.
-    is_untaken: bool,
+    is_rejected: bool,
     members: usize,
     /// The forced leaves (signed statements that remove dead members) that have arrived in this sync so
     /// far. This node verifies them at the end, because a signer's certificate may still follow.
@@ -66,6 +70,7 @@ impl Reactor {
             self.keyring.encode()
         };
         let mut frames = vec![SyncFrame::Keyring(keyring).encode()];
+
         let command = match kind {
             SyncKind::Request(known) => {
                 frames.extend(member_frames(&known, entries));
@@ -80,13 +85,13 @@ impl Reactor {
         };
 
         if !self.endpoint.command(connection, command) {
-            log::debug!(target: "reactor", connection:%; "sync not taken");
+            log::debug!(target: "reactor", connection:%; "sync not queued");
             self.cluster.handle_sync_broken(connection);
         }
     }
 
     pub(super) fn handle_sync_frame(&mut self, now: Instant, key: SyncKey, frame: SyncFrame) {
-        let (connection, _) = key;
+        let connection = key.connection;
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
@@ -96,29 +101,34 @@ impl Reactor {
             self.merge_keyring(now, connection, &peer, &bytes);
             return;
         }
-        let is_taken = match self.syncs.get(&key) {
-            Some(sync) => !sync.is_untaken,
+
+        let is_admitted = match self.syncs.get(&key) {
+            Some(sync) => !sync.is_rejected,
             None => self.admit_sync(key, &peer),
         };
-        if !is_taken {
+        if !is_admitted {
             return;
         }
-        let entry = match frame {
-            SyncFrame::Entry(entry) => entry,
+
+        match frame {
+            SyncFrame::Entry(entry) => self.handle_sync_entry(now, key, entry),
             SyncFrame::Known(part) => {
                 let known = &mut self.syncs.entry(key).or_default().known;
                 let room = self.cluster.swim.config().max_members - known.marks.len();
                 known.marks.extend(part.marks.into_iter().take(room));
                 known.is_asked_back = part.is_asked_back;
-                return;
             }
-            SyncFrame::Keyring(_) | SyncFrame::Unknown => return,
-        };
+            SyncFrame::Keyring(_) | SyncFrame::Unknown => {}
+        }
+    }
+
+    fn handle_sync_entry(&mut self, now: Instant, key: SyncKey, entry: Entry) {
         // Verifies each entry immediately. Verifying thousands of entries together would delay gossip for seconds.
         let mut released = Vec::new();
         if !entry.certificate.is_empty() {
             released = self.learn(now, &entry.certificate);
         }
+
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
         // `released` holds the records that were waiting for this entry's certificate. Drops those that
         // the entry's own record makes obsolete: same node, and no higher incarnation.
@@ -127,39 +137,47 @@ impl Reactor {
                 it.record.node != record.node || it.record.incarnation > record.incarnation
             });
         }
-        let signed = verified.as_ref().zip(entry.forced);
-        let forced = signed.map(|(member, (issuer, signature))| membership::ForcedLeave {
-            node: member.record.node.clone(),
-            incarnation: member.record.incarnation,
-            issuer,
-            signature,
-        });
-        let swim = &self.cluster.swim;
-        let forced = forced.filter(|forced| swim.may_want_forced_leave(forced));
-        let released = released.into_iter().map(|it| (it, MemberStatus::Alive));
-        let entries = released.chain(verified.map(|it| (it, entry.status)));
-        let entries = entries.map(|(record, status)| membership::SyncEntry {
-            record,
-            status,
-            forced: None,
-        });
-        let entries: Vec<_> = entries.collect();
+
         let sync = self.syncs.entry(key).or_default();
-        sync.members += entries.len();
-        if sync.forced.len() < MAX_FORCED {
-            sync.forced.extend(forced);
+        if let Some(member) = &verified
+            && let Some((issuer, signature)) = entry.forced
+        {
+            let forced = membership::ForcedLeave {
+                node: member.record.node.clone(),
+                incarnation: member.record.incarnation,
+                issuer,
+                signature,
+            };
+            if sync.forced.len() < MAX_FORCED && self.cluster.swim.may_want_forced_leave(&forced) {
+                sync.forced.push(forced);
+            }
         }
-        self.cluster.handle_entries(now, connection, entries);
+
+        let entries: Vec<_> = released
+            .into_iter()
+            .map(|record| (record, MemberStatus::Alive))
+            .chain(verified.map(|record| (record, entry.status)))
+            .map(|(record, status)| membership::SyncEntry {
+                record,
+                status,
+                forced: None,
+            })
+            .collect();
+        sync.members += entries.len();
+        self.cluster.handle_entries(now, key.connection, entries);
     }
 
     /// Returns true if this node has room to receive the data of one more sync. Closes the connection if the peer has
     /// left too many syncs unfinished.
     fn admit_sync(&mut self, key: SyncKey, peer: &NodeId) -> bool {
-        let (connection, _) = key;
-        let is_alike = |other: &&SyncKey| {
-            other.0 == connection && self.is_own_sync(**other) == self.is_own_sync(key)
-        };
-        if self.syncs.keys().filter(is_alike).count() >= MAX_SYNCS_PER_CONNECTION {
+        let connection = key.connection;
+        let is_own = self.is_own_sync(key);
+        let unfinished = self
+            .syncs
+            .keys()
+            .filter(|other| other.connection == connection && self.is_own_sync(**other) == is_own)
+            .count();
+        if unfinished >= MAX_SYNCS_PER_CONNECTION {
             log::warn!(target: "swim", peer:%, connection:%; "too much in syncs; closing");
             self.shared.counts.lock().refused.syncs += 1;
             self.drop_syncs_of(connection);
@@ -168,41 +186,44 @@ impl Reactor {
             self.endpoint.command(connection, close);
             return false;
         }
-        let taken = self.syncs.values().filter(|sync| !sync.is_untaken);
-        let has_room = taken.count() < MAX_SYNCS;
+
+        let has_room = self.syncs.values().filter(|sync| !sync.is_rejected).count() < MAX_SYNCS;
         if !has_room {
             // Marks this sync, so that its later frames are ignored too. Otherwise, this node could accept
             // the rest of the sync once there is room, and would not know that the beginning is missing.
-            self.syncs.entry(key).or_default().is_untaken = true;
+            self.syncs.entry(key).or_default().is_rejected = true;
             self.shared.counts.lock().refused.syncs += 1;
-            log::debug!(target: "swim", peer:%; "too many syncs at once; this one is not taken");
+            log::debug!(target: "swim", peer:%; "too many syncs at once; this one is rejected");
         }
         has_room
     }
 
     /// Returns true if this node has started the sync on this stream. What the peer sends on it is then the answer.
-    fn is_own_sync(&self, (connection, stream): SyncKey) -> bool {
-        let link = self.endpoint.connection(connection);
-        let is_dialler = link.is_some_and(|link| link.side == Side::Dialed);
+    fn is_own_sync(&self, SyncKey { connection, stream }: SyncKey) -> bool {
+        let is_dialler = self
+            .endpoint
+            .connection(connection)
+            .is_some_and(|link| link.side == Side::Dialed);
         // The node that dialled opens streams with even ids. The other node opens streams with odd ids (RFC 9000 §2.1).
         is_dialler == (stream & 1 == 0)
     }
 
     pub(super) fn drop_syncs_of(&mut self, connection: ConnectionId) {
-        self.syncs.retain(|(id, _), _| *id != connection);
+        self.syncs.retain(|key, _| key.connection != connection);
     }
 
     pub(super) fn handle_sync_end(&mut self, now: Instant, key: SyncKey, is_whole: bool) {
-        let (connection, stream) = key;
+        let SyncKey { connection, stream } = key;
         let sync = self.syncs.remove(&key).unwrap_or_default();
         let is_answer = self.is_own_sync(key);
         let Some(peer) = self.cluster.peer_of(connection).cloned() else {
             return;
         };
-        // `is_untaken` means that this node ignored the message, because too many were arriving at once.
+
+        // `is_rejected` means that this node ignored the message, because too many were arriving at once.
         // If the ignored message was an answer, the sync has failed. If it was a request, this node still
         // answers, as if the peer knew no members.
-        if is_whole && (!sync.is_untaken || !is_answer) {
+        if is_whole && (!sync.is_rejected || !is_answer) {
             log::debug!(target: "swim", peer:%, members = sync.members; "sync received");
             self.handle_forced_leaves(now, sync.forced, MAX_FORCED);
             if is_answer {
@@ -212,7 +233,7 @@ impl Reactor {
                     .handle_sync_request(now, connection, stream, sync.known);
             }
         } else {
-            log::debug!(target: "swim", peer:%; "sync broken off");
+            log::debug!(target: "swim", peer:%; "sync aborted");
             if is_answer {
                 self.cluster.handle_sync_broken(connection);
             }

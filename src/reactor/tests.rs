@@ -96,7 +96,7 @@ fn hear(reactor: &mut Reactor, now: Instant, record: Arc<VerifiedRecord>) {
     };
     let swim = &mut reactor.cluster.swim;
     swim.handle_message(now, &from, gossip, vec![record]);
-    reactor.carry_out_all(now);
+    reactor.execute_all(now);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn what_a_replaced_connection_lost_is_told_when_it_ends() {
         let new = cluster.mesh.allocate();
         let side = Side::Accepted;
         assert!(cluster.handle_up(later, new, &peer, boot, side, old.addr, false));
-        reactor.carry_out_all(later);
+        reactor.execute_all(later);
         let down = Notice::Down {
             reason: CloseReason::Idle,
             unacknowledged: 3,
@@ -252,7 +252,7 @@ fn a_sync_for_which_there_is_no_room_does_not_hold_up_the_next() {
         }
         reactor.cluster.sync_with(now, &asked);
         reactor.cluster.handle_timeout(now);
-        reactor.carry_out_all(now);
+        reactor.execute_all(now);
     });
     drop(standstill);
     eventually("another sync begins", || {
@@ -312,9 +312,23 @@ fn a_forced_leave_is_taken_from_a_sync_that_names_its_signer_later() {
         assert!(cluster.handle_up(now, link, &peer, boot, side, addr, false));
         for frame in frames {
             let frame = SyncFrame::decode(&frame).unwrap();
-            reactor.handle_sync_frame(now, (link, 0), frame);
+            reactor.handle_sync_frame(
+                now,
+                super::sync::SyncKey {
+                    connection: link,
+                    stream: 0,
+                },
+                frame,
+            );
         }
-        reactor.handle_sync_end(now, (link, 0), true);
+        reactor.handle_sync_end(
+            now,
+            super::sync::SyncKey {
+                connection: link,
+                stream: 0,
+            },
+            true,
+        );
         // Lets 5 s pass, because the joiner probes `m` before it believes that `m` is gone.
         for _ in 0..50 {
             now += SECOND / 10;

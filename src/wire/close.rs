@@ -60,14 +60,18 @@ impl CloseCode {
         if let Self::Unknown(code) = self {
             return code;
         }
-        let place = CODES.iter().position(|(code, _)| *code == self);
-        place.expect("the list has every other code") as u64
+        CODES
+            .iter()
+            .position(|(code, _)| *code == self)
+            .expect("the list has every other code") as u64
     }
 
     /// Returns the code for a number that a peer has sent.
     pub fn from_wire(code: u64) -> Self {
-        let known = usize::try_from(code).ok().and_then(|code| CODES.get(code));
-        known.map_or(Self::Unknown(code), |(code, _)| *code)
+        match usize::try_from(code).ok().and_then(|code| CODES.get(code)) {
+            Some((known, _)) => *known,
+            None => Self::Unknown(code),
+        }
     }
 }
 
@@ -93,7 +97,7 @@ pub enum CloseReason {
     Local(CloseCode),
     /// The peer closed the connection.
     Peer(CloseCode),
-    /// The peer sent nothing for the whole idle time-out.
+    /// The peer sent nothing for the whole idle timeout.
     Idle,
     /// The handshake did not finish within this time. The handshake consists of the TLS handshake and the two HELLO
     /// frames, in which the nodes exchange their names.
@@ -168,7 +172,7 @@ impl CloseReason {
         }
     }
 
-    /// Returns true if the reason is a fault, for example a time-out or an invalid frame. Returns false if
+    /// Returns true if the reason is a fault, for example a timeout or an invalid frame. Returns false if
     /// the end belongs to normal operation, for example because a node shuts down.
     pub fn is_fault(&self) -> bool {
         use CloseCode::{AddressChanged, Duplicate, SelfDial, Shutdown, Superseded};
@@ -185,10 +189,6 @@ impl CloseReason {
 
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let who = |by_peer: &bool| match by_peer {
-            true => "peer refused us",
-            false => "we refused the peer",
-        };
         match self {
             Self::Local(code) => write!(f, "closed here: {code}"),
             Self::Peer(code) => write!(f, "closed by the peer: {code}"),
@@ -197,7 +197,7 @@ impl fmt::Display for CloseReason {
             Self::Refused => f.write_str("port refused by the peer's host"),
             Self::Reset => f.write_str("the peer forgot the connection (stateless reset)"),
             Self::Tls { alert, by_peer } => {
-                write!(f, "TLS: {} ({})", alert_name(*alert), who(by_peer))
+                write!(f, "TLS: {} ({})", alert_name(*alert), who_refused(*by_peer))
             }
             Self::WrongIdentity(why) => write!(f, "identity: {why}"),
             Self::Transport {
@@ -205,10 +205,22 @@ impl fmt::Display for CloseReason {
                 ..
             } => f.write_str("its encryption key was used up"),
             Self::Transport { code, by_peer } => {
-                write!(f, "QUIC transport error {code:#x} ({})", who(by_peer))
+                write!(
+                    f,
+                    "QUIC transport error {code:#x} ({})",
+                    who_refused(*by_peer)
+                )
             }
             Self::Io(why) => write!(f, "system: {why}"),
         }
+    }
+}
+
+fn who_refused(by_peer: bool) -> &'static str {
+    if by_peer {
+        "peer refused us"
+    } else {
+        "we refused the peer"
     }
 }
 

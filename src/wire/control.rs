@@ -353,14 +353,21 @@ impl Hello {
     ///
     /// [`DecodeError`] if a field is missing or exceeds its limits.
     pub fn from_wire(wire: HelloWire) -> Result<Self, DecodeError> {
-        let wrong = |field| DecodeError::field("HELLO", field);
         if wire.keyring_digest.len() > 32 {
-            return Err(wrong("keyring_digest"));
+            return Err(DecodeError::field("HELLO", "keyring_digest"));
         }
+
         Ok(Self {
-            cluster: wire.cluster.parse().map_err(|_| wrong("cluster"))?,
-            node: wire.node.parse().map_err(|_| wrong("node"))?,
-            boot: BootId::from_slice(&wire.boot).ok_or_else(|| wrong("boot"))?,
+            cluster: wire
+                .cluster
+                .parse()
+                .map_err(|_| DecodeError::field("HELLO", "cluster"))?,
+            node: wire
+                .node
+                .parse()
+                .map_err(|_| DecodeError::field("HELLO", "node"))?,
+            boot: BootId::from_slice(&wire.boot)
+                .ok_or_else(|| DecodeError::field("HELLO", "boot"))?,
             protocol: (wire.protocol_min, wire.protocol_max),
             keyring_digest: wire.keyring_digest,
         })
@@ -451,18 +458,24 @@ impl SyncFrame {
     }
 
     fn from_entry(entry: EntryWire) -> Result<Self, DecodeError> {
-        let wrong = |field| DecodeError::field("sync entry", field);
         let mut forced = None;
         if !entry.forced_by.is_empty() {
-            let issuer = entry.forced_by.parse().map_err(|_| wrong("forced_by"))?;
+            let issuer = entry
+                .forced_by
+                .parse()
+                .map_err(|_| DecodeError::field("sync entry", "forced_by"))?;
             if entry.forced_signature.len() > MAX_SIGNATURE_BYTES {
-                return Err(wrong("forced_signature"));
+                return Err(DecodeError::field("sync entry", "forced_signature"));
             }
             forced = Some((issuer, entry.forced_signature));
         }
+
         Ok(Self::Entry(Entry {
-            record: entry.record.ok_or_else(|| wrong("record"))?,
-            status: decode_status(entry.status).ok_or_else(|| wrong("status"))?,
+            record: entry
+                .record
+                .ok_or_else(|| DecodeError::field("sync entry", "record"))?,
+            status: decode_status(entry.status)
+                .ok_or_else(|| DecodeError::field("sync entry", "status"))?,
             certificate: entry.certificate,
             forced,
         }))
@@ -481,9 +494,13 @@ pub(crate) fn encode_status(status: MemberStatus) -> u32 {
 }
 
 pub(crate) fn decode_status(number: u32) -> Option<MemberStatus> {
-    use MemberStatus::{Alive, Dead, Left, Suspect};
-    let mut all = [Alive, Suspect, Dead, Left].into_iter();
-    all.find(|status| encode_status(*status) == number)
+    match number {
+        1 => Some(MemberStatus::Alive),
+        2 => Some(MemberStatus::Suspect),
+        3 => Some(MemberStatus::Dead),
+        4 => Some(MemberStatus::Left),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

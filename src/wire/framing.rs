@@ -143,7 +143,8 @@ pub fn encode_unit(mut head: &[u8], mut payload: &[u8], mut push: impl FnMut(Vec
         let (start, rest) = head.split_at(head.len().min(MAX_FRAME_BYTES));
         let room = MAX_FRAME_BYTES - start.len();
         let (end, later) = payload.split_at(payload.len().min(room));
-        (head, payload) = (rest, later);
+        head = rest;
+        payload = later;
         let has_more = !head.is_empty() || !payload.is_empty();
         let mut frame = Vec::new();
         append_frame(has_more, start, end, &mut frame);
@@ -178,10 +179,17 @@ pub struct Decoder {
     /// The header of the next frame. Only its first `header_bytes` bytes have arrived.
     header: [u8; HEADER_BYTES],
     header_bytes: usize,
-    /// The state of the frame that the decoder is reading: the number of body bytes that have not arrived yet, and
-    /// whether more frames of the same unit follow. `None` if the next bytes are the header of a frame.
-    current: Option<(usize, bool)>,
+    /// The frame whose body the decoder is reading. `None` if the next bytes are the header of a frame.
+    current: Option<OpenFrame>,
     unit: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct OpenFrame {
+    /// The number of body bytes that have not arrived yet.
+    left: usize,
+    /// True if more frames of the same unit follow.
+    more: bool,
 }
 
 impl Decoder {
@@ -214,6 +222,7 @@ impl Decoder {
             let [kind, name @ ..] = &*self.preamble else {
                 continue;
             };
+
             let kind = StreamKind::from_wire(*kind).ok_or(FramingError::Preamble)?;
             let app = match name {
                 _ if !kind.has_name() => "",
@@ -221,9 +230,10 @@ impl Decoder {
                     return Err(FramingError::Preamble);
                 }
                 [length, name @ ..] if name.len() == usize::from(*length) => {
-                    let name = std::str::from_utf8(name).ok();
-                    let name = name.filter(|name| is_app_name(name));
-                    name.ok_or(FramingError::Preamble)?
+                    match std::str::from_utf8(name) {
+                        Ok(name) if is_app_name(name) => name,
+                        Ok(_) | Err(_) => return Err(FramingError::Preamble),
+                    }
                 }
                 _ => continue,
             };
@@ -247,7 +257,7 @@ impl Decoder {
         input: &mut &'a [u8],
     ) -> Result<Option<Cow<'a, [u8]>>, FramingError> {
         loop {
-            let Some((left, more)) = self.current else {
+            let Some(OpenFrame { left, more }) = self.current else {
                 while self.header_bytes < HEADER_BYTES {
                     let Some(&byte) = input.split_off_first() else {
                         return Ok(None);
@@ -263,10 +273,19 @@ impl Decoder {
             let (body, rest) = input.split_at(take);
             *input = rest;
             let is_whole = take == left && !more;
-            self.current = (take < left).then_some((left - take, more));
+
+            self.current = if take < left {
+                Some(OpenFrame {
+                    left: left - take,
+                    more,
+                })
+            } else {
+                None
+            };
             if is_whole && self.unit.is_empty() {
                 return Ok(Some(Cow::Borrowed(body)));
             }
+
             self.unit.extend_from_slice(body);
             if take < left {
                 return Ok(None);
@@ -277,7 +296,7 @@ impl Decoder {
         }
     }
 
-    fn frame_header(&self) -> Result<(usize, bool), FramingError> {
+    fn frame_header(&self) -> Result<OpenFrame, FramingError> {
         let [flags, length @ ..] = self.header;
         if flags & !MORE != 0 {
             return Err(FramingError::Reserved);
@@ -290,7 +309,7 @@ impl Decoder {
         if more && body == 0 {
             return Err(FramingError::Empty);
         }
-        Ok((body, more))
+        Ok(OpenFrame { left: body, more })
     }
 
     /// Returns the number of bytes that the decoder stores for an incomplete message.
@@ -311,7 +330,7 @@ pub const END_FINISHED: u8 = 0;
 /// The last byte of a raw stream whose writer has aborted it.
 pub const END_ABORTED: u8 = 1;
 
-/// The length of a request's header in bytes: 8 for the id and 4 for the time-out.
+/// The length of a request's header in bytes: 8 for the id and 4 for the timeout.
 pub const REQUEST_HEAD_BYTES: usize = 12;
 
 /// The length of a reply's header in bytes: 8 for the id and 1 for the status.
@@ -346,7 +365,7 @@ pub fn request_id(unit: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*id))
 }
 
-/// Splits a request into the id, the time-out in milliseconds, and the payload.
+/// Splits a request into the id, the timeout in milliseconds, and the payload.
 ///
 /// # Errors
 ///
@@ -354,7 +373,8 @@ pub fn request_id(unit: &[u8]) -> Option<u64> {
 pub fn split_request(unit: Cow<'_, [u8]>) -> Result<(u64, u32, Vec<u8>), FramingError> {
     let (id, rest) = unit.split_first_chunk::<8>().ok_or(FramingError::Short)?;
     let (timeout_ms, _) = rest.split_first_chunk::<4>().ok_or(FramingError::Short)?;
-    let (id, timeout_ms) = (u64::from_be_bytes(*id), u32::from_be_bytes(*timeout_ms));
+    let id = u64::from_be_bytes(*id);
+    let timeout_ms = u32::from_be_bytes(*timeout_ms);
     Ok((id, timeout_ms, without_head(unit, REQUEST_HEAD_BYTES)))
 }
 

@@ -29,8 +29,7 @@ pub(crate) fn decode<M: prost::Message + Default>(
     max: usize,
 ) -> Result<M, DecodeError> {
     if bytes.len() > max {
-        let bytes = bytes.len();
-        let why = format!("{what} of {bytes} bytes is larger than {max}");
+        let why = format!("{what} of {} bytes is larger than {max}", bytes.len());
         return Err(DecodeError(why));
     }
     M::decode(bytes).map_err(|_| DecodeError(format!("{what} is not well-formed protobuf")))

@@ -170,7 +170,6 @@ impl Record {
     /// [`DecodeError`] if the bytes are too long or malformed, or if a field exceeds its limits.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire: RecordWire = decode("record", bytes, MAX_RECORD_BYTES)?;
-        let wrong = |field| DecodeError::field("record", field);
         if tag_bytes(&wire.tags) > MAX_TAG_BYTES {
             return Err(wrong("tags"));
         }
@@ -180,7 +179,7 @@ impl Record {
         if wire.protocol_min == 0 || wire.protocol_min > wire.protocol_max {
             return Err(wrong("protocol"));
         }
-        let certificate = wire.certificate.try_into();
+
         Ok(Self {
             cluster: wire.cluster.parse().map_err(|_| wrong("cluster"))?,
             node: wire.node.parse().map_err(|_| wrong("node"))?,
@@ -192,10 +191,17 @@ impl Record {
             left: wire.left,
             protocol: (wire.protocol_min, wire.protocol_max),
             version: wire.version,
-            certificate: certificate.map_err(|_| wrong("certificate"))?,
+            certificate: wire
+                .certificate
+                .try_into()
+                .map_err(|_| wrong("certificate"))?,
             apps: wire.apps.map(|apps| apps.names),
         })
     }
+}
+
+fn wrong(field: &str) -> DecodeError {
+    DecodeError::field("record", field)
 }
 
 /// Returns the size of these tags in bytes, to compare it with [`MAX_TAG_BYTES`].
@@ -220,10 +226,16 @@ pub fn encode_addr(addr: SocketAddr) -> Vec<u8> {
 /// Nobody can send to such an address.
 pub fn decode_addr(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = bytes.split_last_chunk::<2>()?;
-    let v4 = <[u8; 4]>::try_from(ip).map(IpAddr::from);
-    let ip = v4.or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
-    let addr = canonical(SocketAddr::new(ip.ok()?, u16::from_be_bytes(*port)));
-    (addr.port() != 0 && !addr.ip().is_unspecified()).then_some(addr)
+    let ip = match <[u8; 4]>::try_from(ip) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(ip).ok()?),
+    };
+
+    let addr = canonical(SocketAddr::new(ip, u16::from_be_bytes(*port)));
+    if addr.port() == 0 || addr.ip().is_unspecified() {
+        return None;
+    }
+    Some(addr)
 }
 
 #[cfg(test)]
