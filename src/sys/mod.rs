@@ -44,6 +44,12 @@ pub(crate) mod clock;
 pub(crate) mod files;
 pub mod group;
 pub(crate) mod interfaces;
+#[cfg(all(
+    refuse_openssl,
+    target_os = "linux",
+    any(target_arch = "x86_64", target_arch = "aarch64")
+))]
+mod openssl;
 #[cfg(feature = "http")]
 pub(crate) mod process;
 pub(crate) mod resolver;

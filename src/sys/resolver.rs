@@ -126,16 +126,21 @@ pub(crate) fn is_srv(_seed: &str) -> bool {
 /// This affects the whole process, so only the program calls it, before its first lookup.
 #[allow(dead_code, unreachable_pub)]
 pub fn avoid_nss_modules() {
-    #[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
-    #[expect(unsafe_code, reason = "this function of glibc has no safe wrapper")]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[expect(unsafe_code, reason = "these functions of glibc have no safe wrapper")]
     {
         use std::ffi::{c_char, c_int};
 
         unsafe extern "C" {
             fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
         }
-        // SAFETY: The declaration is that of nss.h, and both arguments are C strings that live forever.
-        unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+
+        // SAFETY: `getauxval` has no preconditions. `AT_BASE` is the address of the dynamic loader.
+        let is_static = unsafe { libc::getauxval(libc::AT_BASE) } == 0;
+        if is_static {
+            // SAFETY: The declaration is that of nss.h, and both arguments are C strings that live forever.
+            unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+        }
     }
 }
 
