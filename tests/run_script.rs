@@ -360,7 +360,7 @@ impl Machine {
             "home",
             "include",
             "llvm/clang/14/include",
-            "checkout",
+            "checkout/.ci/lib",
         ] {
             fs::create_dir_all(machine.root.join(directory)).unwrap();
         }
@@ -369,7 +369,7 @@ impl Machine {
         fs::write(machine.root.join("llvm/libclang.so"), "").unwrap();
 
         let source = Path::new(env!("CARGO_MANIFEST_DIR"));
-        for file in ["run", "Cargo.toml"] {
+        for file in ["run", ".ci/lib/install.sh", "Cargo.toml"] {
             fs::copy(source.join(file), machine.root.join("checkout").join(file)).unwrap();
         }
 

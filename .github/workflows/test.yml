@@ -1,0 +1,48 @@
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  linux:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: ./run test
+
+  # `./run ports` type-checks the same suites for these two systems.
+  library:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install NASM, which assembles BoringSSL's ciphers
+        if: runner.os == 'Windows'
+        run: |
+          choco install --no-progress nasm
+          echo 'C:\Program Files\NASM' >> "$GITHUB_PATH"
+      - name: Test the library
+        run: |
+          ulimit -n 4096 || true
+          set -- --locked --no-fail-fast --no-default-features --features ca,http,serde,srv
+          cargo test "$@" --test applications --test requests --test streams
+          cargo test "$@" --doc
+      - name: Run the program
+        if: runner.os == 'macOS'
+        run: ./run demo --for 30s

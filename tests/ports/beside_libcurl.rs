@@ -1,0 +1,27 @@
+//! A program with nodosum and the system's libcurl, which uses the system's OpenSSL. `./run package` builds it outside
+//! the checkout.
+
+use std::{
+    error::Error,
+    ffi::{c_int, c_long},
+    time::Duration,
+};
+
+use nodosum::{Node, ca::Authority};
+
+const CURL_GLOBAL_SSL: c_long = 1;
+
+#[link(name = "libcurl.so.4", modifiers = "+verbatim")]
+unsafe extern "C" {
+    fn curl_global_init(flags: c_long) -> c_int;
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    // SAFETY: No other thread runs yet.
+    assert_eq!(unsafe { curl_global_init(CURL_GLOBAL_SSL) }, 0);
+
+    let day = Duration::from_secs(86_400);
+    let authority = Authority::new(&"shop".parse()?, day)?;
+    Node::builder(authority.identity(&"n1".parse()?, day)?).start()?;
+    Ok(())
+}
