@@ -1,36 +1,12 @@
-//! Measures how many requests per second nodosum handles over 1, 2, 4 and more connections. Start
-//! this program with `./run bench scale`. The command `nodosum bench` runs the same code.
+//! `./run bench scale`: runs `nodosum bench`, built with the profile of the benchmarks.
 
-#![expect(
-    clippy::print_stderr,
-    reason = "a program for people: results on stdout, the rest on stderr"
-)]
+use std::{env, io, os::unix::process::CommandExt as _, process::Command};
 
-mod scaling;
-
-use std::process::ExitCode;
-
-use clap::Parser;
-
-/// Thread scaling: requests over 1, 2, 4, ... connections
-#[derive(Debug, Parser)]
-#[command(
-    name = "./run bench scale",
-    disable_help_subcommand = true,
-    max_term_width = 100
-)]
-struct Cli {
-    #[command(flatten)]
-    scale: scaling::Scale,
-}
-
-fn main() -> ExitCode {
-    let cli = Cli::parse();
-    match scaling::run(&cli.scale, &[], &mut std::io::stdout()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("{why}");
-            ExitCode::FAILURE
-        }
-    }
+fn main() -> io::Result<()> {
+    // `cargo bench` adds this flag.
+    let args = env::args_os().skip(1).filter(|arg| arg != "--bench");
+    Err(Command::new(env!("CARGO_BIN_EXE_nodosum"))
+        .arg("bench")
+        .args(args)
+        .exec())
 }

@@ -14,11 +14,11 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use nodosum::{Node, Ready, ca::Authority};
+//! use nodosum::{Node, Ready, ca::CertificateAuthority};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let hour = Duration::from_secs(3_600);
-//! let authority = Authority::new(&"test".parse()?, hour)?;
+//! let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
 //! let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
 //! node.wait_ready(Ready::Started, Duration::from_secs(5))?;
 //! assert_eq!(node.members().len(), 1);
@@ -27,7 +27,7 @@
 //! # }
 //! ```
 //!
-//! Every function of [`Node`] or [`App`] that blocks has a time-out. Every queue has a maximum size. If a queue is
+//! Every function of [`Node`] or [`App`] that blocks has a timeout. Every queue has a maximum size. If a queue is
 //! full, the sender waits or gets an error, or the node drops the item and counts the loss.
 //!
 //! The library prints nothing, installs no signal handler and sets no logger. It logs through the crate `log`, with
@@ -38,9 +38,11 @@
 //! - `node` (default): the program `nodosum` and all other features in this list. Disable this feature if you need only
 //!   the library.
 //! - `srv`: finds seeds through DNS SRV records.
-//! - `ca`: creates authorities and certificates, in [`ca`].
+//! - `ca`: creates CAs and certificates, in [`ca`].
 //! - `serde`: implements `Serialize` and `Deserialize` for [`NodeId`] and [`ClusterName`].
-//! - `http`: serves a page, metrics and health checks over HTTP, with `Builder::http`.
+//! - `http`: serves a status page, metrics and health checks over HTTP, with `Builder::http`.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod apps;
 #[doc(hidden)]
@@ -104,13 +106,13 @@ pub use names::{
 pub use node::{Builder, LeaveReport, Node, Profile, ShutdownReport, WeakNode};
 pub use observe::{
     counts::{
-        AppFigures, ConnectionFigures, DropReason, Durations, Figures, GossipFigures, InboxFigures,
-        OTHERS, PeerFigures, QueueFigures, RequestEnd,
+        AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
+        PeerStats, QueueStats, RequestOutcome, Stats,
     },
     rows::{
-        ClosedConnection, ConnectionCounts, ConnectionInfo, ConnectionState, EventCounts, KeyInfo,
-        Keys, LostCounts, MemberCounts, MemberInfo, MemberStatus, PeerInfo, RefusedCounts,
-        SeedInfo, Side, Status, TransportCounts,
+        ClosedConnection, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts,
+        EventCounts, KeyInfo, Keys, MemberCounts, MemberInfo, MemberStatus, PeerInfo,
+        RefusedCounts, SeedInfo, Side, Status, TransportCounts,
     },
 };
 pub use published::Ready;
@@ -121,6 +123,16 @@ pub use wire::{
     record::MAX_TAG_BYTES,
 };
 
+// Old names, which existing programs use.
+#[doc(hidden)]
+pub use observe::{
+    counts::{
+        AppFigures, ConnectionFigures, Figures, GossipFigures, InboxFigures, PeerFigures,
+        QueueFigures, RequestEnd,
+    },
+    rows::LostCounts,
+};
+
 /// The types inside an [`Explanation`], which tells why this node considered a member dead or alive.
 pub mod explain {
     pub use crate::membership::{
@@ -128,7 +140,35 @@ pub mod explain {
     };
 }
 
-/// Internal modules for tests and simulations. Any new version of the library can change them.
+/// All that the program `nodosum` needs beyond the public interface. Any new version of the library can change it.
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod program {
+    pub use crate::{
+        http::{
+            json,
+            text::{bytes, clean, duration, plural},
+        },
+        node::check_seed,
+        observe::rows::Counters,
+        pure::Rng,
+        sys::{
+            address::{connected, is_here},
+            clock::uptime,
+            group,
+            process::cpu_time,
+            resolver::avoid_nss_modules,
+            text_file,
+            threads::spawn_for_app,
+            udp::forbid_fragments,
+        },
+        transport::{MAX_WORKERS, Offload},
+        trust::{fingerprint, identity::read_file, pem, split_name},
+    };
+}
+
+/// Internal modules for tests, simulations and benchmarks. Any new version of the library can change them.
+#[doc(hidden)]
 pub mod unversioned {
     #[cfg(feature = "http")]
     pub use crate::http::{

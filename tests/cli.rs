@@ -446,9 +446,9 @@ fn a_reply_passes_through_byte_for_byte() {
 }
 
 const MEMBERS: &[u8] = b"{\"reply\":\"members\",\"schema\":1,\"node\":\"n1\",\
-\"cluster\":\"c\",\"members\":[{\"node\":\"n1\",\"status\":\"alive\",\"quic_addr\":\"a\",\
-\"gossip_addr\":\"b\",\"incarnation\":1,\"tags\":{},\"self\":true,\"connected\":false,\
-\"rtt_seconds\":null,\"version\":\"0\"}]}\n";
+\"cluster\":\"c\",\"members\":[{\"node\":\"n1\",\"status\":\"alive\",\"quic_addr\":\"127.0.0.1:1\",\
+\"gossip_addr\":\"127.0.0.1:2\",\"incarnation\":1,\"tags\":{},\"self\":true,\"connected\":false,\
+\"rtt_seconds\":null,\"version\":\"0\",\"fingerprint_sha256\":\"\"}]}\n";
 
 #[test]
 fn a_filter_that_matches_nothing_exits_with_4() {
@@ -855,7 +855,7 @@ fn names_that_disagree_and_keys_that_others_can_read_exit_with_5() {
     refused(&["run", "--bind", "127.0.0.1:0"], "--tls-dir");
     refused(
         &["run", "--tls-dir", &dir.path("missing")],
-        "hint: make one",
+        "hint: create one",
     );
     refused(
         &[
@@ -875,4 +875,57 @@ fn names_that_disagree_and_keys_that_others_can_read_exit_with_5() {
     refused(&run, "chmod 600");
     refused(&create, "chmod 600");
     assert!(!Path::new(&out).exists() && !Path::new(&admin).exists());
+}
+
+/// Returns each source file under `dir`, with its path.
+fn sources(dir: &Path) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(sources(&path));
+        } else {
+            found.push((
+                path.display().to_string(),
+                fs::read_to_string(&path).unwrap(),
+            ));
+        }
+    }
+    found
+}
+
+#[test]
+fn the_program_uses_no_internal_module_and_its_flags_know_no_command() {
+    let internal = [
+        "unversioned",
+        "cluster",
+        "lease",
+        "membership",
+        "mesh",
+        "roster",
+        "transport",
+        "trust",
+        "wire",
+    ];
+    let commands = ["admin", "ask", "local", "serve"];
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/nodosum");
+    for (path, text) in sources(&root) {
+        for (source, forbidden) in [("nodosum::", &internal[..]), ("crate::", &commands[..])] {
+            if source == "crate::" && !path.contains("/nodosum/args/") {
+                continue;
+            }
+            // A path ends at the first character that no `use` declaration can contain.
+            let is_in_path = |c: char| c.is_alphanumeric() || "_:{}, \n".contains(c);
+            for rest in text.split(source).skip(1) {
+                let used = rest.split(|c| !is_in_path(c)).next().unwrap();
+                for module in forbidden {
+                    assert!(
+                        !used.contains(&format!("{module}::")),
+                        "{path} uses {module}"
+                    );
+                }
+            }
+        }
+    }
 }

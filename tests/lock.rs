@@ -711,7 +711,8 @@ fn wait_voting_does_not_trust_a_node_that_ignores_the_condition() {
 
     for problem in [json!("it has just started, and votes in 1 s"), Value::Null] {
         let voters = json!([{ "node": "n1", "problem": problem }]);
-        let leases = json!({ "reply": "leases", "node": "n1", "voters": voters, "leases": [] });
+        let leases =
+            json!({ "reply": "leases", "schema": 1, "node": "n1", "voters": voters, "leases": [] });
         for (command, reply) in [("wait", json!({ "reply": "done" })), ("leases", leases)] {
             let (mut stream, request) = accept(&listener);
             assert_eq!(request["command"], command);

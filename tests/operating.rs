@@ -65,14 +65,14 @@ fn a_file_configures_a_node_and_hup_takes_over_what_changed_in_it() {
     eventually("the new tags are known", || {
         tags_seen(&n2, "n1") == expected
     });
-    let told = line(&n1, "changed settings that only a restart takes over").unwrap();
+    let told = line(&n1, "changed settings need a restart").unwrap();
     assert_eq!(told["keys"], "profile,remember_for");
     assert_eq!(n1.json(&["log", "show"])["filter"], "debug");
 
     // A file with a mistake changes nothing, and the log says why.
     fs::write(&file, "log = \"info\"\nzones = 3\n").unwrap();
     n1.signal(Signal::HUP);
-    let why = || line(&n1, "configuration not reloaded; the one before stays");
+    let why = || line(&n1, "configuration not reloaded; the previous one stays");
     eventually("the mistake is told", || why().is_some());
     let why = why().unwrap();
     assert_eq!(why["level"], "ERROR");
@@ -108,7 +108,7 @@ fn a_reload_does_not_warn_of_an_address_that_only_a_restart_would_use() {
     // The node judges its address after each reload. The second reload shows that it has done so.
     reloaded(&n1, "reloaded");
     reloaded(&n1, "reloaded");
-    let told = line(&n1, "changed settings that only a restart takes over").unwrap();
+    let told = line(&n1, "changed settings need a restart").unwrap();
     assert_eq!(told["keys"], "bind");
     assert_eq!(line(&n1, "others cannot reach this node"), None);
 }
@@ -149,7 +149,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     n2.wait(2, 1, PATIENCE);
     let before = n1.json(&["status"]);
     assert!(before["certificate_remaining_seconds"].as_f64().unwrap() <= 20.0);
-    assert!(line(&n1, "the certificate ends soon").is_some());
+    assert!(line(&n1, "the certificate expires soon").is_some());
 
     // The node watches the files, so nobody has to tell it.
     renew(&lab, "n1", "1d");
@@ -175,14 +175,18 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     // A day is the whole life of the new certificate, so nobody has to renew it yet.
     let log = n1.log();
     let told = |msg: &str| log.iter().rposition(|line| line["msg"] == msg);
-    assert!(told("the certificate ends soon") < told("certificates reloaded"));
+    assert!(told("the certificate expires soon") < told("certificates reloaded"));
     // The old connection must still exist.
     assert!(n2.events_about("disconnected", "n1").is_empty());
     assert!(n2.asks("n1") && n3.asks("n1"));
 
     fs::write(lab.path("n1/node.pem"), "broken").unwrap();
     reloaded(&n1, "reloaded in part");
-    let told = line(&n1, "certificates not reloaded; those before stay in use").unwrap();
+    let told = line(
+        &n1,
+        "certificates not reloaded; the previous ones stay in use",
+    )
+    .unwrap();
     assert_eq!(told["level"], "ERROR");
     assert!(
         told["error"].as_str().unwrap().contains("certificate"),
@@ -237,7 +241,7 @@ fn a_changed_deny_list_applies_without_a_signal() {
 
     fs::remove_file(lab.path("denied")).unwrap();
     eventually("a missing file lets nobody in", || {
-        line(&n1, "deny-list before stays").is_some()
+        line(&n1, "deny-list not reloaded; the previous one stays in use").is_some()
     });
     assert_eq!(n1.status_of("n2"), "unknown");
 
@@ -312,9 +316,9 @@ fn the_end_of_a_certificate_is_told_before_and_when_it_comes() {
     let mut n1 = lab.node("n1");
     n1.start();
     eventually("the warning", || {
-        line(&n1, "the certificate ends soon").is_some()
+        line(&n1, "the certificate expires soon").is_some()
     });
-    let ended = "the certificate has ended: no new connection will come up until it is renewed";
+    let ended = "the certificate has expired: no new connection is possible until it is renewed";
     eventually("the end is told", || line(&n1, ended).is_some());
     assert_eq!(line(&n1, ended).unwrap()["level"], "ERROR");
     let output = n1.client(&["doctor", "-o", "json"]);
@@ -416,7 +420,7 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
     assert_eq!(level(&view, "seeds"), ["warn"], "n2 makes up for the seed");
     eventually("questions to n2 are lost", || {
         let view = examined().to_string();
-        view.contains("no other node tells its time") && view.contains("--gossip-bind")
+        view.contains("no other node reports its time") && view.contains("--gossip-bind")
     });
     eventually("the roster is not saved", || {
         n2.json(&["status"])["roster_failures"] != 0
@@ -811,7 +815,7 @@ soon has_status n3 left
 # A mistake in the list lets nobody in.
 echo "not a fingerprint" > at/n1/denied
 ssh root@n1 systemctl reload nodosum
-grep '"msg":"deny-list before stays"' at/n1/log
+grep '"msg":"deny-list not reloaded; the previous one stays in use"' at/n1/log
 "#
     );
     let program = Path::new(env!("CARGO_BIN_EXE_nodosum")).parent().unwrap();

@@ -618,7 +618,7 @@ fn a_node_that_cannot_serve_refuses_to_start_and_says_why() {
     other.certify("n1");
     fs::copy(other.path("n1/node.pem"), lab.path("n1/node.pem")).unwrap();
     fs::copy(other.path("n1/node.key"), &key).unwrap();
-    refused(&["--tls-dir", "n1"], "does not lead to the given authority");
+    refused(&["--tls-dir", "n1"], "does not lead to the given CA");
 
     // Waits until the certificate has expired, and one more second to be sure.
     eventually("the certificate ends", || {

@@ -5,8 +5,12 @@
 
 #[path = "../benches/peers/src/report.rs"]
 mod peers;
-#[path = "../benches/scaling/mod.rs"]
-mod scaling;
+#[path = "../bin/nodosum/local/bench"]
+mod scaling {
+    pub(crate) mod histogram;
+    pub(crate) mod load;
+    pub(crate) mod report;
+}
 
 use std::{
     cell::RefCell,

@@ -6,8 +6,14 @@
 //! nodes.
 //!
 //! The commands do not end the process themselves. They return an [`Exit`], and `main` converts it to the exit code.
-//! There are two exceptions. If a second TERM or INT signal arrives, [`signals`](serve::signals) ends the process
+//! There are two exceptions. If a second SIGTERM or SIGINT signal arrives, [`signals`](serve::signals) ends the process
 //! immediately. And [`lock`] dies of the Ctrl-C that has killed its command.
+
+// Parts of the admin client and of the clock serve only `nodosum lock`, which needs Linux.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
+
+#[cfg(not(unix))]
+compile_error!("the nodosum program needs Linux or macOS; the library also works on Windows");
 
 mod admin;
 mod args;
@@ -15,45 +21,43 @@ mod ask;
 mod local;
 mod print;
 mod serve;
+mod sys;
 mod values;
 
-use std::{io::Write as _, process::ExitCode, time::Duration};
+use std::{io::Write as _, process::ExitCode};
 
 use clap::{FromArgMatches as _, error::ErrorKind};
 
 use crate::{
-    args::{Cli, Command},
+    args::{Cli, Command, LogFormat},
     ask::{
-        cluster, conns, debug, doctor, events, leases, lock, members, messages, node, query,
+        cluster, conns, debug, doctor, events, keys, leases, lock, members, messages, node, query,
         status, top, wait,
     },
     local::{bench, config, demo, manual, tls},
     print::{Exit, Failure, Paint},
-    serve::{
-        logging::{self, LogFormat},
-        run,
-    },
+    serve::{logging, run},
 };
 
-/// The default time limit for a running node to answer a command. The admin client adds a margin
-/// (`PATIENCE` in `admin::client`). Commands that wait for other nodes have their own time limits.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
 fn main() -> ExitCode {
+    nodosum::program::avoid_nss_modules();
+
     let colour = args::early("--color").unwrap_or_default();
     if let Some(role) = lock::Role::of_this_process() {
         print::set_colour(colour);
         return finish(lock::run_helper(role));
     }
 
-    let matches = args::command().color(colour).try_get_matches();
-    let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+    let cli = args::command()
+        .color(colour)
+        .try_get_matches()
+        .and_then(|matches| Cli::from_arg_matches(&matches));
     print::set_colour(cli.as_ref().map_or(colour, |cli| cli.color));
     let cli = match cli {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    finish(carry_out(cli))
+    finish(execute(cli))
 }
 
 /// Prints the failure of a command, if it has failed, and returns its exit code.
@@ -61,7 +65,7 @@ fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     // Flushes the buffered log lines before the error message is printed, because they often explain the error.
     log::logger().flush();
     let exit = outcome.unwrap_or_else(|failure| {
-        tell(&failure);
+        report(&failure);
         failure.exit
     });
     ExitCode::from(exit.code())
@@ -70,24 +74,24 @@ fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
 /// Prints the help text or the usage error that clap has returned.
 fn refuse(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        tell(&Failure::usage(in_our_words(&error.to_string())));
+        report(&Failure::usage(in_our_words(&error.to_string())));
     } else {
         let _ = error.print();
     }
     ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2))
 }
 
-fn tell(failure: &Failure) {
-    let told = match logging::format() {
+fn report(failure: &Failure) {
+    let text = match logging::format() {
         LogFormat::Text => failure.painted(Paint::stderr()),
         LogFormat::Json | LogFormat::Container => failure.to_string(),
     };
     // An empty message means that the reader of standard output has closed the pipe, as `head` does. That is not an
     // error, so nothing is printed.
-    if !told.is_empty() {
-        let told = logging::between_lines(log::Level::Error, &told);
+    if !text.is_empty() {
+        let text = logging::between_lines(log::Level::Error, &text);
         // Ignores an error of `write!`, because the exit code also reports the failure.
-        let _ = write!(std::io::stderr(), "{told}");
+        let _ = write!(std::io::stderr(), "{text}");
     }
 }
 
@@ -100,13 +104,13 @@ fn in_our_words(text: &str) -> String {
     if text.contains("\nhint: ") {
         text.replace(more, "")
     } else {
-        text.replace(more, "\nhint: '--help' tells more")
+        text.replace(more, "\nhint: see '--help'")
     }
 }
 
-fn carry_out(cli: Cli) -> Result<Exit, Failure> {
+fn execute(cli: Cli) -> Result<Exit, Failure> {
     let Some(command) = cli.command else {
-        print::note(args::help("first steps"));
+        print::note(args::FIRST_STEPS);
         return Ok(Exit::Usage);
     };
     match command {
@@ -131,7 +135,7 @@ fn carry_out(cli: Cli) -> Result<Exit, Failure> {
         Command::Join(args) => cluster::join(&args),
         Command::Leave { timeout, admin } => cluster::leave(&admin, timeout),
         Command::ForceLeave { node, admin } => cluster::force_leave(&admin, node),
-        Command::Keys(args) => cluster::keys(&args),
+        Command::Keys(args) => keys::run(&args),
         Command::Log(args) => node::log(&args),
         Command::Top(args) => top::run(&args),
         Command::Doctor(args) => doctor::run(&args),

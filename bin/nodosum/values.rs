@@ -1,4 +1,4 @@
-//! Parses values that the user gives to flags: durations, addresses, seeds and tags.
+//! Parses values that the user gives to flags: durations, addresses, seeds, tags and log filters.
 //!
 //! The same functions parse the values in the configuration file and in environment variables.
 
@@ -11,11 +11,12 @@ use std::{
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::{Span, SpanRelativeTo};
-use nodosum::Profile;
+use log::LevelFilter;
+use nodosum::{ConnectionState, MemberStatus, Profile};
 
 use crate::print::{self, Failure};
 
-/// The maximum time-out is one day. This limit prevents an overflow when the program adds a time-out to the current
+/// The maximum timeout is one day. This limit prevents an overflow when the program adds a timeout to the current
 /// time.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -30,12 +31,14 @@ const MAX_VALIDITY: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
 /// the duration is longer than `longest`.
 fn duration(text: &str, longest: Duration) -> Result<Duration, String> {
     let example = "write it with a unit, such as 250ms, 30s or 90d";
-    let span = text.parse::<Span>();
-    let span = span.map_err(|_| format!("not a duration; {example}"))?;
+    let span = text
+        .parse::<Span>()
+        .map_err(|_| format!("not a duration; {example}"))?;
     let duration = span
         .to_duration(SpanRelativeTo::days_are_24_hours())
         .map_err(|_| "months and years have no fixed length; use days".to_owned())?;
     let duration = Duration::try_from(duration).map_err(|_| "must not be negative".to_owned())?;
+
     if duration > longest {
         return Err(format!("longer than {}", print::duration(longest)));
     }
@@ -73,20 +76,31 @@ pub(crate) fn watch_interval(text: &str) -> Result<Duration, String> {
 /// IPv6. An IPv6 address can contain the name of a network interface, such as `eth0` in `[fe80::1%eth0]:7946`.
 pub(crate) fn addr(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
-    let in_brackets = || {
-        let (host, port) = text.strip_prefix('[')?.rsplit_once("]:")?;
-        let is_ip = match host.split_once('%') {
-            Some((ip, _)) => ip.parse::<Ipv6Addr>().is_ok(),
-            None => host.parse::<Ipv4Addr>().is_ok(),
-        };
-        // An IPv6 address can end with `%` and the name of a network interface. `to_socket_addrs` converts that name to
-        // a number. `is_ip` keeps out host names, because `to_socket_addrs` would send a DNS query for them.
-        let port: u16 = port.parse().ok().filter(|_| is_ip)?;
-        (host, port).to_socket_addrs().ok()?.next()
+    text.parse()
+        .ok()
+        .or_else(|| in_brackets(text))
+        .ok_or_else(|| {
+            "not an IP address with a port, such as 0.0.0.0:7946 or [::]:7946".to_owned()
+        })
+}
+
+/// Parses the forms that only [`addr`] knows: an IPv4 address in brackets, or an IPv6 address with an interface name.
+fn in_brackets(text: &str) -> Option<SocketAddr> {
+    let (host, port) = text.strip_prefix('[')?.rsplit_once("]:")?;
+    let is_ip = match host.split_once('%') {
+        Some((ip, _)) => ip.parse::<Ipv6Addr>().is_ok(),
+        None => host.parse::<Ipv4Addr>().is_ok(),
     };
-    let wrong = "not an IP address with a port, such as 0.0.0.0:7946 or [::]:7946";
-    let addr = text.parse().ok().or_else(in_brackets);
-    addr.ok_or_else(|| wrong.to_owned())
+    if !is_ip {
+        // `to_socket_addrs` would send a DNS query for a host name.
+        return None;
+    }
+
+    // `to_socket_addrs` converts the name of the interface to a number.
+    (host, port.parse::<u16>().ok()?)
+        .to_socket_addrs()
+        .ok()?
+        .next()
 }
 
 /// Converts a seed (the address of another node) to the format that the library accepts. The user
@@ -106,6 +120,32 @@ pub(crate) fn profiles() -> impl TypedValueParser<Value = Profile> {
     })
 }
 
+pub(crate) fn member_statuses() -> impl TypedValueParser<Value = MemberStatus> {
+    use MemberStatus::{Alive, Dead, Left, Suspect};
+    one_of([Alive, Suspect, Dead, Left], MemberStatus::as_str)
+}
+
+pub(crate) fn connection_states() -> impl TypedValueParser<Value = ConnectionState> {
+    use ConnectionState::{Down, Draining, Established, Handshaking};
+    one_of(
+        [Handshaking, Established, Draining, Down],
+        ConnectionState::as_str,
+    )
+}
+
+/// Returns a parser that accepts the name of each of `values`.
+fn one_of<T: Copy + Send + Sync + 'static>(
+    values: [T; 4],
+    name: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(values.map(name)).map(move |given| {
+        values
+            .into_iter()
+            .find(|value| name(*value) == given)
+            .expect("clap has checked the name")
+    })
+}
+
 pub(crate) fn tag(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
@@ -120,6 +160,44 @@ pub(crate) fn check_tags(tags: &[(String, String)]) -> Result<(), Failure> {
         Some((key, _)) => Err(Failure::usage(format!("tag {key:?} is given twice"))),
         None => Ok(()),
     }
+}
+
+/// The targets of nodosum's own log records. A target names the part of the program that wrote the record. In a filter,
+/// `nodosum` stands for all of them.
+pub(crate) const LOG_TARGETS: &str = "swim, mesh, transport, reactor, node, lease, admin, http";
+
+/// Checks a log filter from the command line, and returns it if it is valid. Returns an error if the syntax is wrong or
+/// a target is unknown.
+pub(crate) fn log_filter(filter: &str) -> Result<String, String> {
+    if filter.split(',').all(|part| part.trim().is_empty()) {
+        return Err("an empty filter; 'off' logs nothing".to_owned());
+    }
+    env_filter::Builder::new()
+        .try_parse(filter)
+        .map_err(|error| error.to_string())?;
+
+    // A filter can have two parts with a slash between them. The first part contains levels and targets. The second
+    // part selects records by their message.
+    let directives = filter.split('/').next().unwrap_or_default().split(',');
+    let mut targets = directives.filter_map(|directive| match directive.trim().split_once('=') {
+        Some((target, _)) => Some(target.trim()),
+        // A directive without `=` is a level such as `info`, or a target such as `mesh`. A target without a level
+        // selects all levels.
+        None => Some(directive.trim()).filter(|word| word.parse::<LevelFilter>().is_err()),
+    });
+    match targets.find(|target| !is_target(target)) {
+        Some(unknown) => Err(format!(
+            "nothing is logged under {unknown:?}; targets are nodosum (all of its own: {LOG_TARGETS}) and quiche"
+        )),
+        None => Ok(filter.to_owned()),
+    }
+}
+
+/// Returns true if `name`, a target in a filter, matches at least one known log target. Filters match by prefix, so
+/// `me` matches `mesh`.
+fn is_target(name: &str) -> bool {
+    let mut targets = LOG_TARGETS.split(", ").chain(["nodosum", "quiche"]);
+    name.starts_with("quiche::") || targets.any(|target| target.starts_with(name))
 }
 
 #[cfg(test)]
@@ -203,5 +281,34 @@ mod tests {
             "tag \"a\" is given twice"
         );
         assert_eq!(check_tags(&tags[..2]), Ok(()));
+    }
+
+    #[test]
+    fn a_filter_is_judged_before_it_is_taken() {
+        for good in [
+            "info",
+            "swim=debug,info",
+            "off",
+            "mesh=trace",
+            "http",
+            " swim = debug , quiche::recovery=trace,",
+            "info/n2=",
+            "nodosum=debug",
+            "nodosum",
+            crate::args::DEFAULT_FILTER,
+        ] {
+            assert_eq!(log_filter(good).as_deref(), Ok(good));
+        }
+        for bad in [
+            "",
+            " , ",
+            "swim=loud",
+            "a=b=c",
+            "inof",
+            "swym=debug",
+            "info,node2",
+        ] {
+            assert!(log_filter(bad).is_err(), "{bad:?}");
+        }
     }
 }

@@ -33,9 +33,11 @@ pub(crate) struct Head {
 impl Head {
     /// Returns the value of `name` in the query, such as `1` in `?verbose=1`. In `?verbose`, the value is empty.
     pub(crate) fn value(&self, name: &str) -> Option<&str> {
-        let parts = self.query.split('&');
-        let mut parts = parts.map(|part| part.split_once('=').unwrap_or((part, "")));
-        parts.find_map(|(key, value)| (key == name).then_some(value))
+        self.query
+            .split('&')
+            .map(|part| part.split_once('=').unwrap_or((part, "")))
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value)
     }
 }
 
@@ -54,13 +56,19 @@ const TOO_LONG: Refusal = (
 /// Returns true if the server accepts this host: an IP address, `localhost`, or one of `names`. `host` can end with a
 /// port.
 fn is_served(host: &str, names: &[String]) -> bool {
-    let split = host.rsplit_once(':');
-    let split = split.filter(|(_, port)| port.is_empty() || port.parse::<u16>().is_ok());
-    let name = split.map_or(host, |(name, _)| name);
-    let is_address = format!("{name}:0").parse::<SocketAddr>().is_ok();
-    let plain = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
-    let name = plain(name);
-    is_address || name == "localhost" || names.iter().any(|served| plain(served) == name)
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.is_empty() || port.parse::<u16>().is_ok() => name,
+        Some(_) | None => host,
+    };
+    if format!("{name}:0").parse::<SocketAddr>().is_ok() {
+        return true;
+    }
+
+    let name = name.trim_end_matches('.');
+    name.eq_ignore_ascii_case("localhost")
+        || names
+            .iter()
+            .any(|served| served.trim_end_matches('.').eq_ignore_ascii_case(name))
 }
 
 /// Reads the head of a request from the bytes that a client has sent until now. Returns the head and its length
@@ -84,10 +92,13 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
         return Err(MALFORMED);
     };
     let values = |name: &'static str| {
-        let named = request.headers.iter();
-        let named = named.filter(move |header| header.name.eq_ignore_ascii_case(name));
-        named.map(|header| str::from_utf8(header.value).unwrap_or("\u{fffd}").trim())
+        request
+            .headers
+            .iter()
+            .filter(move |header| header.name.eq_ignore_ascii_case(name))
+            .map(|header| str::from_utf8(header.value).unwrap_or("\u{fffd}").trim())
     };
+
     // RFC 9112, 3.2: a request must have exactly one `Host` header. An HTTP/1.0 request may omit it, as
     // some health checks do. That does not weaken the protection against DNS rebinding, because
     // browsers always send the header.
@@ -96,10 +107,12 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
         (host, None) if host.is_some() || version == 0 => host,
         _ => return Err(MALFORMED),
     };
+
     // RFC 9112, 3.2.2: the request target can be a complete URI. The host in that URI then replaces the
     // `Host` header.
-    let absolute = target.split_once("://");
-    let absolute = absolute.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
+    let absolute = target
+        .split_once("://")
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
     let (host, target) = absolute.map_or((host, target), |(_, rest)| {
         let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         (Some(host), target)
@@ -107,6 +120,7 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
     if host.is_some_and(|host| !is_served(host, hosts)) {
         return Err(HOST);
     }
+
     let is_head = match method {
         "GET" => false,
         "HEAD" => true,
@@ -118,21 +132,22 @@ fn read_request(request: &httparse::Request<'_, '_>, hosts: &[String]) -> Result
         path if path.starts_with('/') => path,
         _ => return Err(MALFORMED),
     };
-    let says = |word: &str| {
-        let words = values("connection").flat_map(|value| value.split(','));
-        words.map(str::trim).any(|w| w.eq_ignore_ascii_case(word))
-    };
+
+    let wants_close = values("connection")
+        .flat_map(|value| value.split(','))
+        .any(|word| word.trim().eq_ignore_ascii_case("close"));
     // The server does not read bodies, so it cannot find the next request after a body. Therefore it closes
     // the connection after a request with a body.
     let has_body = values("transfer-encoding").next().is_some()
         || values("content-length").any(|length| length != "0");
     let accept: Vec<&str> = values("accept").collect();
+
     Ok(Head {
         is_head,
         path: decoded(path),
         query: decoded(query),
         accept: accept.join(","),
-        keep_alive: version == 1 && !says("close") && !has_body,
+        keep_alive: version == 1 && !wants_close && !has_body,
     })
 }
 
@@ -142,8 +157,9 @@ fn decoded(text: &str) -> String {
     let mut pieces = text.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
-        let hex = piece.get(..2);
-        let byte = hex.and_then(|hex| u8::from_str_radix(hex, 16).ok());
+        let byte = piece
+            .get(..2)
+            .and_then(|hex| u8::from_str_radix(hex, 16).ok());
         match byte.filter(u8::is_ascii_graphic) {
             Some(byte) => {
                 decoded.push(byte.into());

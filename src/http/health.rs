@@ -18,7 +18,7 @@ use crate::{
     reactor::explain::Explanation,
 };
 
-use Level::{Bad, Doubtful, Good};
+use Level::{Bad, Good, Warning};
 
 /// The maximum number of problems that the page describes. Another sentence says how many more problems there
 /// are. Many problems at the same time usually have one common cause, so a longer list would not help.
@@ -26,7 +26,7 @@ const MAX_SENTENCES: usize = 12;
 
 /// The maximum number of sentences about seeds that do not answer. A seed is an address through which a node
 /// joins the cluster. The page shows these sentences only while this node has no connection.
-const MAX_SEEDS_TOLD: usize = 3;
+const MAX_SEEDS_SHOWN: usize = 3;
 
 /// The page warns about a peer if this share of the packets to the peer was lost in the last minute.
 const MUCH_LOSS: f64 = 0.05;
@@ -34,22 +34,21 @@ const MUCH_LOSS: f64 = 0.05;
 /// The page warns about a peer if the peer has not answered this number of health pings in a row.
 const MANY_PINGS: u64 = 3;
 
-/// If this node's strain (how late timers fire) reaches this value, the page warns that the host is short of processor
-/// time.
-const STRAINED: Duration = Duration::from_millis(100);
+/// If the scheduling lag (how late timers fire) reaches this value, the page warns that the host is short of CPU time.
+const HIGH_LAG: Duration = Duration::from_millis(100);
 
 /// The page warns about this node if its health score is at least this number. The score shows how slow or unreliable
 /// this node itself seems to be, from 0 (healthy) to 7. Failed probes raise the score, so a dead peer can briefly cause
 /// a score of 1 or 2 on a healthy node. The Prometheus alert `NodosumNodeUnwell` uses the same limit.
-const UNWELL: u32 = 3;
+const UNHEALTHY_SCORE: u32 = 3;
 
 /// How long the page shows a sentence about a dead member. After this time, only the tables show the member.
-const NEWS: Duration = Duration::from_secs(3_600);
+const RECENT_DEATH: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Bad,
-    Doubtful,
+    Warning,
     Good,
 }
 
@@ -65,11 +64,12 @@ impl Page<'_> {
         }
         all.extend(self.about_applications());
         all.sort_by_key(|(level, _)| *level);
+
         let more = all.len().saturating_sub(MAX_SENTENCES);
         if more > 0 {
             all.truncate(MAX_SENTENCES);
             let text = format!("and {more} more; the tables below have all of it");
-            all.push((Doubtful, text));
+            all.push((Warning, text));
         }
         if all.is_empty() {
             all.push((Good, self.all_is_well()));
@@ -90,61 +90,71 @@ impl Page<'_> {
     fn about_this_node(&self) -> Vec<Sentence> {
         let status = &self.status;
         let mut all = Vec::new();
-        let mut tell = |level, text: &str| all.push((level, text.to_owned()));
+        let mut add = |level, text: &str| all.push((level, text.to_owned()));
         match &self.stage {
             Stage::Joining => {
                 let seeds = seeds_in_words(&status.seeds).join("; ");
-                tell(Doubtful, &format!("Not ready: {seeds}."));
+                add(Warning, &format!("Not ready: {seeds}."));
             }
-            Stage::Leaving => tell(Doubtful, "This node has left the cluster."),
-            Stage::Failed(why) => tell(Bad, &format!("This node has failed: {why}.")),
-            Stage::Stopped => tell(Bad, "This node is shut down."),
+            Stage::Leaving => add(Warning, "This node has left the cluster."),
+            Stage::Failed(why) => add(Bad, &format!("This node has failed: {why}.")),
+            Stage::Stopped => add(Bad, "This node is shut down."),
             Stage::Started if status.connections.established == 0 => {
-                let seeds = status.seeds.iter();
-                let troubled = seeds.filter_map(|seed| Some((seed, seed.trouble()?)));
-                for (seed, why) in troubled.take(MAX_SEEDS_TOLD) {
-                    let (name, attempts) = (&seed.seed, plural(seed.failures, "attempt"));
-                    let text = format!("Seed {name} is not reached: {why}; {attempts}.");
-                    tell(Doubtful, &text);
+                let troubled = status
+                    .seeds
+                    .iter()
+                    .filter_map(|seed| Some((seed, seed.trouble()?)));
+                for (seed, why) in troubled.take(MAX_SEEDS_SHOWN) {
+                    let name = &seed.seed;
+                    let attempts = plural(seed.failures, "attempt");
+                    let text = format!("Seed {name} is unreachable: {why}; {attempts}.");
+                    add(Warning, &text);
                 }
             }
             Stage::Started => {}
         }
+
         let score = status.health_score;
-        if score >= UNWELL {
+        if score >= UNHEALTHY_SCORE {
             let times = score + 1;
             let text = format!(
                 "This node itself answers slowly or is cut off: health score {score} of 7, so it \
                  gives others {times} times as long to answer."
             );
-            tell(Doubtful, &text);
+            add(Warning, &text);
         }
-        if status.strain >= STRAINED {
-            let strain = text::duration(status.strain);
+        if status.scheduling_lag() >= HIGH_LAG {
+            let lag = text::duration(status.scheduling_lag());
             let text = format!(
-                "This host is short of processor time: this node works {strain} late, so membership is slower \
+                "This host is short of CPU time: the scheduling lag is {lag}, so failure detection is slower \
                  than usual."
             );
-            tell(Doubtful, &text);
+            add(Warning, &text);
         }
-        if let Ok(left) = status.certificate_ends.duration_since(self.wall) {
+
+        if let Ok(left) = status.certificate_expires().duration_since(self.wall) {
             if status.renewal_due() <= self.wall {
                 let left = text::duration(left);
-                let text = format!("The certificate of this node ends in {left}.");
-                tell(Doubtful, &text);
+                let text = format!("The certificate of this node expires in {left}.");
+                add(Warning, &text);
             }
         } else {
-            let text = "The certificate of this node has ended: no new connection is possible.";
-            tell(Bad, text);
+            let text = "The certificate of this node has expired: no new connection is possible.";
+            add(Bad, text);
         }
-        for warning in self.memory.leases.list("warnings") {
-            let warning = warning.as_str().unwrap_or_default();
-            tell(Doubtful, &format!("Leases: {warning}."));
+
+        for warning in self
+            .memory
+            .leases
+            .iter()
+            .flat_map(|leases| &leases.warnings)
+        {
+            add(Warning, &format!("Leases: {warning}."));
         }
         if status.gossip_blocked {
             let text = "Members answer over their connections, but no gossip gets through: open its UDP port \
                         between all nodes, in both directions.";
-            tell(Bad, text);
+            add(Bad, text);
         }
         all
     }
@@ -152,16 +162,22 @@ impl Page<'_> {
     /// Describes the problems of another member. `row` describes the connection to the member, or why there is none.
     fn about(&self, member: &MemberInfo, row: Option<&ConnectionInfo>) -> Vec<Sentence> {
         let name = &member.node;
-        let mut explained = self.memory.explained.iter();
-        let explained = explained.find(|explained| explained.membership.node == *name);
+        let explained = self
+            .memory
+            .explained
+            .iter()
+            .find(|explained| explained.membership.node == *name);
         let why = || explained.map_or_else(String::new, |it| self.since_and_why(it));
-        let next = row.and_then(dials).map(|dials| format!("; {dials}"));
-        let next = next.unwrap_or_default();
+        let next = row
+            .and_then(dials)
+            .map(|dials| format!("; {dials}"))
+            .unwrap_or_default();
+
         let mut all = Vec::new();
         match member.status {
-            MemberStatus::Suspect => all.push((Doubtful, format!("{name}: suspected{}.", why()))),
+            MemberStatus::Suspect => all.push((Warning, format!("{name}: suspected{}.", why()))),
             MemberStatus::Dead => {
-                if explained.is_some_and(|it| self.ago(it.membership.since) < NEWS) {
+                if explained.is_some_and(|it| self.ago(it.membership.since) < RECENT_DEATH) {
                     all.push((Bad, format!("{name}: dead{}{next}.", why())));
                 }
                 return all;
@@ -169,28 +185,33 @@ impl Page<'_> {
             MemberStatus::Left => return all,
             MemberStatus::Alive => {}
         }
+
         if member.on_demand && !member.connected {
             return all;
         }
         let Some(row) = row.filter(|row| row.is_up()) else {
-            let since = self.memory.down_since.get(name);
-            let since = since.map(|at| format!(" for {}", text::duration(self.ago(*at))));
-            let why = row.and_then(|row| row.last_error.as_deref());
-            let why = why.map(|why| format!(": {why}"));
-            let (since, why) = (since.unwrap_or_default(), why.unwrap_or_default());
-            all.push((Bad, format!("{name}: QUIC down{since}{why}{next}.")));
+            let mut text = format!("{name}: QUIC down");
+            if let Some(since) = self.memory.down_since.get(name) {
+                text += &format!(" for {}", text::duration(self.ago(*since)));
+            }
+            if let Some(error) = row.and_then(|row| row.last_error.as_deref()) {
+                text += &format!(": {error}");
+            }
+            all.push((Bad, format!("{text}{next}.")));
             return all;
         };
+
         let pings = row.ping_failures;
         if pings >= MANY_PINGS {
             let text = format!("{name}: {pings} health pings without an answer.");
-            all.push((Doubtful, text));
+            all.push((Warning, text));
         }
-        let loss = self.memory.rates(name).loss;
-        if let Some(loss) = loss.filter(|loss| *loss >= MUCH_LOSS) {
+        if let Some(loss) = self.memory.rates(name).loss
+            && loss >= MUCH_LOSS
+        {
             let percent = loss * 100.0;
             let text = format!("{name}: {percent:.1} % of packets lost in the last minute.");
-            all.push((Doubtful, text));
+            all.push((Warning, text));
         }
         all
     }
@@ -206,7 +227,7 @@ impl Page<'_> {
 
     fn about_applications(&self) -> Vec<Sentence> {
         let mut all = Vec::new();
-        for (app, of) in &self.figures.apps {
+        for (app, of) in &self.stats.apps {
             let Some(inbox) = of.inbox else { continue };
             for (what, held) in [
                 ("messages", inbox.message_bytes),
@@ -215,13 +236,13 @@ impl Page<'_> {
                 // The page reports an inbox as full if at least four fifths of its capacity are in use.
                 if held * 5 >= inbox.capacity_bytes * 4 {
                     let text = format!("its inbox of {what} is full, and its senders wait");
-                    all.push((Doubtful, format!("Application {app}: {text}.")));
+                    all.push((Warning, format!("Application {app}: {text}.")));
                 }
             }
             if of.handler_panics > 0 {
                 let times = plural(of.handler_panics, "time");
                 let text = format!("a handler panicked, {times} so far; the log has each");
-                all.push((Doubtful, format!("Application {app}: {text}.")));
+                all.push((Warning, format!("Application {app}: {text}.")));
             }
         }
         all
@@ -246,21 +267,32 @@ pub(crate) fn reasons(explained: &Explanation) -> String {
     let Some(case) = membership.case.as_ref().or(membership.last_death.as_ref()) else {
         return String::new();
     };
+
     let mut parts = Vec::new();
     if let Some(first) = case.accusations.first() {
         let more = case.accusations.len() as u64 - 1 + case.more_accusations;
-        let others = format!(" and {}", plural(more, "other"));
-        let others = if more == 0 { "" } else { &others };
-        parts.push(format!("accused by {}{others}", first.by));
+        let mut text = format!("accused by {}", first.by);
+        if more > 0 {
+            text += &format!(" and {}", plural(more, "other"));
+        }
+        parts.push(text);
     }
+
     let failed = case.probes.iter().filter(|probe| !probe.answered).count() as u64;
     if failed > 0 {
-        let helpers = case.probes.iter().map(|probe| probe.helpers);
-        let helpers = helpers.max().unwrap_or(0) as u64;
-        let through = format!(", also through {}", plural(helpers, "helper"));
-        let through = if helpers == 0 { "" } else { &through };
-        parts.push(format!("{} failed{through}", plural(failed, "own probe")));
+        let helpers = case
+            .probes
+            .iter()
+            .map(|probe| probe.helpers)
+            .max()
+            .unwrap_or(0);
+        let mut text = format!("{} failed", plural(failed, "own probe"));
+        if helpers > 0 {
+            text += &format!(", also through {}", plural(helpers, "helper"));
+        }
+        parts.push(text);
     }
+
     if let Some((doubt, _)) = membership.evidence.doubts.iter().max_by_key(|(_, at)| *at) {
         parts.push(format!("connection {}", doubt.as_str()));
     }
@@ -287,9 +319,9 @@ mod tests {
         http::watch::Memory,
         names::{BootId, Fingerprint, NodeId},
         observe::{
-            counts::{AppFigures, Figures, InboxFigures},
+            counts::{AppStats, InboxStats, Stats},
             rows::{
-                ConnectionCounts, ConnectionState, EventCounts, LostCounts, MemberCounts,
+                ConnectionCounts, ConnectionState, DroppedCounts, EventCounts, MemberCounts,
                 RefusedCounts, SeedInfo, Status, TransportCounts,
             },
         },
@@ -333,7 +365,7 @@ mod tests {
 
     /// Returns the page of a node. The node's certificate is valid for one year, and ten months are left.
     fn page() -> Page<'static> {
-        let nothing: &Figures = Box::leak(Box::default());
+        let nothing: &Stats = Box::leak(Box::default());
         let wall = SystemTime::UNIX_EPOCH + 20_000 * DAY;
         Page {
             now: Instant::now() + DAY,
@@ -357,7 +389,7 @@ mod tests {
                 gossip_blocked: false,
                 threads: 1,
                 refused: RefusedCounts::default(),
-                lost: LostCounts::default(),
+                lost: DroppedCounts::default(),
                 transport: TransportCounts::default(),
                 roster_saves: 0,
                 roster_failures: 0,
@@ -370,7 +402,7 @@ mod tests {
             connections: Vec::new(),
             events: VecDeque::new(),
             closed: Vec::new(),
-            figures: nothing.clone(),
+            stats: nothing.clone(),
             before: nothing,
             memory: Box::leak(Box::default()),
         }
@@ -412,7 +444,7 @@ mod tests {
         page.connections[0].ping_failures = 4;
         assert_eq!(
             said(&page),
-            ["Doubtful: n4: 4 health pings without an answer."]
+            ["Warning: n4: 4 health pings without an answer."]
         );
     }
 
@@ -432,8 +464,8 @@ mod tests {
         };
         page.status.seeds = (1..=9).map(|n| refused(&format!("n{n}:1"))).collect();
         // These seeds have no error, because the node has not tried them yet. The page must skip them and
-        // still report `MAX_SEEDS_TOLD` other seeds.
-        for n in 0..MAX_SEEDS_TOLD {
+        // still report `MAX_SEEDS_SHOWN` other seeds.
+        for n in 0..MAX_SEEDS_SHOWN {
             let untried = SeedInfo {
                 last_error: None,
                 ..refused(&format!("m{n}:1"))
@@ -443,9 +475,9 @@ mod tests {
         let all_said = said(&page);
         assert_eq!(
             all_said[0],
-            "Doubtful: Seed n1:1 is not reached: TLS: unknown certificate authority; 3 attempts."
+            "Warning: Seed n1:1 is unreachable: TLS: unknown certificate authority; 3 attempts."
         );
-        assert_eq!(all_said.len(), MAX_SEEDS_TOLD);
+        assert_eq!(all_said.len(), MAX_SEEDS_SHOWN);
         // If the node is connected, the page does not report failed seeds.
         page.status.connections.established = 1;
         assert!(said(&page)[0].starts_with("Good"), "{:?}", said(&page));
@@ -453,7 +485,7 @@ mod tests {
         page.status.seeds.clear();
         page.status.certificate_ends = page.wall + 29 * DAY;
         assert!(
-            said(&page)[0].contains("ends in 29d 0h"),
+            said(&page)[0].contains("expires in 29d 0h"),
             "{:?}",
             said(&page)
         );
@@ -465,30 +497,30 @@ mod tests {
         assert!(said(&page)[0].starts_with("Good"));
         page.status.certificate_ends = page.wall - DAY;
         page.status.health_score = 3;
-        page.status.strain = STRAINED;
+        page.status.strain = HIGH_LAG;
         page.status.gossip_blocked = true;
         page.stage = Stage::Joining;
-        let full = AppFigures {
-            inbox: Some(InboxFigures {
+        let full = AppStats {
+            inbox: Some(InboxStats {
                 message_bytes: 90,
                 capacity_bytes: 100,
-                ..InboxFigures::default()
+                ..InboxStats::default()
             }),
-            ..AppFigures::default()
+            ..AppStats::default()
         };
-        let mut figures = Figures::default();
-        figures.apps.insert("chat".to_owned(), full);
-        page.figures = figures;
+        let mut stats = Stats::default();
+        stats.apps.insert("chat".to_owned(), full);
+        page.stats = stats;
         let all_said = said(&page);
         assert!(
-            all_said[0].starts_with("Bad: The certificate of this node has ended"),
+            all_said[0].starts_with("Bad: The certificate of this node has expired"),
             "{all_said:?}"
         );
         let all = all_said.join("\n");
         for words in [
-            "Not ready: the first join round is under way.",
+            "Not ready: the first join round is in progress.",
             "health score 3 of 7",
-            "short of processor time: this node works 100 ms late",
+            "short of CPU time: the scheduling lag is 100 ms",
             "no gossip gets through",
             "Application chat",
         ] {
@@ -507,7 +539,7 @@ mod tests {
         assert_eq!(all_said.len(), MAX_SENTENCES + 1);
         assert_eq!(
             all_said[MAX_SENTENCES],
-            "Doubtful: and 88 more; the tables below have all of it"
+            "Warning: and 88 more; the tables below have all of it"
         );
         assert_eq!(all_said[0], "Bad: n2: QUIC down.");
     }

@@ -1,177 +1,385 @@
-//! Creates all JSON objects that a node returns. Clients get these objects over HTTP or from the commands of
-//! the program `nodosum`.
+//! The JSON objects that a node returns. The HTTP server and the admin socket write these types, and the commands of
+//! the program `nodosum` read them.
 //!
-//! Other programs rely on the keys, so the meaning and the unit of a key never change. `docs/JSON.md`
-//! describes all keys.
+//! Other programs rely on the keys, so the meaning and the unit of a key never change. `docs/JSON.md` describes them.
+//! A command may talk to an older node, so a new field must be an `Option` or have a default.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "people are told how long a certificate is valid from now on"
-)]
+#![allow(missing_docs, reason = "docs/JSON.md describes each key")]
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::{Instant, SystemTime},
+    collections::BTreeMap,
+    fmt,
+    net::SocketAddr,
+    time::{Duration, SystemTime},
 };
 
 use jiff::Timestamp;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-pub use super::value::Json;
+use super::text;
 use crate::{
-    apps::{
-        events::{Event, EventKind},
-        leases::LeaseList,
-    },
+    apps::{events::EventKind, leases::LeaseList},
     lease::VoterState,
-    membership::{Case, Ending, Evidence, Verdict},
     names::{ClusterName, NodeId},
-    observe::rows::{ClosedConnection, ConnectionInfo, Keys, MemberInfo, Side, Status},
-    reactor::explain::{Explanation, Moment},
+    observe::rows::{
+        self, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
+        MemberCounts, MemberInfo, MemberStatus, RefusedCounts, SeedInfo, Side,
+    },
     sys::process,
 };
 
-/// Returns the answer to the command `members`.
-pub fn members(node: &NodeId, cluster: &ClusterName, members: &[MemberInfo]) -> Json {
-    answer_of(node)
-        .with("cluster", cluster.as_str())
-        .with_all("members", members.iter().map(member))
+/// The value of the key `schema`. It rises if a key changes its meaning, its type or its unit.
+pub const SCHEMA: u32 = 1;
+
+/// Returns `object` as one line of JSON, with its newline.
+pub fn line(object: &impl Serialize) -> String {
+    let mut line = serde_json::to_string(object).expect("all keys of our objects are strings");
+    line.push('\n');
+    line
 }
 
-/// Returns an object with the keys `schema` and `node`. Every answer to a command begins with these keys.
-fn answer_of(node: &NodeId) -> Json {
-    Json::object().with("schema", 1).with("node", node)
+/// A duration that is a number of seconds in JSON. `Display` shows it with a unit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seconds(pub Duration);
+
+impl Serialize for Seconds {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_f64(self.0.as_secs_f64())
+    }
 }
 
-fn member(member: &MemberInfo) -> Json {
-    Json::object()
-        .with("node", &member.node)
-        .with("status", member.status.as_str())
-        .with("quic_addr", member.quic_addr)
-        .with("gossip_addr", member.gossip_addr)
-        .with("incarnation", member.incarnation)
-        .with("tags", Json::of(&member.tags))
-        .with("self", member.is_self)
-        .with("connected", member.connected)
-        .with("on_demand", member.on_demand)
-        .with("rtt_seconds", member.rtt)
-        .with("version", member.version.as_str())
-        .with("fingerprint_sha256", member.certificate.to_string())
-        .with("apps", Json::of(&member.apps()))
+impl<'de> Deserialize<'de> for Seconds {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let seconds = f64::deserialize(deserializer)?;
+        Duration::try_from_secs_f64(seconds)
+            .map(Self)
+            .map_err(de::Error::custom)
+    }
 }
 
-/// Returns the answer to the command `conns`.
-pub fn connections(node: &NodeId, connections: &[ConnectionInfo]) -> Json {
-    answer_of(node).with_all("connections", connections.iter().map(connection))
+impl fmt::Display for Seconds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&text::duration(self.0))
+    }
 }
 
-fn connection(connection: &ConnectionInfo) -> Json {
-    Json::object()
-        .with("peer", connection.peer.as_ref())
-        .with("side", connection.side.map(Side::as_str))
-        .with("state", connection.state.as_str())
-        .with("addr", connection.addr)
-        .with("rtt_seconds", connection.rtt)
-        .with("min_rtt_seconds", connection.min_rtt)
-        .with("cwnd_bytes", connection.cwnd_bytes)
-        .with("mtu_bytes", connection.mtu_bytes)
-        .with("sent_bytes", connection.sent_bytes)
-        .with("received_bytes", connection.received_bytes)
-        .with("sent_packets", connection.sent_packets)
-        .with("received_packets", connection.received_packets)
-        .with("lost_packets", connection.lost_packets)
-        .with("streams", connection.streams)
-        .with("idle_seconds", connection.idle)
-        .with("up_seconds", connection.up)
-        .with("last_ping_seconds", connection.last_ping)
-        .with("ping_failures", connection.ping_failures)
-        .with("dials", connection.dials)
-        .with("last_error", connection.last_error.as_deref())
-        .with("next_dial_seconds", connection.next_dial)
+/// Formats `at` as RFC 3339, in UTC and with microseconds. If the year is before −9999 or after
+/// 9999, formats the Unix epoch instead.
+pub fn rfc3339(at: SystemTime) -> String {
+    let at = Timestamp::try_from(at).unwrap_or(Timestamp::UNIX_EPOCH);
+    format!("{at:.6}")
 }
 
-/// Returns a connection that has ended, as an object.
-pub(super) fn ended(closed: &ClosedConnection) -> Json {
-    Json::object()
-        .with("peer", closed.peer.as_ref())
-        .with("side", closed.side.as_str())
-        .with("addr", closed.addr)
-        .with("at", rfc3339(closed.at))
-        .with("kind", closed.kind)
-        .with("reason", closed.reason.as_str())
-        .with("up_seconds", closed.up)
-        .with("sent_bytes", closed.sent_bytes)
-        .with("received_bytes", closed.received_bytes)
-        .with("unacknowledged", closed.unacknowledged)
-        .with("count", closed.count)
+/// The answer to `nodosum members`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Members {
+    pub schema: u32,
+    pub node: NodeId,
+    pub cluster: ClusterName,
+    pub members: Vec<Member>,
 }
 
-/// Returns the answer to the command `status`.
-pub fn status(status: &Status) -> Json {
+pub fn members(node: &NodeId, cluster: &ClusterName, members: &[MemberInfo]) -> Members {
+    Members {
+        schema: SCHEMA,
+        node: node.clone(),
+        cluster: cluster.clone(),
+        members: members.iter().map(member).collect(),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Member {
+    pub node: NodeId,
+    pub status: MemberStatus,
+    pub quic_addr: SocketAddr,
+    pub gossip_addr: SocketAddr,
+    pub incarnation: u64,
+    pub tags: BTreeMap<String, String>,
+    #[serde(rename = "self")]
+    pub is_self: bool,
+    pub connected: bool,
+    #[serde(default)]
+    pub on_demand: bool,
+    pub rtt_seconds: Option<Seconds>,
+    pub version: String,
+    pub fingerprint_sha256: String,
+    pub apps: Option<Vec<String>>,
+}
+
+fn member(member: &MemberInfo) -> Member {
+    Member {
+        node: member.node.clone(),
+        status: member.status,
+        quic_addr: member.quic_addr,
+        gossip_addr: member.gossip_addr,
+        incarnation: member.incarnation,
+        tags: member.tags.clone(),
+        is_self: member.is_self,
+        connected: member.connected,
+        on_demand: member.on_demand,
+        rtt_seconds: member.rtt.map(Seconds),
+        version: member.version.clone(),
+        fingerprint_sha256: member.certificate.to_string(),
+        apps: member.apps().map(<[String]>::to_vec),
+    }
+}
+
+/// The answer to `nodosum conns`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Connections {
+    pub schema: u32,
+    pub node: NodeId,
+    pub connections: Vec<Connection>,
+}
+
+pub fn connections(node: &NodeId, connections: &[ConnectionInfo]) -> Connections {
+    Connections {
+        schema: SCHEMA,
+        node: node.clone(),
+        connections: connections.iter().map(connection).collect(),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Connection {
+    pub peer: Option<NodeId>,
+    pub side: Option<Side>,
+    pub state: ConnectionState,
+    pub addr: SocketAddr,
+    pub rtt_seconds: Option<Seconds>,
+    pub min_rtt_seconds: Option<Seconds>,
+    pub cwnd_bytes: u64,
+    pub mtu_bytes: u64,
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
+    pub sent_packets: u64,
+    pub received_packets: u64,
+    pub lost_packets: u64,
+    pub streams: u64,
+    pub idle_seconds: Option<Seconds>,
+    pub up_seconds: Option<Seconds>,
+    pub last_ping_seconds: Option<Seconds>,
+    pub ping_failures: u64,
+    pub dials: u64,
+    pub last_error: Option<String>,
+    pub next_dial_seconds: Option<Seconds>,
+}
+
+pub fn connection(connection: &ConnectionInfo) -> Connection {
+    Connection {
+        peer: connection.peer.clone(),
+        side: connection.side,
+        state: connection.state,
+        addr: connection.addr,
+        rtt_seconds: connection.rtt.map(Seconds),
+        min_rtt_seconds: connection.min_rtt.map(Seconds),
+        cwnd_bytes: connection.cwnd_bytes,
+        mtu_bytes: connection.mtu_bytes,
+        sent_bytes: connection.sent_bytes,
+        received_bytes: connection.received_bytes,
+        sent_packets: connection.sent_packets,
+        received_packets: connection.received_packets,
+        lost_packets: connection.lost_packets,
+        streams: connection.streams,
+        idle_seconds: connection.idle.map(Seconds),
+        up_seconds: connection.up.map(Seconds),
+        last_ping_seconds: connection.last_ping.map(Seconds),
+        ping_failures: connection.ping_failures,
+        dials: connection.dials,
+        last_error: connection.last_error.clone(),
+        next_dial_seconds: connection.next_dial.map(Seconds),
+    }
+}
+
+/// The answer to `/debug/quic?format=json`.
+#[derive(Serialize)]
+pub(super) struct Quic {
+    #[serde(flatten)]
+    pub(super) open: Connections,
+    /// The latest first.
+    pub(super) closed: Vec<ClosedConnection>,
+}
+
+#[derive(Serialize)]
+pub(super) struct ClosedConnection {
+    peer: Option<NodeId>,
+    side: Side,
+    addr: SocketAddr,
+    at: String,
+    kind: &'static str,
+    reason: String,
+    up_seconds: Option<Seconds>,
+    sent_bytes: u64,
+    received_bytes: u64,
+    unacknowledged: u64,
+    count: u64,
+}
+
+pub(super) fn closed_connection(closed: rows::ClosedConnection) -> ClosedConnection {
+    ClosedConnection {
+        peer: closed.peer,
+        side: closed.side,
+        addr: closed.addr,
+        at: rfc3339(closed.at),
+        kind: closed.kind,
+        reason: closed.reason,
+        up_seconds: closed.up.map(Seconds),
+        sent_bytes: closed.sent_bytes,
+        received_bytes: closed.received_bytes,
+        unacknowledged: closed.unacknowledged,
+        count: closed.count,
+    }
+}
+
+/// The answer to `nodosum status`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Status {
+    pub schema: u32,
+    pub node: NodeId,
+    pub cluster: ClusterName,
+    pub version: String,
+    pub pid: u32,
+    pub uptime_seconds: Seconds,
+    pub ready: bool,
+    pub leaving: bool,
+    pub members: MemberCounts,
+    pub connections: ConnectionCounts,
+    pub seeds: Vec<SeedInfo>,
+    pub health_score: u32,
+    #[serde(rename = "strain_seconds", default)]
+    pub scheduling_lag: Seconds,
+    pub threads: usize,
+    pub open_fds: Option<u64>,
+    pub rss_bytes: Option<u64>,
+    pub roster_saves: u64,
+    pub roster_failures: u64,
+    pub refused: RefusedCounts,
+    #[serde(rename = "lost")]
+    pub dropped: DroppedCounts,
+    pub events: EventCounts,
+    #[serde(default)]
+    pub gossip_blocked: bool,
+    #[serde(rename = "certificate_ends")]
+    pub certificate_expires: String,
+    pub certificate_remaining_seconds: Seconds,
+    #[serde(default)]
+    pub certificate_renewal_due: bool,
+    pub http: Option<SocketAddr>,
+    /// `None` if an older node has not sent it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quic_addr: Option<SocketAddr>,
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a certificate expires by the wall clock"
+)]
+pub fn status(status: &rows::Status) -> Status {
     let now = SystemTime::now();
-    let remaining = status.certificate_ends.duration_since(now);
-    let remaining = remaining.unwrap_or_default().as_secs_f64().floor();
-    answer_of(&status.node)
-        .with("cluster", status.cluster.as_str())
-        .with("version", status.version)
-        .with("pid", std::process::id())
-        .with("uptime_seconds", status.uptime)
-        .with("ready", status.ready)
-        .with("leaving", status.leaving)
-        .with("members", Json::of(&status.members))
-        .with("connections", Json::of(&status.connections))
-        .with("seeds", Json::of(&status.seeds))
-        .with("health_score", status.health_score)
-        .with("strain_seconds", status.strain)
-        .with("threads", status.threads)
-        .with("open_fds", process::open_fds())
-        .with("rss_bytes", process::resident_bytes())
-        .with("roster_saves", status.roster_saves)
-        .with("roster_failures", status.roster_failures)
-        .with("refused", Json::of(&status.refused))
-        .with("lost", Json::of(&status.lost))
-        .with("events", Json::of(&status.events))
-        .with("gossip_blocked", status.gossip_blocked)
-        .with("certificate_ends", rfc3339(status.certificate_ends))
-        .with("certificate_remaining_seconds", remaining)
-        .with("certificate_renewal_due", status.renewal_due() <= now)
-        .with("http", status.http_addr)
-        .with("quic_addr", status.quic_addr)
+    let expires = status.certificate_expires();
+    let remaining = expires.duration_since(now).unwrap_or_default();
+
+    Status {
+        schema: SCHEMA,
+        node: status.node.clone(),
+        cluster: status.cluster.clone(),
+        version: status.version.to_owned(),
+        pid: std::process::id(),
+        uptime_seconds: Seconds(status.uptime),
+        ready: status.ready,
+        leaving: status.leaving,
+        members: status.members,
+        connections: status.connections,
+        seeds: status.seeds.clone(),
+        health_score: status.health_score,
+        scheduling_lag: Seconds(status.scheduling_lag()),
+        threads: status.threads,
+        open_fds: process::open_fds(),
+        rss_bytes: process::resident_bytes(),
+        roster_saves: status.roster_saves,
+        roster_failures: status.roster_failures,
+        refused: status.refused,
+        dropped: status.dropped(),
+        events: status.events,
+        gossip_blocked: status.gossip_blocked,
+        certificate_expires: rfc3339(expires),
+        certificate_remaining_seconds: Seconds(Duration::from_secs(remaining.as_secs())),
+        certificate_renewal_due: status.renewal_due() <= now,
+        http: status.http_addr,
+        quic_addr: Some(status.quic_addr),
+    }
 }
 
-/// Returns the answer to an HTTP request for `/debug/events`. The answer lists the events that the node
-/// remembers, the oldest first.
-pub(super) fn events(node: &NodeId, events: &VecDeque<Arc<Event>>) -> Json {
-    let events = events.iter();
-    let events = events.map(|told| event(told.seq, told.at, &told.kind));
-    answer_of(node).with_all("events", events)
+/// The answer to `/debug/events`.
+#[derive(Serialize)]
+pub(super) struct Events {
+    pub(super) schema: u32,
+    pub(super) node: NodeId,
+    /// The oldest first.
+    pub(super) events: Vec<Event>,
 }
 
-/// Returns one event as an object. `seq` is the number of the event. Events are numbered from 1 for each subscriber, so
-/// two subscribers can see different numbers for the same event.
-pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Json {
-    let object = Json::object()
-        .with("schema", 1)
-        .with("seq", seq)
-        .with("at", rfc3339(at))
-        .with("event", kind.name())
-        .with("node", kind.node())
-        .with("reason", kind.reason());
+/// One line of `nodosum events`. `Display` shows it as JSON.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    pub schema: u32,
+    pub seq: u64,
+    pub at: String,
+    /// Not an enum, because a newer node can report kinds that this version does not know.
+    #[serde(rename = "event")]
+    pub kind: String,
+    pub node: Option<NodeId>,
+    pub reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missed: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unacknowledged: Option<u64>,
+    #[serde(flatten)]
+    pub user: Option<UserEvent>,
+}
+
+/// The additional keys of an event that an application has emitted.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct UserEvent {
+    pub name: String,
+    pub lamport: u64,
+    #[serde(flatten)]
+    pub payload: Payload,
+}
+
+/// `seq` is the number of the event. Events are numbered from 1 for each subscriber, so two subscribers can see
+/// different numbers for the same event.
+pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Event {
+    let mut event = Event {
+        schema: SCHEMA,
+        seq,
+        at: rfc3339(at),
+        kind: kind.name().to_owned(),
+        node: kind.node().cloned(),
+        reason: kind.reason().map(str::to_owned),
+        missed: None,
+        unacknowledged: None,
+        user: None,
+    };
+
     match kind {
-        EventKind::Lagged { missed } => object.with("missed", *missed),
-        EventKind::Disconnected { unacknowledged, .. }
-        | EventKind::Unacknowledged {
-            messages: unacknowledged,
-            ..
-        } => object.with("unacknowledged", *unacknowledged),
+        EventKind::Lagged { missed } => event.missed = Some(*missed),
+        EventKind::Disconnected { unacknowledged, .. } => {
+            event.unacknowledged = Some(*unacknowledged);
+        }
+        EventKind::Unacknowledged { messages, .. } => event.unacknowledged = Some(*messages),
         EventKind::UserEvent {
             name,
             lamport,
             payload,
             ..
         } => {
-            let object = object.with("name", name.as_str()).with("lamport", *lamport);
-            with_payload(object, payload)
+            event.user = Some(UserEvent {
+                name: name.to_string(),
+                lamport: *lamport,
+                payload: Payload::new(payload),
+            });
         }
         EventKind::Ready
         | EventKind::MessagesMissed { .. }
@@ -183,186 +391,162 @@ pub fn event(seq: u64, at: SystemTime, kind: &EventKind) -> Json {
         | EventKind::MemberUpdated { .. }
         | EventKind::Connected { .. }
         | EventKind::TooManySubscribers
-        | EventKind::Leaving => object,
+        | EventKind::Leaving => {}
+    }
+    event
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(line(self).trim_end())
     }
 }
 
-/// Returns the answer of one node to a query, as an object.
-pub fn answer(node: &NodeId, payload: &[u8]) -> Json {
-    with_payload(Json::object().with("node", node), payload)
+/// The bytes of an application: text if they are UTF-8, and otherwise hexadecimal digits. `Display` puts `0x` before
+/// the digits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Payload {
+    #[serde(rename = "payload")]
+    pub text: Option<String>,
+    #[serde(rename = "payload_hex", skip_serializing_if = "Option::is_none")]
+    pub hex: Option<String>,
 }
 
-/// Adds the payload of an application to `object`. If the payload is UTF-8 text, the key `payload` contains
-/// the text. Otherwise, `payload` is `null`, and the key `payload_hex` contains the bytes as hexadecimal
-/// digits.
-fn with_payload(object: Json, payload: &[u8]) -> Json {
-    let text = std::str::from_utf8(payload);
-    let object = object.with("payload", text.ok());
-    if text.is_ok() {
-        return object;
+impl Payload {
+    pub fn new(bytes: &[u8]) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self {
+                text: Some(text.to_owned()),
+                hex: None,
+            },
+            Err(_) => Self {
+                text: None,
+                hex: Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
+            },
+        }
     }
-    let digits = payload.iter().map(|byte| format!("{byte:02x}"));
-    object.with("payload_hex", digits.collect::<String>())
+
+    /// Returns the number of the original bytes.
+    pub fn size(&self) -> usize {
+        match &self.hex {
+            Some(digits) => digits.len() / 2,
+            None => self.text.as_ref().map_or(0, String::len),
+        }
+    }
 }
 
-/// Returns the answer to the command `tags`.
-pub fn tags(node: &NodeId, tags: &BTreeMap<String, String>) -> Json {
-    answer_of(node).with("tags", Json::of(tags))
+impl fmt::Display for Payload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.hex {
+            Some(digits) => write!(f, "0x{digits}"),
+            None => f.write_str(self.text.as_deref().unwrap_or_default()),
+        }
+    }
 }
 
-/// Returns the answer to the command `owners`.
-pub fn owners(node: &NodeId, key: &str, owners: &[NodeId]) -> Json {
-    answer_of(node).with("key", key).with_all("owners", owners)
+/// The answer to `nodosum leases`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Leases {
+    pub schema: u32,
+    pub node: NodeId,
+    pub voters: Vec<Voter>,
+    pub leases: Vec<Lease>,
+    /// `None` if an older node has not sent it; see [`has_quorum`](Self::has_quorum).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<bool>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
-/// Returns the answer to the command `leases`.
-pub fn leases(node: &NodeId, list: &LeaseList) -> Json {
-    let voters = list.voters.iter().map(|(voter, state)| {
-        let problem = (*state != VoterState::Voting).then(|| state.to_string());
-        Json::object().with("node", voter).with("problem", problem)
+impl Leases {
+    /// Returns the number of voters that vote.
+    pub fn voting(&self) -> usize {
+        self.voters
+            .iter()
+            .filter(|voter| voter.problem.is_none())
+            .count()
+    }
+
+    pub fn has_quorum(&self) -> bool {
+        self.quorum
+            .unwrap_or_else(|| self.voting() > self.voters.len() / 2)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Voter {
+    pub node: NodeId,
+    /// Why it does not vote.
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Lease {
+    pub lease: String,
+    pub node: NodeId,
+    pub since: String,
+    #[serde(rename = "fence")]
+    pub fencing_token: u64,
+}
+
+pub fn leases(node: &NodeId, list: &LeaseList) -> Leases {
+    let voters = list.voters.iter().map(|(voter, state)| Voter {
+        node: voter.clone(),
+        problem: match state {
+            VoterState::Voting => None,
+            other => Some(other.to_string()),
+        },
     });
-    let leases = list.leases.iter().map(|(name, holder)| {
-        Json::object()
-            .with("lease", name.as_str())
-            .with("node", &holder.node)
-            .with("since", rfc3339(holder.since))
-            .with("fence", holder.fencing_token)
+    let leases = list.leases.iter().map(|(name, holder)| Lease {
+        lease: name.clone(),
+        node: holder.node.clone(),
+        since: rfc3339(holder.since),
+        fencing_token: holder.fencing_token,
     });
-    answer_of(node)
-        .with_all("voters", voters)
-        .with_all("leases", leases)
-        .with("quorum", list.has_quorum)
-        .with_all("warnings", list.warnings.iter().map(ToString::to_string))
-}
 
-/// Returns the answer to the command `keys list`.
-pub fn keys(node: &NodeId, cluster: &ClusterName, keys: &Keys) -> Json {
-    let rows = keys.keys.iter().map(|key| {
-        Json::object()
-            .with("key", key.id.to_string())
-            .with("generation", key.generation)
-            .with("seals", key.seals)
-            .with("confirmed", key.confirmed)
-            .with("members", keys.members)
-            .with_all("missing", &key.missing)
-    });
-    answer_of(node)
-        .with("cluster", cluster.as_str())
-        .with("fixed", keys.fixed)
-        .with("members", keys.members)
-        .with_all("keys", rows)
-        .with_all("removal_unconfirmed", &keys.removal_unconfirmed)
-}
-
-/// Returns the answer to the command `members NODE --explain`. `node` is the node that gives the explanation.
-/// `clock` converts an instant to the time of day as text.
-pub fn explanation(
-    node: &NodeId,
-    explanation: &Explanation,
-    clock: &dyn Fn(Instant) -> String,
-) -> Json {
-    let membership = &explanation.membership;
-    let case = |case: &Option<Case>| case.as_ref().map(|case| self::case(case, clock));
-    let moment = |moment: &Moment| {
-        let object = Json::object().with("at", clock(moment.at));
-        object.with("connection", connection(&moment.connection))
-    };
-    let [suspected, dead] = [&explanation.when_suspected, &explanation.when_dead];
-    answer_of(node)
-        .with("member", &membership.node)
-        .with("status", membership.status.as_str())
-        .with("since", clock(membership.since))
-        .with("incarnation", membership.incarnation)
-        .with("health_score", membership.health_score)
-        .with("evidence", evidence(&membership.evidence, clock))
-        .with("dead_at", membership.dead_at.map(clock))
-        .with("case", case(&membership.case))
-        .with("last_death", case(&membership.last_death))
-        .with("connection", connection(&explanation.connection))
-        .with("on_demand", explanation.on_demand)
-        .with("when_suspected", suspected.as_ref().map(moment))
-        .with("when_dead", dead.as_ref().map(moment))
-}
-
-fn evidence(evidence: &Evidence, clock: &dyn Fn(Instant) -> String) -> Json {
-    let doubts = evidence.doubts.iter().map(|(doubt, at)| {
-        Json::object()
-            .with("doubt", doubt.as_str())
-            .with("at", clock(*at))
-    });
-    Json::object()
-        .with("last_answer", evidence.last_answer.map(clock))
-        .with_all("doubts", doubts)
-}
-
-fn case(case: &Case, clock: &dyn Fn(Instant) -> String) -> Json {
-    let accusations = case.accusations.iter().map(|accused| {
-        Json::object()
-            .with("by", &accused.by)
-            .with("at", clock(accused.at))
-            .with("first_hand", accused.first_hand)
-            .with("dead", accused.dead)
-            .with("counted", accused.counted)
-    });
-    let probes = case.probes.iter().map(|probe| {
-        let took = probe.ended.saturating_duration_since(probe.started);
-        Json::object()
-            .with("started", clock(probe.started))
-            .with("ended", clock(probe.ended))
-            .with("took_seconds", took)
-            .with("helpers", probe.helpers)
-            .with("nacks", probe.nacks)
-            .with("over_connection", probe.over_connection)
-            .with("answered", probe.answered)
-    });
-    let verdict = case.verdict.as_ref();
-    Json::object()
-        .with("incarnation", case.incarnation)
-        .with("began", clock(case.began))
-        .with("members", case.members)
-        .with("shortest_seconds", case.shortest)
-        .with("longest_seconds", case.longest)
-        .with("confirmations_wanted", case.wanted)
-        .with_all("accusations", accusations)
-        .with("more_accusations", case.more_accusations)
-        .with_all("probes", probes)
-        .with("more_probes", case.more_probes)
-        .with("vetoes", case.vetoes)
-        .with("verdict", verdict.map(|found| self::verdict(found, clock)))
-}
-
-fn verdict(verdict: &Verdict, clock: &dyn Fn(Instant) -> String) -> Json {
-    let (ending, fast, from) = match &verdict.ending {
-        Ending::Refuted => ("refuted", false, None),
-        Ending::Left => ("left", false, None),
-        Ending::Dead { fast } => ("dead", *fast, None),
-        Ending::TakenOver { from } => ("taken_over", false, Some(from)),
-    };
-    Json::object()
-        .with("at", clock(verdict.at))
-        .with("ending", ending)
-        .with("fast", fast)
-        .with("from", from)
-        .with("health_score", verdict.health_score)
-        .with("evidence", evidence(&verdict.evidence, clock))
-}
-
-/// Formats `at` as RFC 3339, in UTC and with microseconds. If the year is before −9999 or after
-/// 9999, formats the Unix epoch instead.
-pub(crate) fn rfc3339(at: SystemTime) -> String {
-    let at = Timestamp::try_from(at).unwrap_or(Timestamp::UNIX_EPOCH);
-    format!("{at:.6}")
+    Leases {
+        schema: SCHEMA,
+        node: node.clone(),
+        voters: voters.collect(),
+        leases: leases.collect(),
+        quorum: Some(list.has_quorum),
+        warnings: list.warnings.iter().map(ToString::to_string).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::{
-        names::{BootId, Fingerprint},
-        observe::rows::{ConnectionState, MemberStatus},
-    };
+    use crate::names::{BootId, Fingerprint};
+
+    #[test]
+    fn an_event_is_read_as_it_was_written() {
+        let user_event = |payload: &[u8]| EventKind::UserEvent {
+            from: "n2".parse().unwrap(),
+            name: "deploy".into(),
+            payload: payload.into(),
+            lamport: 4,
+        };
+        let lagged = EventKind::Lagged { missed: 2 };
+        for kind in [
+            EventKind::Ready,
+            lagged,
+            user_event(b"v2"),
+            user_event(&[255]),
+        ] {
+            let written = event(1, SystemTime::UNIX_EPOCH, &kind);
+            assert_eq!(
+                serde_json::from_str::<Event>(&line(&written)).unwrap(),
+                written
+            );
+        }
+    }
+
+    #[test]
+    fn seconds_that_no_duration_can_hold_are_an_error() {
+        assert!(serde_json::from_str::<Seconds>("-1").is_err());
+        assert!(serde_json::from_str::<Seconds>("1e300").is_err());
+    }
 
     #[test]
     fn the_keys_of_members_and_conns_are_the_published_ones() {
@@ -383,7 +567,7 @@ mod tests {
             apps: Some(["echo".to_owned()].into()),
         };
         assert_eq!(
-            member(&row).to_string(),
+            serde_json::to_string(&member(&row)).unwrap(),
             format!(
                 "{{\"node\":\"n2\",\"status\":\"alive\",\"quic_addr\":\"127.0.0.1:1\",\
                  \"gossip_addr\":\"127.0.0.1:2\",\"incarnation\":3,\"tags\":{{\"k\":\"v\"}},\
@@ -400,7 +584,7 @@ mod tests {
             ..ConnectionInfo::empty("127.0.0.1:1".parse().unwrap(), ConnectionState::Down)
         };
         assert_eq!(
-            connection(&row).to_string(),
+            serde_json::to_string(&connection(&row)).unwrap(),
             "{\"peer\":\"n2\",\"side\":null,\"state\":\"down\",\"addr\":\"127.0.0.1:1\",\
              \"rtt_seconds\":null,\"min_rtt_seconds\":null,\"cwnd_bytes\":0,\"mtu_bytes\":0,\
              \"sent_bytes\":0,\"received_bytes\":0,\"sent_packets\":0,\"received_packets\":0,\

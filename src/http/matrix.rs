@@ -23,9 +23,12 @@ impl Page<'_> {
         let matrix = &self.memory.matrix;
         let median = median(matrix);
         let is_large = matrix.nodes.len() >= MANY_NODES;
-        let mut names = matrix.nodes.iter().map(NodeId::as_str);
-        let is_numbered = names.any(|name| name.len() > MAX_HEADING);
+        let is_numbered = matrix
+            .nodes
+            .iter()
+            .any(|node| node.as_str().len() > MAX_HEADING);
         let numbered = || matrix.nodes.iter().zip(1..);
+
         let content = html! {
             @if matrix.nodes.len() < 2 {
                 p class="none" { "Nobody else is there to be measured." }
@@ -64,24 +67,33 @@ impl Page<'_> {
                 }
             }
         };
-        let mut told = "ms; rows from, columns to".to_owned();
+
+        let mut remark = "ms; rows from, columns to".to_owned();
         if matrix.left_out > 0 {
-            told.push_str(&format!("; {} more nodes are left out", matrix.left_out));
+            remark.push_str(&format!("; {} more nodes are left out", matrix.left_out));
         }
-        section("matrix", "Round-trip times in the cluster", &told, &content)
+        section(
+            "matrix",
+            "Round-trip times in the cluster",
+            &remark,
+            &content,
+        )
     }
 }
 
 /// Returns the median of all round-trip times.
 fn median(matrix: &Matrix) -> Duration {
-    let rows = matrix.rows.values();
-    let mut all: Vec<Duration> = rows.flat_map(|row| row.values().copied()).collect();
+    let mut all: Vec<Duration> = matrix
+        .rows
+        .values()
+        .flat_map(|row| row.values().copied())
+        .collect();
     all.sort_unstable();
     all.get(all.len() / 2).copied().unwrap_or_default()
 }
 
 /// Grades `rtt` against the median, from 0 (fast) to 4 (slowest). Adds 2 ms to both times first, so
-/// that a tiny delay from a busy processor does not cause a bad grade.
+/// that a tiny delay from a busy CPU does not cause a bad grade.
 fn step(median: Duration, rtt: Duration) -> u8 {
     let slack = Duration::from_millis(2);
     let ratio = (rtt + slack).as_secs_f64() / (median + slack).as_secs_f64();
@@ -104,12 +116,11 @@ fn cell(matrix: &Matrix, median: Duration, from: &NodeId, to: &NodeId) -> Markup
     if from == to {
         return html! { td class="self" { "·" } };
     }
-    // The closure `told` returns `None` if the node `from` did not answer. It returns `Some(None)` if `from`
-    // has no connection to `to`.
-    let told = |from, to| matrix.rows.get(from).map(|row| row.get(to));
-    let back = told(to, from).map(|rtt| rtt.is_some());
+
+    // `None` if the node `to` has not answered.
+    let back = matrix.rows.get(to).map(|row| row.contains_key(from));
     let pair = format!("{from} to {to}: ");
-    match told(from, to) {
+    match matrix.rows.get(from).map(|row| row.get(to)) {
         None => html! {
             td class="silent" title={ (pair) (from) " did not answer" } { "?" }
         },
@@ -118,7 +129,7 @@ fn cell(matrix: &Matrix, median: Duration, from: &NodeId, to: &NodeId) -> Markup
         },
         Some(Some(rtt)) => {
             let millis = rtt.as_secs_f64() * 1e3;
-            let digits = usize::from(millis < 9.95);
+            let digits = if millis < 9.95 { 1 } else { 0 };
             html! {
                 td.{ "q" (step(median, *rtt)) }.oneway[back == Some(false)] title={ (pair) (duration(*rtt)) } {
                     (format!("{millis:.digits$}"))

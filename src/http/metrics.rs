@@ -1,6 +1,6 @@
-//! Returns the metrics of a node as text for Prometheus. The file `metrics.txt` describes each metric.
+//! Returns the metrics of a node as text for Prometheus.
 //!
-//! Each request for metrics returns the current figures. The request never waits for a busy connection or for the
+//! Each request for metrics returns the current stats. The request never waits for a busy connection or for the
 //! reactor.
 //!
 //! Other programs rely on the names and the units, so names and units never change. All names begin with
@@ -12,331 +12,594 @@
 
 use std::{
     collections::BTreeMap,
-    fmt::Write as _,
+    fmt::{Display, Write as _},
     time::{Duration, SystemTime},
 };
 
-use serde::Serialize;
-
 use crate::{
     observe::{
-        counts::{AppFigures, DropReason, Durations, Figures, OTHERS, PeerFigures},
-        rows::{ConnectionInfo, by_peer},
+        counts::{AppStats, DropReason, Durations, OTHERS, PeerStats, Stats},
+        rows::{ConnectionInfo, Counters, Status, by_peer},
     },
     reactor::shared::Shared,
     sys::process,
     wire::close::CloseReason,
 };
 
-/// The type, the name and the description of each metric, one metric in each line.
-const FAMILIES: &str = include_str!("metrics.txt");
-
 /// The maximum number of peers that get their own gauges, such as `nodosum_quic_peer_up`. The
 /// counters for single peers have the same limit.
 const MAX_PEERS: usize = 1_000;
 
-/// Returns all metrics of a node, in the OpenMetrics format if `is_open` is true. Otherwise, the text has the
-/// older format of Prometheus. In the older format, the lines `# HELP` and `# TYPE` of a counter contain the
-/// suffix `_total`. The older format also has no end marker.
-pub(crate) fn encode(shared: &Shared, is_open: bool) -> String {
-    let mut out = Out {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    OpenMetrics,
+    /// The older text format. The lines `# HELP` and `# TYPE` of a counter contain the suffix `_total`, and the text
+    /// has no end marker.
+    Prometheus,
+}
+
+/// Returns all metrics of a node.
+pub(crate) fn encode(shared: &Shared, format: Format) -> String {
+    let mut out = Encoder {
         text: String::new(),
-        is_open,
+        format,
     };
-    let figures = shared.figures();
-    node(&mut out, shared);
-    connections(&mut out, shared, &figures);
-    peers(&mut out, &figures);
-    applications(&mut out, &figures);
-    queues(&mut out, &figures);
-    gossip(&mut out, shared, &figures);
-    system(&mut out, &figures);
-    if is_open {
+    let status = shared.status();
+    let stats = shared.figures();
+
+    node(&mut out, &status);
+    if let Some(leases) = &shared.leases {
+        out.gauge("nodosum_leases", "Leases that this node holds")
+            .value(leases.held_count());
+    }
+    connections(&mut out, &status, &stats);
+    peer_gauges(&mut out, &shared.connections());
+    peer_counters(&mut out, &stats);
+    applications(&mut out, &stats);
+    queues(&mut out, &stats);
+    gossip(&mut out, &status, &stats);
+    system(&mut out, &stats);
+
+    if format == Format::OpenMetrics {
         out.text.push_str("# EOF\n");
     }
     out.text
 }
 
-struct Out {
-    text: String,
-    is_open: bool,
+fn node(out: &mut Encoder, status: &Status) {
+    out.gauge(
+        "nodosum_build_info",
+        "Always 1; the labels are the versions of nodosum and quiche",
+    )
+    .sample(
+        &[("version", &status.version), ("quiche", &status.quiche)],
+        1,
+    );
+    out.gauge(
+        "nodosum_node_info",
+        "Always 1; the labels are the names of the node and its cluster",
+    )
+    .sample(&[("node", &status.node), ("cluster", &status.cluster)], 1);
+    out.gauge(
+        "nodosum_ready",
+        "1 if the node has finished its first attempt to join and is not leaving",
+    )
+    .value(u8::from(status.ready));
+    out.gauge(
+        "nodosum_alone",
+        "1 if the node has seeds but no connected peer",
+    )
+    .value(u8::from(status.is_alone()));
+    out.gauge("nodosum_members", "Members by state, including this node")
+        .by("state", sorted(&status.members));
+
+    out.gauge(
+        "nodosum_certificate_expiry_timestamp_seconds",
+        "Unix time at which this node's certificate expires",
+    )
+    .value(unix_time(status.certificate_expires()));
+    out.gauge(
+        "nodosum_certificate_renewal_timestamp_seconds",
+        "Unix time at which renewal is due, after two thirds of the validity period",
+    )
+    .value(unix_time(status.renewal_due()));
+
+    out.counter(
+        "nodosum_refused",
+        "Refused input by kind; growth without restarts or delays can mean an attack",
+    )
+    .by("what", sorted(&status.refused));
+    out.counter(
+        "nodosum_bounded",
+        "Membership data dropped because a limit was reached, by kind",
+    )
+    .by("what", sorted(&status.dropped()));
+    out.counter(
+        "nodosum_user_events",
+        "Application events and queries by outcome",
+    )
+    .by("outcome", sorted(&status.events));
 }
 
-impl Out {
-    /// Writes the description of a metric. Returns the type of the metric.
-    fn describe(&mut self, name: &str) -> &'static str {
-        let place = format!(" {name} ");
-        let family = FAMILIES.lines().find_map(|line| line.split_once(&place));
-        let (kind, help) = family.expect("metrics.txt describes every metric");
-        let has_suffix = kind == "counter" && !self.is_open;
-        let suffix = if has_suffix { "_total" } else { "" };
-        let _ = writeln!(self.text, "# HELP {name}{suffix} {help}");
-        let _ = writeln!(self.text, "# TYPE {name}{suffix} {kind}");
-        kind
-    }
-
-    /// Writes one value of a metric. `labels` is a concatenation of results of [`label`], such as
-    /// `,a="1",b="2"`.
-    fn sample(&mut self, name: &str, suffix: &str, labels: &str, value: &str) {
-        let labels = labels.strip_prefix(',');
-        let labels = labels.map_or_else(String::new, |labels| format!("{{{labels}}}"));
-        let _ = writeln!(self.text, "{name}{suffix}{labels} {value}");
-    }
-
-    /// Writes one counter or gauge. Each item of `values` is one sample: its labels and its value.
-    fn values<V: ToString>(&mut self, name: &str, values: impl IntoIterator<Item = (String, V)>) {
-        let is_counter = self.describe(name) == "counter";
-        for (labels, value) in values {
-            if is_counter {
-                self.sample(name, "_total", &labels, &value.to_string());
-            } else {
-                self.sample(name, "", &labels, &decimal(value));
-            }
-        }
-    }
-
-    /// Writes a counter or a gauge that has a single value.
-    fn value(&mut self, name: &str, value: impl ToString) {
-        self.known(name, Some(value));
-    }
-
-    /// Writes a counter or a gauge with a single value. For `None`, writes only its description.
-    fn known<V: ToString>(&mut self, name: &str, value: Option<V>) {
-        self.values(name, value.map(|value| (String::new(), value)));
-    }
-
-    fn histograms(&mut self, name: &str, all: impl IntoIterator<Item = (String, Durations)>) {
-        self.describe(name);
-        for (labels, durations) in all {
-            let sum = decimal(durations.sum().as_secs_f64());
-            self.sample(name, "_sum", &labels, &sum);
-            self.sample(name, "_count", &labels, &durations.count().to_string());
-            let mut so_far = 0;
-            for (end, count) in durations.intervals() {
-                so_far += count;
-                let end = end.map_or_else(|| "+Inf".to_owned(), |end| decimal(end.as_secs_f64()));
-                let labels = label("le", end) + &labels;
-                self.sample(name, "_bucket", &labels, &so_far.to_string());
-            }
-        }
-    }
-}
-
-/// Formats a number, and appends `.0` if it is whole. So a gauge does not look like a counter.
-fn decimal(value: impl ToString) -> String {
-    let value = value.to_string();
-    let is_whole = value.bytes().all(|digit| digit.is_ascii_digit());
-    if is_whole { value + ".0" } else { value }
-}
-
-/// Returns one label as `,name="value"`. Because of the leading comma, the caller can simply concatenate labels.
-fn label(name: &str, value: impl ToString) -> String {
-    let value = value.to_string().replace('\\', "\\\\");
-    let value = value.replace('"', "\\\"").replace('\n', "\\n");
-    format!(",{name}=\"{value}\"")
-}
-
-/// Turns each key of `values` into the label `name="key"`, and keeps the value that belongs to the key.
-fn by<K: ToString, V>(
-    name: &str,
-    values: impl IntoIterator<Item = (K, V)>,
-) -> impl Iterator<Item = (String, V)> {
-    let values = values.into_iter();
-    values.map(move |(key, value)| (label(name, key), value))
-}
-
-/// Returns the fields of the struct `counts`, by their names.
-fn fields(counts: &impl Serialize) -> BTreeMap<String, u64> {
-    let fields = serde_json::to_value(counts).and_then(serde_json::from_value);
-    fields.unwrap_or_default()
-}
-
-fn since_epoch(at: SystemTime) -> f64 {
-    let since = at.duration_since(SystemTime::UNIX_EPOCH);
-    since.unwrap_or_default().as_secs_f64()
-}
-
-fn node(out: &mut Out, shared: &Shared) {
-    let status = shared.status();
-    let versions = label("version", status.version) + &label("quiche", status.quiche);
-    out.values("nodosum_build_info", [(versions, 1)]);
-    let names = label("node", &status.node) + &label("cluster", &status.cluster);
-    out.values("nodosum_node_info", [(names, 1)]);
-    out.value("nodosum_ready", u8::from(status.ready));
-    out.value("nodosum_alone", u8::from(status.is_alone()));
-    out.values("nodosum_members", by("state", fields(&status.members)));
-    let ends = since_epoch(status.certificate_ends);
-    out.value("nodosum_certificate_expiry_timestamp_seconds", ends);
-    let due = since_epoch(status.renewal_due());
-    out.value("nodosum_certificate_renewal_timestamp_seconds", due);
-    out.values("nodosum_refused", by("what", fields(&status.refused)));
-    out.values("nodosum_bounded", by("what", fields(&status.lost)));
-    let mut connections = fields(&status.connections);
+fn connections(out: &mut Encoder, status: &Status, stats: &Stats) {
+    let mut by_state = sorted(&status.connections);
     // `down` counts members that have no connection, so it does not belong in a count of connections.
-    connections.remove("down");
-    out.values("nodosum_quic_connections", by("state", connections));
-    if let Some(leases) = &shared.leases {
-        out.value("nodosum_leases", leases.held_count());
+    by_state.remove("down");
+    out.gauge("nodosum_quic_connections", "Connections by state")
+        .by("state", by_state);
+
+    let counts = &stats.connections;
+    let (orderly, faults) = CloseReason::KINDS;
+    out.counter(
+        "nodosum_quic_connections_opened",
+        "Connections established, by the side that opened them",
+    )
+    .by(
+        "side",
+        [
+            ("dialed", counts.opened_dialed),
+            ("accepted", counts.opened_accepted),
+        ],
+    );
+    out.counter(
+        "nodosum_quic_connections_closed",
+        "Established connections that were closed, by reason",
+    )
+    .by("reason", with_zeros(&[orderly, faults], &counts.closed));
+    out.counter(
+        "nodosum_quic_connection_errors",
+        "Failed connections and handshakes, by kind",
+    )
+    .by("kind", with_zeros(&[faults], &counts.errors));
+    out.counter(
+        "nodosum_quic_dials",
+        "Dials by outcome: ok, or why they failed",
+    )
+    .by(
+        "outcome",
+        with_zeros(&[&["ok"], orderly, faults], &counts.dials),
+    );
+
+    out.histogram(
+        "nodosum_quic_handshake_duration_seconds",
+        "Duration of successful handshakes",
+    )
+    .durations(&[], &stats.handshakes);
+    out.histogram(
+        "nodosum_health_ping_duration_seconds",
+        "Round-trip time of health pings over connections",
+    )
+    .durations(&[], &stats.pings);
+}
+
+/// Returns `counts`, with the value 0 for each of `labels` that has no count yet. Prometheus alerts look for an
+/// increase of a counter. They would miss the first event if the counter first appeared with the value 1.
+fn with_zeros(
+    labels: &[&[&'static str]],
+    counts: &BTreeMap<&'static str, u64>,
+) -> BTreeMap<&'static str, u64> {
+    let mut all: BTreeMap<_, _> = labels
+        .concat()
+        .into_iter()
+        .map(|label| (label, 0))
+        .collect();
+    all.extend(counts);
+    all
+}
+
+fn peer_gauges(out: &mut Encoder, connections: &[ConnectionInfo]) {
+    let mut peers: Vec<_> = by_peer(connections).into_iter().take(MAX_PEERS).collect();
+    out.gauge(
+        "nodosum_quic_peer_up",
+        "1 if a connection to the member is established",
+    )
+    .each("peer", &peers, |row| u8::from(row.is_up()));
+    out.gauge(
+        "nodosum_quic_dial_backoff_seconds",
+        "Time until the next dial of a member without a connection",
+    )
+    .each_duration("peer", &peers, |row| row.next_dial);
+
+    peers.retain(|(_, row)| row.is_up());
+    out.gauge(
+        "nodosum_quic_peer_rtt_seconds",
+        "Smoothed round-trip time of the connection",
+    )
+    .each_duration("peer", &peers, |row| row.rtt);
+    out.gauge(
+        "nodosum_quic_peer_min_rtt_seconds",
+        "Lowest round-trip time of the connection",
+    )
+    .each_duration("peer", &peers, |row| row.min_rtt);
+    out.gauge(
+        "nodosum_quic_peer_cwnd_bytes",
+        "Congestion window of the connection",
+    )
+    .each("peer", &peers, |row| row.cwnd_bytes);
+    out.gauge(
+        "nodosum_quic_peer_mtu_bytes",
+        "Largest UDP payload on the path of the connection",
+    )
+    .each("peer", &peers, |row| row.mtu_bytes);
+    out.gauge(
+        "nodosum_quic_peer_streams",
+        "Open streams of the connection",
+    )
+    .each("peer", &peers, |row| row.streams);
+}
+
+fn peer_counters(out: &mut Encoder, stats: &Stats) {
+    let mut peers: Vec<_> = stats
+        .peers
+        .iter()
+        .map(|(peer, traffic)| (peer.as_str(), traffic))
+        .collect();
+    if stats.other_peers != PeerStats::default() {
+        peers.push((OTHERS, &stats.other_peers));
     }
-    out.values("nodosum_user_events", by("outcome", fields(&status.events)));
+
+    out.counter("nodosum_quic_sent_bytes", "UDP payload bytes sent")
+        .each("peer", &peers, |peer| peer.sent_bytes);
+    out.counter("nodosum_quic_received_bytes", "UDP payload bytes received")
+        .each("peer", &peers, |peer| peer.received_bytes);
+    out.counter("nodosum_quic_lost_bytes", "Bytes of packets declared lost")
+        .each("peer", &peers, |peer| peer.lost_bytes);
+    out.counter("nodosum_quic_sent_packets", "QUIC packets sent")
+        .each("peer", &peers, |peer| peer.sent_packets);
+    out.counter("nodosum_quic_received_packets", "QUIC packets received")
+        .each("peer", &peers, |peer| peer.received_packets);
+    out.counter("nodosum_quic_lost_packets", "QUIC packets declared lost")
+        .each("peer", &peers, |peer| peer.lost_packets);
+    out.counter("nodosum_health_ping_failures", "Unanswered health pings")
+        .each("peer", &peers, |peer| peer.ping_failures);
 }
 
-fn connections(out: &mut Out, shared: &Shared, figures: &Figures) {
-    let of = &figures.connections;
-    let opened = [
-        ("dialed", of.opened_dialed),
-        ("accepted", of.opened_accepted),
-    ];
-    out.values("nodosum_quic_connections_opened", by("side", opened));
-    // Returns `counts`, with the value 0 for each label in `all` that has no count yet. Prometheus alerts look for an
-    // increase of a counter. They would miss the first event if the counter first appeared with the value 1.
-    let from_zero = |all: &[&[&'static str]], counts: &BTreeMap<&'static str, u64>| {
-        let mut whole: BTreeMap<_, _> = all.concat().into_iter().map(|what| (what, 0)).collect();
-        whole.extend(counts);
-        whole
-    };
-    let (wanted, faults) = CloseReason::KINDS;
-    let closed = from_zero(&[wanted, faults], &of.closed);
-    out.values("nodosum_quic_connections_closed", by("reason", closed));
-    let errors = from_zero(&[faults], &of.errors);
-    out.values("nodosum_quic_connection_errors", by("kind", errors));
-    let dials = from_zero(&[&["ok"], wanted, faults], &of.dials);
-    out.values("nodosum_quic_dials", by("outcome", dials));
-    let handshakes = [(String::new(), figures.handshakes)];
-    out.histograms("nodosum_quic_handshake_duration_seconds", handshakes);
-    let pings = [(String::new(), figures.pings)];
-    out.histograms("nodosum_health_ping_duration_seconds", pings);
-    let rows = shared.connections();
-    let mut rows: Vec<_> = by_peer(&rows).into_iter().take(MAX_PEERS).collect();
-    let ups = rows.iter().map(|(peer, row)| (peer, u8::from(row.is_up())));
-    out.values("nodosum_quic_peer_up", by("peer", ups));
-    let dials = rows.iter();
-    let dials = dials.filter_map(|(peer, row)| Some((peer, row.next_dial?.as_secs_f64())));
-    out.values("nodosum_quic_dial_backoff_seconds", by("peer", dials));
-    rows.retain(|(_, row)| row.is_up());
-    let mut times = |name, time: fn(&ConnectionInfo) -> Option<Duration>| {
-        let times = rows.iter();
-        let times = times.filter_map(|(peer, row)| Some((peer, time(row)?.as_secs_f64())));
-        out.values(name, by("peer", times));
-    };
-    times("nodosum_quic_peer_rtt_seconds", |row| row.rtt);
-    times("nodosum_quic_peer_min_rtt_seconds", |row| row.min_rtt);
-    let mut numbers = |name, number: fn(&ConnectionInfo) -> u64| {
-        let numbers = rows.iter().map(|(peer, row)| (peer, number(row)));
-        out.values(name, by("peer", numbers));
-    };
-    numbers("nodosum_quic_peer_cwnd_bytes", |row| row.cwnd_bytes);
-    numbers("nodosum_quic_peer_mtu_bytes", |row| row.mtu_bytes);
-    numbers("nodosum_quic_peer_streams", |row| row.streams);
-}
+fn applications(out: &mut Encoder, stats: &Stats) {
+    let mut apps: Vec<_> = stats
+        .apps
+        .iter()
+        .map(|(name, app)| (name.as_str(), app))
+        .collect();
+    out.counter(
+        "nodosum_messages_sent",
+        "Messages and datagrams queued on connections",
+    )
+    .each("app", &apps, |app| app.sent);
+    out.counter(
+        "nodosum_messages_received",
+        "Messages and datagrams received",
+    )
+    .each("app", &apps, |app| app.received);
+    out.counter("nodosum_requests_received", "Requests received")
+        .each("app", &apps, |app| app.requests_received);
+    out.gauge(
+        "nodosum_requests_in_flight",
+        "Requests of this node that wait for a reply",
+    )
+    .each("app", &apps, |app| app.in_flight);
+    out.counter("nodosum_handler_panics", "Panics of handlers")
+        .each("app", &apps, |app| app.handler_panics);
 
-fn peers(out: &mut Out, figures: &Figures) {
-    let others = &figures.other_peers;
-    let others = (*others != PeerFigures::default()).then_some((OTHERS, others));
-    let named = figures.peers.iter().map(|(peer, of)| (peer.as_str(), of));
-    let all: Vec<(&str, &PeerFigures)> = named.chain(others).collect();
-    let mut each = |name, figure: fn(&PeerFigures) -> u64| {
-        let figures = all.iter().map(|(peer, of)| (peer, figure(of)));
-        out.values(name, by("peer", figures));
-    };
-    each("nodosum_quic_sent_bytes", |of| of.sent_bytes);
-    each("nodosum_quic_received_bytes", |of| of.received_bytes);
-    each("nodosum_quic_lost_bytes", |of| of.lost_bytes);
-    each("nodosum_quic_sent_packets", |of| of.sent_packets);
-    each("nodosum_quic_received_packets", |of| of.received_packets);
-    each("nodosum_quic_lost_packets", |of| of.lost_packets);
-    each("nodosum_health_ping_failures", |of| of.ping_failures);
-}
-
-fn applications(out: &mut Out, figures: &Figures) {
-    let apps = &figures.apps;
-    let mut each = |name, figure: fn(&AppFigures) -> u64| {
-        let figures = apps.iter().map(|(app, of)| (app, figure(of)));
-        out.values(name, by("app", figures));
-    };
-    each("nodosum_messages_sent", |of| of.sent);
-    each("nodosum_messages_received", |of| of.received);
-    each("nodosum_requests_received", |of| of.requests_received);
-    each("nodosum_requests_in_flight", |of| of.in_flight);
-    each("nodosum_handler_panics", |of| of.handler_panics);
     // Messages to unknown applications count as dropped under the name `OTHERS`. The output shows
     // these counters even if they are 0. Otherwise, an alert on an increase would miss the first drop.
-    let nobody = (OTHERS.to_owned(), AppFigures::default());
-    let nobody = (!apps.contains_key(OTHERS)).then_some((&nobody.0, &nobody.1));
-    let dropped = apps.iter().chain(nobody).flat_map(|(app, of)| {
-        DropReason::ALL.map(|reason| {
-            let labels = label("app", app) + &label("reason", reason.as_str());
-            (labels, of.dropped.get(&reason).copied().unwrap_or(0))
-        })
-    });
-    out.values("nodosum_messages_dropped", dropped);
-    let requests = apps.iter().flat_map(|(app, of)| {
-        let requests = of.requests.iter();
-        requests.map(move |(end, durations)| {
-            let labels = label("app", app) + &label("outcome", end.as_str());
-            (labels, *durations)
-        })
-    });
-    out.histograms("nodosum_request_duration_seconds", requests);
+    let unused = AppStats::default();
+    if !stats.apps.contains_key(OTHERS) {
+        apps.push((OTHERS, &unused));
+    }
+    let mut dropped = out.counter(
+        "nodosum_messages_dropped",
+        "Undelivered messages, datagrams, requests and replies, by reason",
+    );
+    for (name, app) in &apps {
+        for reason in DropReason::ALL {
+            let count = app.dropped.get(&reason).copied().unwrap_or(0);
+            dropped.sample(&[("app", name), ("reason", &reason.as_str())], count);
+        }
+    }
+
+    let mut requests = out.histogram(
+        "nodosum_request_duration_seconds",
+        "Duration of this node's requests, by outcome",
+    );
+    for (name, app) in &apps {
+        for (outcome, durations) in &app.requests {
+            requests.durations(&[("app", name), ("outcome", &outcome.as_str())], durations);
+        }
+    }
 }
 
-fn queues(out: &mut Out, figures: &Figures) {
-    let (mut lengths, mut capacities) = (Vec::new(), Vec::new());
-    for queue in &figures.queues {
+fn queues(out: &mut Encoder, stats: &Stats) {
+    let mut lengths = Vec::new();
+    let mut capacities = Vec::new();
+    for queue in &stats.queues {
         lengths.push((queue.name.to_owned(), queue.length));
         capacities.push((queue.name.to_owned(), queue.capacity.to_string()));
     }
-    let mut bytes = vec![("outbox".to_owned(), figures.outbox_bytes)];
-    let mut limits = vec![("outbox".to_owned(), figures.outbox_capacity_bytes)];
-    for (app, of) in &figures.apps {
-        let Some(inbox) = of.inbox else { continue };
+
+    let mut bytes = vec![("outbox".to_owned(), stats.outbox_bytes)];
+    let mut byte_limits = vec![("outbox".to_owned(), stats.outbox_capacity_bytes)];
+    for (name, app) in &stats.apps {
+        let Some(inbox) = app.inbox else { continue };
         for (kind, length, held) in [
             ("messages", inbox.messages, inbox.message_bytes),
             ("requests", inbox.requests, inbox.request_bytes),
         ] {
-            let queue = format!("{app}/{kind}");
+            let queue = format!("{name}/{kind}");
             lengths.push((queue.clone(), length));
             // An inbox is limited in bytes, not in entries, so its capacity in entries is reported as `+Inf`.
             // The byte limit still bounds the entries, because each one also counts a fixed overhead.
             capacities.push((queue.clone(), "+Inf".to_owned()));
             bytes.push((queue.clone(), held));
-            limits.push((queue, inbox.capacity_bytes));
+            byte_limits.push((queue, inbox.capacity_bytes));
         }
     }
-    out.values("nodosum_queue_length", by("queue", lengths));
-    out.values("nodosum_queue_capacity", by("queue", capacities));
-    out.values("nodosum_queue_bytes", by("queue", bytes));
-    out.values("nodosum_queue_capacity_bytes", by("queue", limits));
+
+    out.gauge("nodosum_queue_length", "Items in a queue")
+        .by("queue", lengths);
+    out.gauge(
+        "nodosum_queue_capacity",
+        "Maximum items in a queue; +Inf if its limit is in bytes",
+    )
+    .by("queue", capacities);
+    out.gauge(
+        "nodosum_queue_bytes",
+        "Bytes in a queue, including those that the application has taken but not dropped",
+    )
+    .by("queue", bytes);
+    out.gauge(
+        "nodosum_queue_capacity_bytes",
+        "Bytes in a queue at which its senders must wait",
+    )
+    .by("queue", byte_limits);
 }
 
-fn gossip(out: &mut Out, shared: &Shared, figures: &Figures) {
-    let of = &figures.gossip;
-    out.values("nodosum_gossip_probes", by("outcome", &of.probes));
-    let times = [(String::new(), of.probe_times)];
-    out.histograms("nodosum_gossip_probe_duration_seconds", times);
-    let counts = *shared.counts.lock();
-    out.value("nodosum_gossip_health_score", counts.health_score);
-    out.value("nodosum_strain_seconds", counts.strain.as_secs_f64());
-    let messages = [("sent", &of.sent), ("received", &of.received)];
-    let messages = messages.into_iter().flat_map(|(direction, counts)| {
-        let counts = by("type", counts);
-        counts.map(move |(kind, count)| (kind + &label("direction", direction), count))
-    });
-    out.values("nodosum_gossip_messages", messages);
-    let bytes = [("sent", of.sent_bytes), ("received", of.received_bytes)];
-    out.values("nodosum_gossip_bytes", by("direction", bytes));
-    out.value("nodosum_gossip_suspicions", of.suspicions);
-    out.value("nodosum_gossip_deaths", of.deaths);
-    out.value("nodosum_gossip_refutations", of.refutations);
+fn gossip(out: &mut Encoder, status: &Status, stats: &Stats) {
+    let gossip = &stats.gossip;
+    out.counter(
+        "nodosum_gossip_probes",
+        "Probes of the failure detector, by outcome",
+    )
+    .by("outcome", &gossip.probes);
+    out.histogram(
+        "nodosum_gossip_probe_duration_seconds",
+        "Round-trip time of answered probes",
+    )
+    .durations(&[], &gossip.probe_times);
+    out.gauge(
+        "nodosum_gossip_health_score",
+        "Lifeguard's local health score: 0 is healthy, 7 is the worst",
+    )
+    .value(status.health_score);
+    out.gauge(
+        "nodosum_strain_seconds",
+        "Longest scheduling lag in the last two seconds; above 0.1, the host is short of CPU",
+    )
+    .value(status.scheduling_lag().as_secs_f64());
+
+    let mut messages = out.counter(
+        "nodosum_gossip_messages",
+        "Gossip messages by type and direction",
+    );
+    for (direction, counts) in [("sent", &gossip.sent), ("received", &gossip.received)] {
+        for (kind, count) in counts {
+            messages.sample(&[("type", kind), ("direction", &direction)], count);
+        }
+    }
+    out.counter(
+        "nodosum_gossip_bytes",
+        "Bytes of encrypted gossip datagrams, including refused ones",
+    )
+    .by(
+        "direction",
+        [
+            ("sent", gossip.sent_bytes),
+            ("received", gossip.received_bytes),
+        ],
+    );
+
+    out.counter(
+        "nodosum_gossip_suspicions",
+        "Times that this node began to suspect a member",
+    )
+    .value(gossip.suspicions);
+    out.counter(
+        "nodosum_gossip_deaths",
+        "Times that this node declared a member dead",
+    )
+    .value(gossip.deaths);
+    out.counter(
+        "nodosum_gossip_refutations",
+        "Times that this node refuted a suspicion about itself",
+    )
+    .value(gossip.refutations);
 }
 
-fn system(out: &mut Out, figures: &Figures) {
-    out.values("nodosum_threads", by("role", &figures.threads));
-    let cpu = process::cpu_time("self").map(|cpu| cpu.as_secs_f64());
-    out.known("process_cpu_seconds", cpu);
-    out.known("process_resident_memory_bytes", process::resident_bytes());
-    out.known("process_open_fds", process::open_fds());
-    out.known("process_start_time_seconds", process::started_at());
+fn system(out: &mut Encoder, stats: &Stats) {
+    out.gauge("nodosum_threads", "Threads of this node by role")
+        .by("role", &stats.threads);
+    out.counter(
+        "process_cpu_seconds",
+        "User and system CPU time of the process",
+    )
+    .value_if_known(process::cpu_time("self").map(|cpu| cpu.as_secs_f64()));
+    out.gauge(
+        "process_resident_memory_bytes",
+        "Resident memory of the process",
+    )
+    .value_if_known(process::resident_bytes());
+    out.gauge("process_open_fds", "Open file descriptors of the process")
+        .value_if_known(process::open_fds());
+    out.gauge(
+        "process_start_time_seconds",
+        "Unix time at which the process started",
+    )
+    .value_if_known(process::started_at());
+}
+
+fn sorted(counters: &impl Counters) -> BTreeMap<&'static str, u64> {
+    counters.by_name().into_iter().collect()
+}
+
+fn unix_time(at: SystemTime) -> f64 {
+    at.duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64()
+}
+
+/// Writes the text of the metrics, one family after the other.
+struct Encoder {
+    text: String,
+    format: Format,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+impl Encoder {
+    /// Begins a counter. `name` lacks the suffix `_total`.
+    fn counter(&mut self, name: &'static str, help: &str) -> Family<'_> {
+        self.family(Kind::Counter, name, help)
+    }
+
+    fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
+        self.family(Kind::Gauge, name, help)
+    }
+
+    fn histogram(&mut self, name: &'static str, help: &str) -> Family<'_> {
+        self.family(Kind::Histogram, name, help)
+    }
+
+    fn family(&mut self, kind: Kind, name: &'static str, help: &str) -> Family<'_> {
+        let (suffix, kind_name) = match (kind, self.format) {
+            (Kind::Counter, Format::Prometheus) => ("_total", "counter"),
+            (Kind::Counter, Format::OpenMetrics) => ("", "counter"),
+            (Kind::Gauge, _) => ("", "gauge"),
+            (Kind::Histogram, _) => ("", "histogram"),
+        };
+        let _ = writeln!(self.text, "# HELP {name}{suffix} {help}");
+        let _ = writeln!(self.text, "# TYPE {name}{suffix} {kind_name}");
+
+        Family {
+            text: &mut self.text,
+            kind,
+            name,
+        }
+    }
+}
+
+/// The name and the value of a label.
+type Label<'a> = (&'static str, &'a dyn Display);
+
+/// Writes the samples of one metric.
+struct Family<'a> {
+    text: &'a mut String,
+    kind: Kind,
+    name: &'static str,
+}
+
+impl Family<'_> {
+    /// Writes the only sample.
+    fn value(&mut self, value: impl Display) {
+        self.sample(&[], value);
+    }
+
+    fn value_if_known(&mut self, value: Option<impl Display>) {
+        if let Some(value) = value {
+            self.value(value);
+        }
+    }
+
+    /// Writes a sample for each pair of a label's value and a number.
+    fn by(
+        &mut self,
+        label: &'static str,
+        samples: impl IntoIterator<Item = (impl Display, impl Display)>,
+    ) {
+        for (key, value) in samples {
+            self.sample(&[(label, &key)], value);
+        }
+    }
+
+    /// Writes a sample for each of the named `rows`.
+    fn each<T, V: Display>(
+        &mut self,
+        label: &'static str,
+        rows: &[(impl Display, &T)],
+        value: impl Fn(&T) -> V,
+    ) {
+        self.by(label, rows.iter().map(|(key, row)| (key, value(row))));
+    }
+
+    /// Writes a sample in seconds for each of the named `rows` that has this duration.
+    fn each_duration<T>(
+        &mut self,
+        label: &'static str,
+        rows: &[(impl Display, &T)],
+        duration: impl Fn(&T) -> Option<Duration>,
+    ) {
+        for (key, row) in rows {
+            if let Some(duration) = duration(row) {
+                self.sample(&[(label, key)], duration.as_secs_f64());
+            }
+        }
+    }
+
+    fn sample(&mut self, labels: &[Label<'_>], value: impl Display) {
+        match self.kind {
+            Kind::Counter => self.line("_total", labels, value),
+            Kind::Gauge => self.line("", labels, decimal(value)),
+            Kind::Histogram => unreachable!("a histogram takes durations"),
+        }
+    }
+
+    fn durations(&mut self, labels: &[Label<'_>], durations: &Durations) {
+        assert_eq!(self.kind, Kind::Histogram);
+        self.line("_sum", labels, decimal(durations.sum().as_secs_f64()));
+        self.line("_count", labels, durations.count());
+
+        let mut cumulative = 0;
+        for (bound, count) in durations.intervals() {
+            cumulative += count;
+            let bound = match bound {
+                Some(bound) => decimal(bound.as_secs_f64()),
+                None => "+Inf".to_owned(),
+            };
+            let mut bucket_labels: Vec<Label<'_>> = vec![("le", &bound)];
+            bucket_labels.extend_from_slice(labels);
+            self.line("_bucket", &bucket_labels, cumulative);
+        }
+    }
+
+    fn line(&mut self, suffix: &str, labels: &[Label<'_>], value: impl Display) {
+        let _ = write!(self.text, "{}{suffix}", self.name);
+        if !labels.is_empty() {
+            let pairs: Vec<_> = labels
+                .iter()
+                .map(|(name, value)| format!("{name}=\"{}\"", escape(*value)))
+                .collect();
+            let _ = write!(self.text, "{{{}}}", pairs.join(","));
+        }
+        let _ = writeln!(self.text, " {value}");
+    }
+}
+
+/// Formats a number, and appends `.0` if it is whole. So a gauge does not look like a counter.
+fn decimal(value: impl Display) -> String {
+    let value = value.to_string();
+    let is_whole = value.bytes().all(|digit| digit.is_ascii_digit());
+    if is_whole { value + ".0" } else { value }
+}
+
+fn escape(label: &dyn Display) -> String {
+    label
+        .to_string()
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -348,25 +611,31 @@ mod tests {
 
     #[test]
     fn the_older_format_has_counters_with_their_suffix_and_neither_units_nor_an_end() {
-        let text = |is_open| {
-            let mut out = Out {
+        let text = |format| {
+            let mut out = Encoder {
                 text: String::new(),
-                is_open,
+                format,
             };
-            out.values("nodosum_quic_dials", [(label("x", "\"\\\n"), 1)]);
-            out.value("nodosum_leases", 2);
+            out.counter(
+                "nodosum_quic_dials",
+                "Dials by outcome: ok, or why they failed",
+            )
+            .by("x", [("\"\\\n", 1)]);
+            out.gauge("nodosum_leases", "Leases that this node holds")
+                .value(2);
             out.text
         };
         assert_eq!(
-            text(true),
+            text(Format::OpenMetrics),
             "# HELP nodosum_quic_dials Dials by outcome: ok, or why they failed\n\
              # TYPE nodosum_quic_dials counter\n\
              nodosum_quic_dials_total{x=\"\\\"\\\\\\n\"} 1\n\
              # HELP nodosum_leases Leases that this node holds\n\
              # TYPE nodosum_leases gauge\nnodosum_leases 2.0\n"
         );
-        let older = text(true).replace("nodosum_quic_dials ", "nodosum_quic_dials_total ");
-        assert_eq!(text(false), older);
+        let older =
+            text(Format::OpenMetrics).replace("nodosum_quic_dials ", "nodosum_quic_dials_total ");
+        assert_eq!(text(Format::Prometheus), older);
     }
 
     #[test]
@@ -407,7 +676,7 @@ mod tests {
         let (sender, scraped) = crossbeam_channel::bounded(1);
         let scrape = move || {
             drop(sender.send((
-                encode(&shared, true),
+                encode(&shared, Format::OpenMetrics),
                 shared.status(),
                 shared.snapshot.closed(),
             )))
@@ -415,10 +684,17 @@ mod tests {
         let thread = crate::sys::threads::spawn("nd-work-1", scrape).unwrap();
         let (text, _, _) = scraped.recv_timeout(patience).unwrap();
         assert!(text.contains("nodosum_quic_peer_up{peer=\"n2\"} 1"));
-        for line in FAMILIES.lines() {
-            let name = line.split(' ').nth(1).unwrap();
-            assert!(text.contains(&format!("# HELP {name} ")), "{name}");
-        }
+        let described: Vec<_> = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next())
+            .collect();
+        let distinct: std::collections::BTreeSet<_> = described.iter().collect();
+        assert_eq!(
+            described.len(),
+            distinct.len(),
+            "a metric is described twice"
+        );
+        assert!(distinct.contains(&"nodosum_leases") && distinct.contains(&"process_open_fds"));
         drop(held);
         thread.join().unwrap();
         second.shutdown(patience);

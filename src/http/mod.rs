@@ -1,7 +1,7 @@
-//! Serves the node's page, metrics and health checks over plain HTTP/1.1.
+//! Serves the node's status page, metrics and health checks over plain HTTP/1.1.
 //!
 //! The server answers only GET and HEAD requests, which change nothing. Everybody who can connect to the
-//! server can read names, addresses and traffic figures. So use a loopback address for the server.
+//! server can read names, addresses and traffic stats. So use a loopback address for the server.
 //!
 //! `server` manages the sockets and their limits. `head` reads requests, and `routes` creates the answers.
 //!
@@ -23,7 +23,7 @@ mod routes;
 mod server;
 mod tables;
 pub(crate) mod text;
-mod value;
+
 mod watch;
 
 pub(crate) use self::{server::Server, watch::Watch};

@@ -11,7 +11,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "ages are told against the real clock"
+    reason = "ages are measured by the real clock"
 )]
 
 use std::{
@@ -30,7 +30,7 @@ use super::{
 use crate::{
     apps::events::Event,
     observe::{
-        counts::{AppFigures, Durations, Figures},
+        counts::{AppStats, Durations, Stats},
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, Status, by_peer},
     },
     published::Stage,
@@ -67,10 +67,10 @@ pub(crate) struct Page<'a> {
     pub(super) connections: Vec<ConnectionInfo>,
     pub(super) closed: Vec<ClosedConnection>,
     pub(super) events: VecDeque<Arc<Event>>,
-    pub(super) figures: Figures,
-    /// The node's counters from about a minute ago. The page subtracts them from `figures`, to show what happened in
+    pub(super) stats: Stats,
+    /// The node's counters from about a minute ago. The page subtracts them from `stats`, to show what happened in
     /// the last minute.
-    pub(super) before: &'a Figures,
+    pub(super) before: &'a Stats,
     pub(super) memory: &'a Memory,
     /// The words in the page's search filter, separated by `+`. If a table has too many rows, the page contains only
     /// the rows with all these words.
@@ -79,9 +79,14 @@ pub(crate) struct Page<'a> {
 
 impl<'a> Page<'a> {
     pub(crate) fn of(watch: &'a Watch, wanted: &'a str) -> Self {
-        let (shared, memory) = (&watch.shared, &watch.memory);
-        let first = memory.samples.front();
-        let before = &first.expect("a sample is older than any request").figures;
+        let shared = &watch.shared;
+        let memory = &watch.memory;
+        let before = &memory
+            .samples
+            .front()
+            .expect("a sample is older than any request")
+            .stats;
+
         Self {
             now: Instant::now(),
             wall: SystemTime::now(),
@@ -91,7 +96,7 @@ impl<'a> Page<'a> {
             connections: shared.connections(),
             closed: shared.snapshot.closed(),
             events: shared.subscribers.recent(),
-            figures: shared.figures(),
+            stats: shared.figures(),
             before,
             memory,
             wanted,
@@ -156,7 +161,7 @@ impl<'a> Page<'a> {
     fn health(&self) -> Markup {
         let look = |level| match level {
             Level::Bad => ("bad", "✕", "Problem"),
-            Level::Doubtful => ("warn", "▲", "Note"),
+            Level::Warning => ("warn", "▲", "Note"),
             Level::Good => ("good", "✓", "Good"),
         };
         html! {
@@ -177,18 +182,24 @@ impl<'a> Page<'a> {
         let status = &self.status;
         let members = status.members;
         let all = members.alive + members.suspect + members.dead;
-        let is_here = |member: &&MemberInfo| !member.is_self && member.status.is_here();
-        let is_wanted = |member: &&MemberInfo| member.connected || !member.on_demand;
-        let others = self.members.iter().filter(is_here);
-        let wanted = others.filter(is_wanted).count();
+        let wanted = self
+            .members
+            .iter()
+            .filter(|member| !member.is_self && member.status.is_here())
+            .filter(|member| member.connected || !member.on_demand)
+            .count();
         let others = also(&[(members.suspect, "suspect"), (members.dead, "dead")]);
+
         let peers = by_peer(&self.connections);
         let rates = || peers.keys().map(|peer| self.memory.rates(peer));
+
         let before = all_requests(self.before.apps.values());
-        let requests = all_requests(self.figures.apps.values()).since(&before);
-        let p99 = requests.quantile(0.99);
-        let p99 = p99.map_or_else(String::new, |p99| format!(", p99 ≤ {}", duration(p99)));
+        let requests = all_requests(self.stats.apps.values()).since(&before);
+        let p99 = requests
+            .quantile(0.99)
+            .map_or_else(String::new, |p99| format!(", p99 ≤ {}", duration(p99)));
         let fds = process::open_fds().unwrap_or(0);
+
         html! {
             section id="overview" class="wide" data-part aria-label="Overview" {
                 div class="tiles" {
@@ -197,10 +208,10 @@ impl<'a> Page<'a> {
                     (tile(rate(rates().map(|rates| rates.sent).sum()), "sent to peers"))
                     (tile(rate(rates().map(|rates| rates.received).sum()), "received from peers"))
                     (tile(self.per_second(requests.count()), format!("requests a second{p99}")))
-                    (tile(status.health_score, "gossip health score (0 is well)"))
+                    (tile(status.health_score, "gossip health score (0 is healthy)"))
                     (tile(status.threads, "threads of this node"))
                     @if let Some(memory) = process::resident_bytes() {
-                        (tile(bytes(memory), format!("memory of the process, {fds} descriptors")))
+                        (tile(bytes(memory), format!("memory of the process, {fds} open files")))
                     }
                 }
             }
@@ -229,26 +240,29 @@ impl<'a> Page<'a> {
 }
 
 /// Returns the durations of all requests of these applications, both successful and failed ones.
-pub(super) fn all_requests<'a>(apps: impl IntoIterator<Item = &'a AppFigures>) -> Durations {
+pub(super) fn all_requests<'a>(apps: impl IntoIterator<Item = &'a AppStats>) -> Durations {
     let mut all = Durations::default();
-    let requests = apps.into_iter().flat_map(|of| of.requests.values());
-    requests.for_each(|durations| all.merge(durations));
+    for durations in apps.into_iter().flat_map(|app| app.requests.values()) {
+        all.merge(durations);
+    }
     all
 }
 
 /// Returns text such as `, 1 suspect, 2 dead`. Leaves out each entry whose number is 0.
 pub(super) fn also(numbers: &[(usize, &str)]) -> String {
-    let numbers = numbers.iter().filter(|(number, _)| *number > 0);
-    let numbers = numbers.map(|(number, word)| format!(", {number} {word}"));
-    numbers.collect()
+    numbers
+        .iter()
+        .filter(|(number, _)| *number > 0)
+        .map(|(number, word)| format!(", {number} {word}"))
+        .collect()
 }
 
-/// Returns a part of the page with its heading. `told` is a remark in small print beside the title.
-pub(super) fn section(id: &str, title: &str, told: &str, content: &Markup) -> Markup {
+/// Returns a part of the page with its heading. `remark` is a remark in small print beside the title.
+pub(super) fn section(id: &str, title: &str, remark: &str, content: &Markup) -> Markup {
     let is_wide = matches!(id, "connections" | "applications" | "members" | "closed");
     html! {
         section id=(id) class=[is_wide.then_some("wide")] data-part {
-            h2 { (title) " " small { (told) } }
+            h2 { (title) " " small { (remark) } }
             (content)
         }
     }

@@ -1,47 +1,91 @@
 //! Creates the answer for each path.
 
+use serde::Serialize;
+
 use super::{
     head::Head,
-    json::{self, Json},
-    metrics,
+    json, metrics,
     page::{self, Page},
     server::Response,
     watch::Watch,
 };
 use crate::{
     lease::VoterState,
-    observe::rows::{MemberInfo, MemberStatus},
+    observe::rows::MemberStatus,
     published::{Stage, seeds_in_words},
 };
 
 const OK: &str = "200 OK";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
-/// The name of a health check and its result. The error contains the reason why the check failed.
-type Check = (&'static str, Result<(), String>);
+/// The result of one health check.
+struct Check {
+    name: &'static str,
+    /// Why the check has failed.
+    problem: Option<String>,
+}
+
+impl Check {
+    fn passed(name: &'static str) -> Self {
+        Self {
+            name,
+            problem: None,
+        }
+    }
+}
+
+/// The health checks that follow from the stage of the node.
+struct StageChecks {
+    reactor: Check,
+    joined: Check,
+    member: Check,
+}
 
 impl Watch {
     pub(super) fn answer(&mut self, head: &Head) -> Response {
         let shared = &self.shared;
         match head.path.as_str() {
-            "/" => elsewhere("debug/quic"),
+            "/" => redirect("debug/quic"),
             "/debug/quic" | "/debug/quic/" => self.quic(head),
             "/debug/members" => {
                 let members = shared.members();
                 object(&json::members(&shared.node, &shared.cluster, &members))
             }
             "/debug/status" => object(&json::status(&shared.status())),
-            "/debug/events" => object(&json::events(&shared.node, &shared.subscribers.recent())),
+            "/debug/events" => self.events(),
             "/metrics" => self.metrics(head),
-            "/livez" => health(head, &self.checks()[..1]),
+            "/livez" => health(head, &[self.checks().reactor]),
             "/readyz" => self.readiness(head),
-            "/healthz" => health(head, &self.checks()),
+            "/healthz" => {
+                let checks = self.checks();
+                health(
+                    head,
+                    &[
+                        checks.reactor,
+                        checks.joined,
+                        checks.member,
+                        self.connected(),
+                    ],
+                )
+            }
             _ => Response::text(
                 "404 Not Found",
                 "not here; try /debug/quic, /debug/members, /debug/events, /debug/status, /metrics, \
                  /livez, /readyz, /healthz\n",
             ),
         }
+    }
+
+    fn events(&self) -> Response {
+        let recent = self.shared.subscribers.recent();
+        object(&json::Events {
+            schema: json::SCHEMA,
+            node: self.shared.node.clone(),
+            events: recent
+                .iter()
+                .map(|event| json::event(event.seq, event.at, &event.kind))
+                .collect(),
+        })
     }
 
     fn quic(&mut self, head: &Head) -> Response {
@@ -51,16 +95,20 @@ impl Watch {
             Some(format) => format == "json",
         };
         if wants_json {
-            let connections = json::connections(&shared.node, &shared.connections());
             let closed = shared.snapshot.closed().into_iter().rev();
-            return object(&connections.with_all("closed", closed.map(|it| json::ended(&it))));
+            return object(&json::Quic {
+                open: json::connections(&shared.node, &shared.connections()),
+                closed: closed.map(json::closed_connection).collect(),
+            });
         }
+
         // Redirects to the path without the trailing slash, which would break the page's relative links.
         // The links are relative so that a reverse proxy can put a prefix before all paths.
         if head.path.ends_with('/') {
-            return elsewhere("../quic");
+            return redirect("../quic");
         }
-        self.renew();
+
+        self.refresh();
         let page = Page::of(self, head.value("find").unwrap_or_default());
         let is_part = head.value("part").is_some();
         let body = if is_part { page.part() } else { page.whole() };
@@ -74,99 +122,113 @@ impl Watch {
     fn metrics(&self, head: &Head) -> Response {
         // Prometheus 2.5 and later versions request the OpenMetrics format. Many other tools, for example
         // `promtool`, can read only the older format.
-        let is_open = head.accept.contains("openmetrics");
-        let kind = if is_open {
-            "application/openmetrics-text; version=1.0.0; charset=utf-8"
+        let (format, content_type) = if head.accept.contains("openmetrics") {
+            (
+                metrics::Format::OpenMetrics,
+                "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            )
         } else {
-            "text/plain; version=0.0.4; charset=utf-8"
+            (
+                metrics::Format::Prometheus,
+                "text/plain; version=0.0.4; charset=utf-8",
+            )
         };
-        Response::new(OK, kind, metrics::encode(&self.shared, is_open))
+        Response::new(OK, content_type, metrics::encode(&self.shared, format))
     }
 
     /// With `?voter`, a voter is ready only once it votes. A rolling restart then stops one voter at a time.
     fn readiness(&self, head: &Head) -> Response {
-        let mut checks = self.checks()[..3].to_vec();
+        let stage = self.checks();
+        let mut checks = vec![stage.reactor, stage.joined, stage.member];
+
         if head.value("voter").is_some() {
-            let leases = self.shared.leases.as_ref();
-            let outcome = match leases.and_then(|leases| leases.own_state()) {
-                None | Some(VoterState::Voting) => Ok(()),
-                Some(state) => Err(state.to_string()),
+            let state = self
+                .shared
+                .leases
+                .as_ref()
+                .and_then(|leases| leases.own_state());
+            let problem = match state {
+                None | Some(VoterState::Voting) => None,
+                Some(state) => Some(state.to_string()),
             };
-            checks.push(("voter", outcome));
+            checks.push(Check {
+                name: "voter",
+                problem,
+            });
         }
         health(head, &checks)
     }
 
-    /// Returns the results of the health checks `reactor`, `joined`, `member` and `quic`. `/livez` uses
-    /// only `reactor`, `/readyz` uses the first three, and `/healthz` uses all four.
-    fn checks(&self) -> [Check; 4] {
-        let (mut reactor, mut joined, mut member) = (Ok(()), Ok(()), Ok(()));
+    fn checks(&self) -> StageChecks {
+        let mut checks = StageChecks {
+            reactor: Check::passed("reactor"),
+            joined: Check::passed("joined"),
+            member: Check::passed("member"),
+        };
+
         match self.shared.snapshot.stage() {
             Stage::Joining => {
-                joined = Err(seeds_in_words(&self.shared.snapshot.seeds()).join("; "))
+                let seeds = seeds_in_words(&self.shared.snapshot.seeds());
+                checks.joined.problem = Some(seeds.join("; "));
             }
             Stage::Started => {}
-            Stage::Leaving => member = Err("leaving".to_owned()),
-            Stage::Failed(why) => reactor = Err(why),
+            Stage::Leaving => checks.member.problem = Some("leaving".to_owned()),
+            Stage::Failed(why) => checks.reactor.problem = Some(why),
             Stage::Stopped => {
-                reactor = Err("shut down".to_owned());
-                member = Err("leaving".to_owned());
+                checks.reactor.problem = Some("shut down".to_owned());
+                checks.member.problem = Some("leaving".to_owned());
             }
         }
-        [
-            ("reactor", reactor),
-            ("joined", joined),
-            ("member", member),
-            ("quic", self.connected()),
-        ]
+        checks
     }
 
-    /// Returns an error if other members are alive, but this node is connected to none of them.
-    fn connected(&self) -> Result<(), String> {
-        let members = self.shared.members();
-        let is_other = |m: &&MemberInfo| m.status == MemberStatus::Alive && !m.is_self;
-        let others: Vec<_> = members.iter().filter(is_other).collect();
-        if others.is_empty() || others.iter().any(|member| member.connected) {
-            return Ok(());
+    /// Fails if other members are alive, but this node is connected to none of them.
+    fn connected(&self) -> Check {
+        let mut others = self.shared.members();
+        others.retain(|member| member.status == MemberStatus::Alive && !member.is_self);
+
+        let mut check = Check::passed("quic");
+        if !others.is_empty() && !others.iter().any(|member| member.connected) {
+            check.problem = Some(format!("connected to none of {} members", others.len()));
         }
-        Err(format!("connected to none of {} members", others.len()))
+        check
     }
 }
 
 /// Returns true if `accept` names only JSON, or names JSON before HTML. Browsers name HTML first, so they get
 /// the HTML page.
 fn prefers_json(accept: &str) -> bool {
-    let at = |kind| accept.find(kind);
-    match (at("application/json"), at("text/html")) {
+    match (accept.find("application/json"), accept.find("text/html")) {
         (Some(json), Some(html)) => json < html,
         (Some(_), None) => true,
         (None, _) => false,
     }
 }
 
-fn elsewhere(path: &str) -> Response {
+fn redirect(path: &str) -> Response {
     Response {
         headers: format!("Location: {path}\r\n"),
         ..Response::text("302 Found", "see /debug/quic\n")
     }
 }
 
-fn object(object: &Json) -> Response {
-    Response::new(OK, "application/json", format!("{object}\n"))
+fn object(object: &impl Serialize) -> Response {
+    Response::new(OK, "application/json", json::line(object))
 }
 
 fn health(head: &Head, checks: &[Check]) -> Response {
-    let is_well = checks.iter().all(|(_, outcome)| outcome.is_ok());
-    if is_well && head.value("verbose").is_none() {
+    let is_healthy = checks.iter().all(|check| check.problem.is_none());
+    if is_healthy && head.value("verbose").is_none() {
         return Response::text(OK, "ok\n");
     }
-    let lines = checks.iter().map(|(name, outcome)| match outcome {
-        Ok(()) => format!("[+]{name} ok\n"),
+
+    let lines = checks.iter().map(|Check { name, problem }| match problem {
+        None => format!("[+]{name} ok\n"),
         // A reason can contain text from a peer. The server escapes this text, so that a peer cannot add lines to the
         // answer.
-        Err(why) => format!("[-]{name} {}\n", why.escape_debug()),
+        Some(why) => format!("[-]{name} {}\n", why.escape_debug()),
     });
-    let status = if is_well { OK } else { UNAVAILABLE };
+    let status = if is_healthy { OK } else { UNAVAILABLE };
     Response::text(status, lines.collect::<String>())
 }
 

@@ -1,10 +1,10 @@
 //! Manages the sockets of the HTTP server. One thread, `nd-http`, serves all of them and creates the answers.
 //!
 //! The thread never waits for a client. So a slow client costs a descriptor and a few kilobytes, but no
-//! thread. In one turn of the loop, each client gets at most one answer.
+//! thread. In one iteration of the loop, each client gets at most one answer.
 //!
 //! There are at most [`MAX_CONNECTIONS`] connections. At this limit, the server drops the oldest connection for each
-//! new connection. A client must send the head of a request (request line and headers) within [`PATIENCE`], and must
+//! new connection. A client must send the head of a request (request line and headers) within [`CLIENT_TIMEOUT`], and must
 //! read the answer within the same time.
 //!
 //! After the last answer on a connection, the client can still send data. The server reads and drops this data for a
@@ -14,7 +14,6 @@
 use std::{
     io::{self, Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
-    os::fd::AsFd as _,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -31,7 +30,7 @@ use super::{
     watch::Watch,
 };
 use crate::sys::{
-    threads,
+    AsFd as _, threads,
     waker::{self, Interest, Waker, rest_after},
 };
 
@@ -41,16 +40,16 @@ const MAX_CONNECTIONS: usize = 128;
 
 /// The time in which a client must send the complete head of a request. The client has the same time to read
 /// the complete answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After the last answer on a connection, the server reads and drops all data that the client still sends. Otherwise,
 /// closing the socket would send a TCP reset, and the client could lose the answer. These constants limit the number of
 /// dropped bytes and the time for this lingering close.
 const MAX_DRAINED_BYTES: u64 = 512 * 1_024;
-const DRAIN_PATIENCE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When the server stops, clients have this much time to read the rest of their answers.
-const END_PATIENCE: Duration = Duration::from_millis(250);
+const STOP_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) struct Response {
     /// The status code and the reason phrase, such as `404 Not Found`.
@@ -76,8 +75,9 @@ impl Response {
     }
 
     fn encode(&self, is_head: bool, keep_alive: bool) -> String {
-        let date = DateTimePrinter::new().timestamp_to_rfc9110_string(&Timestamp::now());
-        let date = date.unwrap_or_default();
+        let date = DateTimePrinter::new()
+            .timestamp_to_rfc9110_string(&Timestamp::now())
+            .unwrap_or_default();
         let connection = if keep_alive { "keep-alive" } else { "close" };
         let length = self.body.len();
         let body = if is_head { "" } else { &self.body };
@@ -113,6 +113,7 @@ impl Server {
         let addr = listener.local_addr()?;
         let waker = Arc::new(Waker::new()?);
         let is_stopping = Arc::new(AtomicBool::new(false));
+
         let sockets = Sockets {
             listener,
             hosts: names,
@@ -147,7 +148,7 @@ struct Client {
     /// False if the current answer is the last one.
     keep_alive: bool,
     /// After the last answer, the server reads and drops at most this many more bytes before it closes the connection.
-    left: u64,
+    drain_budget: u64,
     /// The time at which the server closes the connection if the client is too slow.
     deadline: Instant,
 }
@@ -180,20 +181,22 @@ impl Sockets {
             }
             self.watch.tick();
             let mut clients = std::mem::take(&mut self.clients);
-            clients.retain_mut(|client| self.turn(client).is_ok());
+            clients.retain_mut(|client| self.serve_client(client).is_ok());
             self.clients = clients;
             self.accept();
         }
         self.finish();
     }
 
-    /// Sends the rest of the answers that clients have not read yet, but waits at most [`END_PATIENCE`].
+    /// Sends the rest of the answers that clients have not read yet, but waits at most [`STOP_TIMEOUT`].
     fn finish(&mut self) {
-        let until = waker::now() + END_PATIENCE;
-        let is_open = |it: &mut Client| it.write(&self.waker).is_ok() && !it.output.is_empty();
+        let until = waker::now() + STOP_TIMEOUT;
+
         while !self.clients.is_empty() && waker::now() < until {
-            self.clients.retain_mut(is_open);
-            thread::sleep(END_PATIENCE / 50);
+            self.clients.retain_mut(|client| {
+                client.write(&self.waker).is_ok() && !client.output.is_empty()
+            });
+            thread::sleep(STOP_TIMEOUT / 50);
         }
     }
 
@@ -201,19 +204,26 @@ impl Sockets {
     fn sleep(&mut self) -> io::Result<()> {
         let now = waker::now();
         self.clients.retain(|client| now < client.deadline);
-        let deadlines = self.clients.iter().map(|client| client.deadline);
-        let deadline = deadlines.chain([self.watch.next_sample]).min();
+        let deadline = self
+            .clients
+            .iter()
+            .map(|client| client.deadline)
+            .chain([self.watch.next_sample])
+            .min();
+
         let mut fds = vec![
             (self.waker.as_fd(), Interest::IN),
             (self.listener.as_fd(), Interest::IN),
         ];
         fds.extend(self.clients.iter().map(|client| {
-            let interest = match client.output.len() {
-                0 => Interest::IN,
-                _ => Interest::OUT,
+            let interest = if client.output.is_empty() {
+                Interest::IN
+            } else {
+                Interest::OUT
             };
             (client.stream.as_fd(), interest)
         }));
+
         waker::sleep(&fds, now, deadline)?;
         self.waker.clear();
         Ok(())
@@ -236,10 +246,10 @@ impl Sockets {
     }
 
     fn admit(&mut self, stream: TcpStream) {
-        let prepared = stream.set_nonblocking(true);
-        if prepared.and_then(|()| stream.set_nodelay(true)).is_err() {
+        if stream.set_nonblocking(true).is_err() || stream.set_nodelay(true).is_err() {
             return;
         }
+
         if self.clients.len() >= MAX_CONNECTIONS {
             // Closes the oldest connection to make room. It is the least likely to carry another request.
             self.clients.remove(0);
@@ -250,24 +260,24 @@ impl Sockets {
             input: Vec::new(),
             output: Bytes::new(),
             keep_alive: true,
-            left: MAX_DRAINED_BYTES,
-            deadline: waker::now() + PATIENCE,
+            drain_budget: MAX_DRAINED_BYTES,
+            deadline: waker::now() + CLIENT_TIMEOUT,
         });
     }
 
     /// Makes progress with one client: reads its request and writes the answer, as far as the socket
     /// allows. Returns an error if the connection has ended.
-    fn turn(&mut self, client: &mut Client) -> io::Result<()> {
+    fn serve_client(&mut self, client: &mut Client) -> io::Result<()> {
         if client.output.is_empty() {
             if !client.keep_alive {
                 return client.drain();
             }
-            let has_ended = client.read()?;
+            let is_eof = client.read()?;
             let Some(answer) = self.answer(client) else {
-                return if has_ended { Err(ended()) } else { Ok(()) };
+                return if is_eof { Err(closed()) } else { Ok(()) };
             };
             client.output = answer.into();
-            client.deadline = waker::now() + PATIENCE;
+            client.deadline = waker::now() + CLIENT_TIMEOUT;
         }
         client.write(&self.waker)
     }
@@ -302,7 +312,7 @@ impl Sockets {
 }
 
 /// Returns the error that makes `serve` drop the connection.
-fn ended() -> io::Error {
+fn closed() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
@@ -312,35 +322,35 @@ impl Client {
     fn read(&mut self) -> io::Result<bool> {
         let room = MAX_HEAD_BYTES + 1 - self.input.len();
         let mut stream = (&self.stream).take(room as u64);
-        let has_ended = if_ready(stream.read_to_end(&mut self.input))?.is_some();
-        Ok(has_ended && stream.limit() > 0)
+        let is_eof = if_ready(stream.read_to_end(&mut self.input))?.is_some();
+        Ok(is_eof && stream.limit() > 0)
     }
 
     fn write(&mut self, waker: &Waker) -> io::Result<()> {
         while !self.output.is_empty() {
             match if_ready(self.stream.write(&self.output))? {
-                Some(0) => return Err(ended()),
+                Some(0) => return Err(closed()),
                 Some(length) => self.output.advance(length),
                 None => return Ok(()),
             }
         }
         if self.keep_alive {
-            self.deadline = waker::now() + PATIENCE;
+            self.deadline = waker::now() + CLIENT_TIMEOUT;
             // A pipelined request may already be in `input`, and then the socket does not become readable for it. So
             // the thread wakes itself, to look at `input` again without sleeping.
             waker.wake();
             return Ok(());
         }
-        self.deadline = self.deadline.min(waker::now() + DRAIN_PATIENCE);
+        self.deadline = self.deadline.min(waker::now() + DRAIN_TIMEOUT);
         self.stream.shutdown(Shutdown::Write)
     }
 
     /// Reads and discards what the client still sends. Returns an error, which closes the connection,
-    /// at the end of the stream or when `self.left` bytes are used up.
+    /// at the end of the stream or when `self.drain_budget` bytes are used up.
     fn drain(&mut self) -> io::Result<()> {
-        let mut rest = (&self.stream).take(self.left);
-        let has_ended = if_ready(io::copy(&mut rest, &mut io::sink()))?.is_some();
-        self.left = rest.limit();
-        if has_ended { Err(ended()) } else { Ok(()) }
+        let mut rest = (&self.stream).take(self.drain_budget);
+        let is_eof = if_ready(io::copy(&mut rest, &mut io::sink()))?.is_some();
+        self.drain_budget = rest.limit();
+        if is_eof { Err(closed()) } else { Ok(()) }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     apps::events::EventKind,
     names::NodeId,
     observe::{
-        counts::{AppFigures, RequestEnd},
+        counts::{AppStats, RequestOutcome},
         rows::{ConnectionInfo, ConnectionState, MemberInfo, MemberStatus},
     },
     wire::close::CloseCode,
@@ -33,13 +33,22 @@ const MAX_EVENTS: usize = 60;
 const SPARK_WIDTH: f64 = 96.0;
 const SPARK_HEIGHT: f64 = 22.0;
 
+/// The title of a column, as HTML.
+enum Heading {
+    Text(&'static str),
+    /// Numbers are aligned to the right.
+    Number(&'static str),
+}
+
+use Heading::{Number, Text};
+
 impl Page<'_> {
     pub(super) fn connections(&self) -> Markup {
         let mut rows: Vec<&ConnectionInfo> = self.connections.iter().collect();
         // Connections with problems come first. Connections with the same state are sorted by the name of the
         // peer.
         rows.sort_by_cached_key(|row| {
-            let (rank, ..) = look_of_connection(row.state);
+            let rank = look_of_connection(row.state).rank;
             (rank, natural(row.peer.as_ref().map_or("", NodeId::as_str)))
         });
         let of = &self.status.connections;
@@ -48,31 +57,44 @@ impl Page<'_> {
             (of.draining, "draining"),
             (of.down, "down"),
         ]);
-        let told = format!("{} established{others}", of.established);
-        let columns = "Peer|State|#RTT, last minute|\
-                       #<span title=\"packets lost in the last minute\">Loss</span>|\
-                       #<span title=\"congestion window: bytes under way at most\">Window</span>|\
-                       #Out|#In|#Streams|#Ping|#Idle|#Up|Last error";
+        let remark = format!("{} established{others}", of.established);
+
+        let columns = [
+            Text("Peer"),
+            Text("State"),
+            Number("RTT, last minute"),
+            Number("<span title=\"packets lost in the last minute\">Loss</span>"),
+            Number("<span title=\"congestion window: the most bytes in flight\">Window</span>"),
+            Number("Out"),
+            Number("In"),
+            Number("Streams"),
+            Number("Ping"),
+            Number("Idle"),
+            Number("Up"),
+            Text("Last error"),
+        ];
         let rows = rows.into_iter().map(|row| self.connection(row));
-        let table = self.table(columns, rows, "No peers: nobody to be connected to.");
-        section("connections", "Connections", &told, &table)
+        let table = self.table(&columns, rows, "No peers: nobody to be connected to.");
+        section("connections", "Connections", &remark, &table)
     }
 
     fn connection(&self, row: &ConnectionInfo) -> Markup {
-        let (peer, memory) = (row.peer.as_ref(), self.memory);
+        let peer = row.peer.as_ref();
+        let memory = self.memory;
         let rtts = peer.map(|peer| memory.rtts(peer)).unwrap_or_default();
         let rates = peer.map(|peer| memory.rates(peer)).unwrap_or_default();
         let is_up = row.is_up();
-        let (_, class, mark) = look_of_connection(row.state);
+        let Look { class, mark, .. } = look_of_connection(row.state);
         let down = peer.and_then(|peer| memory.down_since.get(peer));
+
         html! {
             th scope="row" {
-                (peer.map_or("not proven yet", NodeId::as_str)) small { (row.addr) }
+                (peer.map_or("not authenticated yet", NodeId::as_str)) small { (row.addr) }
             }
             td {
                 (pill(class, mark, row.state.as_str()))
                 small {
-                    @if let Some(at) = down.filter(|_| !is_up) {
+                    @if let (Some(at), false) = (down, is_up) {
                         "for " (duration(self.ago(*at)))
                     } @else if let Some(side) = row.side {
                         (side.as_str())
@@ -83,15 +105,17 @@ impl Page<'_> {
                 span class="rtt" {
                     @if !rtts.is_empty() { (sparkline(&rtts)) }
                     span {
-                        (maybe(row.rtt.filter(|_| is_up)))
-                        @if let Some(lowest) = row.min_rtt.filter(|_| is_up) {
-                            small { "lowest " (duration(lowest)) }
+                        @if is_up {
+                            (maybe(row.rtt))
+                            @if let Some(lowest) = row.min_rtt { small { "lowest " (duration(lowest)) } }
+                        } @else {
+                            (maybe(None))
                         }
                     }
                 }
             }
             @if is_up || row.state == ConnectionState::Draining {
-                td class="n" data-l="Loss" { (percent(rates.loss.filter(|_| is_up))) }
+                td class="n" data-l="Loss" { (percent(if is_up { rates.loss } else { None })) }
                 td class="n" data-l="Window" { (bytes(row.cwnd_bytes)) }
                 td class="n" data-l="Out" { (rate(rates.sent)) }
                 td class="n" data-l="In" { (rate(rates.received)) }
@@ -114,13 +138,14 @@ impl Page<'_> {
                     Some(error) => (error),
                     None => {},
                 }
-                @if let Some(dials) = dials(row).filter(|_| !is_up) { small { (dials) } }
+                @if !is_up { @if let Some(dials) = dials(row) { small { (dials) } } }
             }
         }
     }
 
     pub(super) fn gossip(&self) -> Markup {
-        let (now, before) = (&self.figures.gossip, &self.before.gossip);
+        let now = &self.stats.gossip;
+        let before = &self.before.gossip;
         let since = |key: &str| {
             let [now, before] = [now, before].map(|of| of.probes.get(key).copied().unwrap_or(0));
             now.saturating_sub(before)
@@ -130,6 +155,7 @@ impl Page<'_> {
         let times = now.probe_times.since(&before.probe_times);
         let sent = now.sent_bytes.saturating_sub(before.sent_bytes);
         let received = now.received_bytes.saturating_sub(before.received_bytes);
+
         let explained = self.memory.explained.iter().map(|explained| {
             let membership = &explained.membership;
             html! {
@@ -139,7 +165,13 @@ impl Page<'_> {
                 td class="wrap" { (reasons(explained)) }
             }
         });
-        let columns = "Suspected or dead|Status|#For|Why";
+        let columns = [
+            Text("Suspected or dead"),
+            Text("Status"),
+            Number("For"),
+            Text("Why"),
+        ];
+
         let content = html! {
             div class="tiles" {
                 (tile(count(answered), "probes answered"))
@@ -151,19 +183,19 @@ impl Page<'_> {
                 (tile(count(now.suspicions), "suspicions since the start"))
                 (tile(count(now.refutations), "times this node had to refute"))
             }
-            (self.table(columns, explained, "Nobody is suspected or dead."))
+            (self.table(&columns, explained, "Nobody is suspected or dead."))
         };
-        let told = "the last minute, where it says nothing else";
-        section("gossip", "Gossip", told, &content)
+        let remark = "the last minute, unless stated otherwise";
+        section("gossip", "Gossip", remark, &content)
     }
 
     pub(super) fn members(&self) -> Markup {
         let mut members: Vec<&MemberInfo> = self.members.iter().collect();
         members.sort_by_cached_key(|member| {
-            let (rank, ..) = look_of_member(member.status);
+            let rank = look_of_member(member.status).rank;
             (rank, natural(member.node.as_str()))
         });
-        let told = plural(members.len(), "member");
+        let remark = plural(members.len(), "member");
         let rows = members.into_iter().map(|member| {
             html! {
                 th scope="row" {
@@ -178,46 +210,84 @@ impl Page<'_> {
                 }
             }
         });
-        let columns = "Member|Status|Gossip address|#Incarnation|Version|Tags";
-        section("members", "Members", &told, &self.table(columns, rows, ""))
+        let columns = [
+            Text("Member"),
+            Text("Status"),
+            Text("Gossip address"),
+            Number("Incarnation"),
+            Text("Version"),
+            Text("Tags"),
+        ];
+        section(
+            "members",
+            "Members",
+            &remark,
+            &self.table(&columns, rows, ""),
+        )
     }
 
     pub(super) fn applications(&self) -> Markup {
-        let rows = self.figures.apps.iter();
-        let rows = rows.map(|(app, of)| self.application(app, of));
-        let columns = "Application|#Messages out|#in|Inbox|#Requests in|#out|#In flight|#p50 ≤|#p99 ≤|\
-                       Dropped, failed";
-        let table = self.table(columns, rows, "No application is registered.");
-        let told = "rates and latency of the last minute";
-        section("applications", "Applications", told, &table)
+        let rows = self
+            .stats
+            .apps
+            .iter()
+            .map(|(app, of)| self.application(app, of));
+        let columns = [
+            Text("Application"),
+            Number("Messages out"),
+            Number("in"),
+            Text("Inbox"),
+            Number("Requests in"),
+            Number("out"),
+            Number("In flight"),
+            Number("p50 ≤"),
+            Number("p99 ≤"),
+            Text("Dropped, failed"),
+        ];
+        let table = self.table(&columns, rows, "No application is registered.");
+        let remark = "rates and latency of the last minute";
+        section("applications", "Applications", remark, &table)
     }
 
     /// Returns the section with the leases that nodes hold. The result is empty if this node knows no voters.
     pub(super) fn leases(&self) -> Markup {
-        let voters = self.memory.leases.list("voters");
-        let votes = voters.iter().filter(|voter| voter["problem"].is_null());
-        let told = format!("{} of {} voters vote", votes.count(), voters.len());
-        let rows = self.memory.leases.list("leases").iter().map(|lease| {
+        let Some(leases) = &self.memory.leases else {
+            return html! {};
+        };
+
+        let rows = leases.leases.iter().map(|lease| {
             html! {
-                th scope="row" { (lease.text("lease")) } td { (lease.text("node")) }
-                td { (lease.text("since")) } td class="n" data-l="Fence" { (lease.number("fence")) }
+                th scope="row" { (lease.lease) }
+                td { (lease.node) }
+                td { (lease.since) }
+                td class="n" data-l="Fencing token" { (lease.fencing_token) }
             }
         });
-        let table = self.table("Lease|Node|Since|#Fence", rows, "Nobody holds a lease.");
-        html! {
-            @if !voters.is_empty() { (section("leases", "Leases", &told, &table)) }
-        }
+        let columns = [
+            Text("Lease"),
+            Text("Node"),
+            Text("Since"),
+            Number("Fencing token"),
+        ];
+        let table = self.table(&columns, rows, "Nobody holds a lease.");
+        let remark = format!("{} of {} voters vote", leases.voting(), leases.voters.len());
+        section("leases", "Leases", &remark, &table)
     }
 
-    fn application(&self, app: &str, of: &AppFigures) -> Markup {
+    fn application(&self, app: &str, of: &AppStats) -> Markup {
         let before = self.before.apps.get(app).cloned().unwrap_or_default();
         let since = |now: u64, then: u64| self.per_second(now.saturating_sub(then));
         let requests = all_requests([of]).since(&all_requests([&before]));
-        let failed = of.requests.iter();
-        let failed = failed.filter(|(end, _)| **end != RequestEnd::Ok);
-        let failed = failed.map(|(end, durations)| (end.as_str(), durations.count()));
-        let dropped = of.dropped.iter();
-        let dropped = dropped.map(|(why, number)| (why.as_str(), *number));
+        let failed = of
+            .requests
+            .iter()
+            .filter(|(end, _)| **end != RequestOutcome::Ok)
+            .map(|(end, durations)| (end.as_str(), durations.count()));
+        let dropped = of
+            .dropped
+            .iter()
+            .map(|(why, number)| (why.as_str(), *number));
+
         html! {
             th scope="row" { (app) }
             td class="n" data-l="Messages out" { (since(of.sent, before.sent)) }
@@ -258,25 +328,35 @@ impl Page<'_> {
     pub(super) fn threads(&self) -> Markup {
         let mut threads: Vec<_> = self.memory.threads.values().collect();
         threads.sort_by_key(|busy| Reverse((busy.load, busy.thread.cpu)));
-        let mut told = format!("{} of nodosum in this process", threads.len());
+        let mut remark = format!("{} of nodosum in this process", threads.len());
         // It takes two measurements of a thread's CPU time to compute its load. Until the second measurement, all loads
         // are unknown, so the page shows no total.
         if threads.iter().any(|busy| busy.load.is_some()) {
             let load: Duration = threads.iter().filter_map(|busy| busy.load).sum();
             let load = percent(Some(load.as_secs_f64()));
-            told.push_str(&format!(", {load} of a processor"));
+            remark.push_str(&format!(", {load} of a CPU"));
         }
+
         let rows = threads.into_iter().map(|busy| {
             html! {
                 th scope="row" { (busy.thread.name) }
                 td class="full" { (busy.thread.role) }
                 td class="n" data-l="CPU now" { (percent(busy.load.map(|load| load.as_secs_f64()))) }
-                td class="n" data-l="in all" { (duration(busy.thread.cpu)) }
+                td class="n" data-l="total" { (duration(busy.thread.cpu)) }
             }
         });
-        let columns = "Thread|For|#CPU now|#CPU in all";
-        let table = self.table(columns, rows, "The system does not tell of threads here.");
-        section("threads", "Threads", &told, &table)
+        let columns = [
+            Text("Thread"),
+            Text("For"),
+            Number("CPU now"),
+            Number("CPU total"),
+        ];
+        let table = self.table(
+            &columns,
+            rows,
+            "This system does not list the threads of a process.",
+        );
+        section("threads", "Threads", &remark, &table)
     }
 
     pub(super) fn events(&self) -> Markup {
@@ -316,9 +396,10 @@ impl Page<'_> {
                 td class="wrap" { (what) }
             }
         });
-        let table = self.table("At|Event|Node|Why, what", rows, "Nothing has happened yet.");
-        let told = "times in UTC, the latest first";
-        section("events", "Recent events", told, &table)
+        let columns = [Text("At"), Text("Event"), Text("Node"), Text("Details")];
+        let table = self.table(&columns, rows, "Nothing has happened yet.");
+        let remark = "times in UTC, the latest first";
+        section("events", "Recent events", remark, &table)
     }
 
     pub(super) fn closed(&self) -> Markup {
@@ -326,14 +407,14 @@ impl Page<'_> {
             let peer = closed.peer.as_ref();
             html! {
                 th scope="row" {
-                    (peer.map_or("not proven", NodeId::as_str))
+                    (peer.map_or("not authenticated", NodeId::as_str))
                     small { (closed.side.as_str()) " " (closed.addr) }
                 }
                 td data-l="At" { (clock(closed.at)) }
                 td class="wrap" {
                     (closed.reason) @if closed.count != 1 { " " small { (closed.count) " times" } }
                 }
-                td class="n" data-l="Life" {
+                td class="n" data-l="Duration" {
                     (closed.up.map_or_else(|| "handshake failed".to_owned(), duration))
                 }
                 td class="n" data-l="Sent" { (bytes(closed.sent_bytes)) }
@@ -341,25 +422,32 @@ impl Page<'_> {
                 td class="n" data-l="Unacknowledged" { (count(closed.unacknowledged)) }
             }
         });
-        let columns = "Peer|At|Reason|#Life|#Sent|#Received|#Unacknowledged";
-        let table = self.table(columns, rows, "None has ended yet.");
-        let told = "the last 64, the latest first";
-        section("closed", "Closed connections", told, &table)
+        let columns = [
+            Text("Peer"),
+            Text("At"),
+            Text("Reason"),
+            Number("Duration"),
+            Number("Sent"),
+            Number("Received"),
+            Number("Unacknowledged"),
+        ];
+        let table = self.table(&columns, rows, "No connection has closed yet.");
+        let remark = "the last 64, the latest first";
+        section("closed", "Closed connections", remark, &table)
     }
 
     /// Returns an HTML table, which looks like a list on narrow screens. If there are no rows, returns the text in
     /// `none` instead.
-    ///
-    /// `columns` contains the titles of the columns, separated by `|`. A `#` before a title marks a column of numbers.
     fn table(
         &self,
-        columns: &str,
+        columns: &[Heading],
         rows: impl ExactSizeIterator<Item = Markup>,
         none: &str,
     ) -> Markup {
         if rows.len() == 0 {
             return html! { p class="none" { (none) } };
         }
+
         let is_long = rows.len() > MAX_ROWS;
         // Keeps a row if its HTML contains every word that the user searches for. A word can also match an HTML tag by
         // accident. That does no harm, because the browser filters the rows again by their visible text.
@@ -372,15 +460,16 @@ impl Page<'_> {
         };
         let rows: Vec<Markup> = rows.filter(|row| !is_long || is_wanted(row)).collect();
         let more = rows.len().saturating_sub(MAX_ROWS);
+
         html! {
             div class="scroll" {
                 table class="stack" {
                     thead {
                         tr {
-                            @for column in columns.split('|') {
-                                @let title = column.trim_start_matches('#');
-                                th scope="col" class=[(title != column).then_some("n")] {
-                                    (PreEscaped(title))
+                            @for column in columns {
+                                @match column {
+                                    Text(title) => th scope="col" { (PreEscaped(title)) },
+                                    Number(title) => th scope="col" class="n" { (PreEscaped(title)) },
                                 }
                             }
                         }
@@ -393,29 +482,67 @@ impl Page<'_> {
     }
 }
 
-/// Returns the sort rank, the CSS class and the symbol for the state of a connection. Connections with problems have
-/// the lowest ranks, so they come first in the table.
-fn look_of_connection(state: ConnectionState) -> (u8, &'static str, &'static str) {
+/// How a table shows a state.
+struct Look {
+    /// The sort order. Problems have the lowest ranks, so they come first.
+    rank: u8,
+    /// The CSS class.
+    class: &'static str,
+    mark: &'static str,
+}
+
+fn look_of_connection(state: ConnectionState) -> Look {
     match state {
-        ConnectionState::Down => (0, "bad", "✕"),
-        ConnectionState::Handshaking => (1, "warn", "◌"),
-        ConnectionState::Draining => (2, "warn", "◐"),
-        ConnectionState::Established => (3, "good", "●"),
+        ConnectionState::Down => Look {
+            rank: 0,
+            class: "bad",
+            mark: "✕",
+        },
+        ConnectionState::Handshaking => Look {
+            rank: 1,
+            class: "warn",
+            mark: "◌",
+        },
+        ConnectionState::Draining => Look {
+            rank: 2,
+            class: "warn",
+            mark: "◐",
+        },
+        ConnectionState::Established => Look {
+            rank: 3,
+            class: "good",
+            mark: "●",
+        },
     }
 }
 
-/// Returns the sort rank, the CSS class and the symbol for the status of a member.
-fn look_of_member(status: MemberStatus) -> (u8, &'static str, &'static str) {
+fn look_of_member(status: MemberStatus) -> Look {
     match status {
-        MemberStatus::Suspect => (0, "warn", "▲"),
-        MemberStatus::Dead => (1, "bad", "✕"),
-        MemberStatus::Alive => (2, "good", "●"),
-        MemberStatus::Left => (3, "", "○"),
+        MemberStatus::Suspect => Look {
+            rank: 0,
+            class: "warn",
+            mark: "▲",
+        },
+        MemberStatus::Dead => Look {
+            rank: 1,
+            class: "bad",
+            mark: "✕",
+        },
+        MemberStatus::Alive => Look {
+            rank: 2,
+            class: "good",
+            mark: "●",
+        },
+        MemberStatus::Left => Look {
+            rank: 3,
+            class: "",
+            mark: "○",
+        },
     }
 }
 
 fn status_pill(status: MemberStatus) -> Markup {
-    let (_, class, mark) = look_of_member(status);
+    let Look { class, mark, .. } = look_of_member(status);
     pill(class, mark, status.as_str())
 }
 
@@ -438,9 +565,11 @@ fn sparkline(rtts: &[Option<Duration>]) -> Markup {
     let first = MINUTE.saturating_sub(rtts.len());
     let x = |i: usize| (first + i) as f64 * step;
     let y = |rtt: Duration| SPARK_HEIGHT - 2.0 - rtt.as_secs_f64() / top * (SPARK_HEIGHT - 4.0);
+
     let places: Vec<(usize, Option<Duration>)> = rtts.iter().copied().enumerate().collect();
     let stretches = places.chunk_by(|(_, a), (_, b)| a.is_some() == b.is_some());
     let highest = duration(highest);
+
     html! {
         svg class="spark" viewBox={ "0 0 " (SPARK_WIDTH) " " (SPARK_HEIGHT) } role="img"
             aria-label={ "round-trip time of the last minute, at most " (highest) } {

@@ -32,8 +32,12 @@ pub(crate) fn clock(at: SystemTime) -> String {
 
 /// Returns a duration as text, with about three digits: `0.41 ms`, `3.2 s`, `2m 05s`, `5d 3h`.
 pub fn duration(duration: Duration) -> String {
-    let (seconds, exact) = (duration.as_secs(), duration.as_secs_f64());
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    let seconds = duration.as_secs();
+    let exact = duration.as_secs_f64();
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
+
     match seconds {
         0 if exact < 0.01 => format!("{:.2} ms", exact * 1e3),
         0 if exact < 0.9995 => format!("{:.0} ms", exact * 1e3),
@@ -56,26 +60,32 @@ pub fn bytes(bytes: u64) -> String {
         return format!("{bytes} B");
     };
     let value = bytes as f64 / (1_u64 << bits) as f64;
-    let digits = usize::from(value < 99.95);
+    let digits = if value < 99.95 { 1 } else { 0 };
     format!("{value:.digits$} {unit}")
 }
 
 /// Returns a count as text. Narrow spaces separate groups of three digits: `1 234 567`.
 pub(crate) fn count(count: u64) -> String {
     let digits = count.to_string();
-    let groups = digits.as_bytes().rchunks(3).rev();
-    let groups: Vec<_> = groups.map(String::from_utf8_lossy).collect();
+    let groups: Vec<_> = digits
+        .as_bytes()
+        .rchunks(3)
+        .rev()
+        .map(String::from_utf8_lossy)
+        .collect();
     groups.join("\u{202f}")
 }
 
 /// Returns a sort key that puts `n2` before `n10`. Digits in a row are compared as one number. Numbers sort before
 /// text, so `9z` comes before `a1`.
 pub(crate) fn natural(name: &str) -> Vec<(u64, &[u8])> {
-    let parts = name.as_bytes();
-    let parts = parts.chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
-    let number = |part| std::str::from_utf8(part).ok()?.parse().ok();
-    let parts = parts.map(|part| number(part).map_or((u64::MAX, part), |number| (number, &[][..])));
-    parts.collect()
+    name.as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+        .map(|part| match String::from_utf8_lossy(part).parse() {
+            Ok(number) => (number, &[][..]),
+            Err(_) => (u64::MAX, part),
+        })
+        .collect()
 }
 
 /// Returns a number with its noun in the singular or plural: `1 dial`, `7 dials`.

@@ -22,7 +22,7 @@ use crate::{
     apps::rtts::Row,
     names::NodeId,
     observe::{
-        counts::Figures,
+        counts::{PeerStats, Stats},
         rows::{ConnectionInfo, MemberInfo, MemberStatus, by_peer},
     },
     reactor::{explain::Explanation, shared::Shared},
@@ -46,7 +46,7 @@ pub(crate) const MAX_MATRIX: usize = 64;
 
 /// The page shows the CPU load of threads only if the previous measurement is younger than this. The load is an average
 /// since that measurement, and an average over a long time says little about the present.
-const ATTENTION: Duration = Duration::from_secs(5);
+const MAX_LOAD_AGE: Duration = Duration::from_secs(5);
 
 /// While somebody reads the page, this node asks its peers for their round-trip times at this interval. `MATRIX_BUDGET`
 /// is the time limit for all answers together.
@@ -61,9 +61,15 @@ const SECOND: Duration = Duration::from_secs(1);
 /// What this node knew at one moment.
 pub(crate) struct Sample {
     pub(crate) at: Instant,
-    pub(crate) figures: Figures,
+    pub(crate) stats: Stats,
     /// The round-trip time to each known peer. `None` if the peer was not connected.
     pub(crate) rtts: BTreeMap<NodeId, Option<Duration>>,
+}
+
+impl Sample {
+    fn of_peer(&self, peer: &NodeId) -> PeerStats {
+        self.stats.peers.get(peer).copied().unwrap_or_default()
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -115,53 +121,64 @@ pub(crate) struct Memory {
     /// For each peer that is not connected now, the time of the first sample that showed this outage.
     pub(crate) down_since: BTreeMap<NodeId, Instant>,
     pub(crate) matrix: Matrix,
-    /// The voters and the held leases, as the JSON object that the command `leases` returns.
-    pub(crate) leases: json::Json,
+    /// The voters and the held leases. `None` if this node knows no voters.
+    pub(crate) leases: Option<json::Leases>,
     pub(crate) explained: Vec<Explanation>,
     /// The threads, keyed by the operating system's thread id.
     pub(crate) threads: BTreeMap<u32, Busy>,
 }
 
 impl Memory {
-    /// Stores `figures` and the peers' round-trip times as a sample. Keeps one minute of samples. Also
+    /// Stores `stats` and the peers' round-trip times as a sample. Keeps one minute of samples. Also
     /// notes since when each peer has been disconnected.
-    fn sample(&mut self, at: Instant, figures: Figures, rows: &[ConnectionInfo]) {
-        let peers = by_peer(rows).into_iter().take(MAX_PEERS);
-        let rtt = |row: &ConnectionInfo| row.rtt.filter(|_| row.is_up());
-        let rtts = peers.map(|(peer, row)| (peer.clone(), rtt(row)));
-        let rtts: BTreeMap<_, _> = rtts.collect();
-        let since = |peer: &NodeId| *self.down_since.get(peer).unwrap_or(&at);
-        let down = rtts.iter().filter(|(_, rtt)| rtt.is_none());
-        let down = down.map(|(peer, _)| (peer.clone(), since(peer)));
-        self.down_since = down.collect();
+    fn sample(&mut self, at: Instant, stats: Stats, rows: &[ConnectionInfo]) {
+        let mut rtts = BTreeMap::new();
+        let mut down_since = BTreeMap::new();
+        for (peer, row) in by_peer(rows).into_iter().take(MAX_PEERS) {
+            let rtt = if row.is_up() { row.rtt } else { None };
+            if rtt.is_none() {
+                let since = self.down_since.get(peer).copied().unwrap_or(at);
+                down_since.insert(peer.clone(), since);
+            }
+            rtts.insert(peer.clone(), rtt);
+        }
+        self.down_since = down_since;
+
         if self.samples.len() == MINUTE {
             self.samples.pop_front();
         }
-        self.samples.push_back(Sample { at, figures, rtts });
+        self.samples.push_back(Sample { at, stats, rtts });
     }
 
     /// Returns the round-trip times to a peer in the last minute, the oldest first. `None` stands for a time without a
     /// connection.
     pub(crate) fn rtts(&self, peer: &NodeId) -> Vec<Option<Duration>> {
-        let rtts = self.samples.iter().filter_map(|it| it.rtts.get(peer));
-        rtts.copied().collect()
+        self.samples
+            .iter()
+            .filter_map(|sample| sample.rtts.get(peer).copied())
+            .collect()
     }
 
     pub(crate) fn rates(&self, peer: &NodeId) -> Rates {
         let Some(last) = self.samples.back() else {
             return Rates::default();
         };
-        let recent = self.samples.len().saturating_sub(1 + RATE_SAMPLES);
-        let (first, recent) = (&self.samples[0], &self.samples[recent]);
-        let of = |sample: &Sample| sample.figures.peers.get(peer).copied().unwrap_or_default();
-        let (now, before) = (of(last), of(recent));
-        let seconds = last.at.saturating_duration_since(recent.at).as_secs_f64();
-        let rate = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds.max(1e-3);
-        let sent = now.sent_packets.saturating_sub(of(first).sent_packets);
-        let lost = now.lost_packets.saturating_sub(of(first).lost_packets);
+        let recent = &self.samples[self.samples.len().saturating_sub(1 + RATE_SAMPLES)];
+        let now = last.of_peer(peer);
+        let before = recent.of_peer(peer);
+        let seconds = last
+            .at
+            .saturating_duration_since(recent.at)
+            .as_secs_f64()
+            .max(1e-3);
+
+        let minute_ago = self.samples[0].of_peer(peer);
+        let sent = now.sent_packets.saturating_sub(minute_ago.sent_packets);
+        let lost = now.lost_packets.saturating_sub(minute_ago.lost_packets);
+
         Rates {
-            sent: rate(now.sent_bytes, before.sent_bytes),
-            received: rate(now.received_bytes, before.received_bytes),
+            sent: now.sent_bytes.saturating_sub(before.sent_bytes) as f64 / seconds,
+            received: now.received_bytes.saturating_sub(before.received_bytes) as f64 / seconds,
             loss: (sent >= MIN_PACKETS).then(|| lost as f64 / sent as f64),
         }
     }
@@ -172,7 +189,7 @@ pub(crate) struct Watch {
     pub(super) shared: Arc<Shared>,
     pub(super) memory: Memory,
     pub(super) next_sample: Instant,
-    renewed_at: Option<Instant>,
+    refreshed_at: Option<Instant>,
     matrix_at: Option<Instant>,
 }
 
@@ -182,7 +199,7 @@ impl Watch {
             shared,
             memory: Memory::default(),
             next_sample: waker::now(),
-            renewed_at: None,
+            refreshed_at: None,
             matrix_at: None,
         }
     }
@@ -191,8 +208,8 @@ impl Watch {
     pub(super) fn tick(&mut self) {
         let now = waker::now();
         if now >= self.next_sample {
-            let (figures, rows) = (self.shared.figures(), self.shared.connections());
-            self.memory.sample(now, figures, &rows);
+            self.memory
+                .sample(now, self.shared.figures(), &self.shared.connections());
             // `max(now)` skips the samples that were missed while the process was paused. They would otherwise
             // be taken in a burst.
             self.next_sample = (self.next_sample + SECOND).max(now);
@@ -202,76 +219,95 @@ impl Watch {
     /// Refreshes the costly data: the reasons for suspicions, the load of threads, the round-trip times between other
     /// nodes, and the leases. This node collects that data only while somebody reads the page. Does nothing if the last
     /// refresh was less than half a second ago.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn refresh(&mut self) {
         let now = waker::now();
-        let age = self.renewed_at.map(|at| now.saturating_duration_since(at));
+        let age = self
+            .refreshed_at
+            .map(|at| now.saturating_duration_since(at));
         if age.is_some_and(|age| age < SECOND / 2) {
             return;
         }
-        self.renewed_at = Some(now);
+        self.refreshed_at = Some(now);
+
         let members = self.shared.members();
         self.memory.explained = self.explain(&members);
         self.memory.threads = self.threads(age);
+
         if self.matrix_at.is_none_or(|at| now >= at + MATRIX_INTERVAL) {
             self.matrix_at = Some(now);
             self.memory.matrix = self.matrix(&members);
             if let Some(leases) = &self.shared.leases
                 && let Ok(list) = leases.list(MATRIX_BUDGET)
             {
-                self.memory.leases = json::leases(&self.shared.node, &list);
+                self.memory.leases = Some(json::leases(&self.shared.node, &list));
             }
         }
     }
 
     /// Asks the reactor why members are suspect or dead. Asks about suspect members first.
     fn explain(&self, members: &[MemberInfo]) -> Vec<Explanation> {
-        let of = |status| members.iter().filter(move |m| m.status == status);
-        let doubtful = of(MemberStatus::Suspect).chain(of(MemberStatus::Dead));
+        let suspect = members
+            .iter()
+            .filter(|member| member.status == MemberStatus::Suspect);
+        let dead = members
+            .iter()
+            .filter(|member| member.status == MemberStatus::Dead);
         let deadline = waker::now() + EXPLAIN_BUDGET;
-        let explained = doubtful.take(MAX_EXPLAINED).map_while(|member| {
-            let left = deadline.saturating_duration_since(waker::now());
-            // Stops at the first failure. If the reactor does not answer in time, more questions would delay it
-            // further.
-            self.shared.explain(&member.node, left).ok()
-        });
-        explained.collect()
+
+        let mut explained = Vec::new();
+        for member in suspect.chain(dead).take(MAX_EXPLAINED) {
+            let remaining = deadline.saturating_duration_since(waker::now());
+            // If the reactor does not answer in time, more requests would delay it further.
+            let Ok(explanation) = self.shared.explain(&member.node, remaining) else {
+                break;
+            };
+            explained.push(explanation);
+        }
+        explained
     }
 
     /// Returns the load of each thread since the previous call, which was `age` ago.
     fn threads(&self, age: Option<Duration>) -> BTreeMap<u32, Busy> {
         // If the previous measurement is old, the average since then does not show the current load. The load
         // is then unknown.
-        let age = age.filter(|age| *age < ATTENTION);
-        let busy = process::threads().into_iter().map(|(id, thread)| {
-            let before = self.memory.threads.get(&id).zip(age);
-            let load = before.map(|(before, age)| {
+        let age = age.filter(|age| *age < MAX_LOAD_AGE);
+
+        let mut threads = BTreeMap::new();
+        for (id, thread) in process::threads() {
+            let load = self.memory.threads.get(&id).zip(age).map(|(before, age)| {
                 let used = thread.cpu.saturating_sub(before.thread.cpu);
                 used.div_f64(age.as_secs_f64())
             });
-            (id, Busy { thread, load })
-        });
-        busy.collect()
+            threads.insert(id, Busy { thread, load });
+        }
+        threads
     }
 
     fn matrix(&self, members: &[MemberInfo]) -> Matrix {
         let me = &self.shared.node;
         // Other nodes may still reach a member that this node considers dead. So the matrix contains dead members. If
         // such a member does not answer, its row shows `?`.
-        let here = members.iter();
-        let here = here.filter(|member| member.status != MemberStatus::Left);
+        let here = members
+            .iter()
+            .filter(|member| member.status != MemberStatus::Left);
         let is_sparse = members.iter().any(|member| member.on_demand);
+
         // In a large cluster, the matrix contains only this node and the connected members. Asking other members would
         // open connections, and reading the page must not cause that.
-        let near = here.clone();
-        let near = near.filter(|member| !is_sparse || member.connected || member.is_self);
-        let mut nodes: Vec<NodeId> = near.map(|member| member.node.clone()).collect();
+        let mut nodes: Vec<NodeId> = here
+            .clone()
+            .filter(|member| !is_sparse || member.connected || member.is_self)
+            .map(|member| member.node.clone())
+            .collect();
         nodes.sort_by(|a, b| natural(a.as_str()).cmp(&natural(b.as_str())));
         nodes.truncate(MAX_MATRIX);
+
         let left_out = here.count() - nodes.len();
         if left_out > 0 && !nodes.contains(me) {
             nodes.pop();
             nodes.push(me.clone());
         }
+
         Matrix {
             rows: self.shared.rtts.ask(&nodes, MATRIX_BUDGET),
             nodes,
@@ -284,7 +320,7 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::{counts::PeerFigures, rows::ConnectionState};
+    use crate::observe::{counts::PeerStats, rows::ConnectionState};
 
     #[test]
     fn the_samples_of_a_minute_tell_rates_loss_and_since_when_a_peer_is_down() {
@@ -293,15 +329,15 @@ mod tests {
         let mut memory = Memory::default();
         assert_eq!(memory.rates(&peer), Rates::default());
         for second in 0..200_u64 {
-            let of_peer = PeerFigures {
+            let of_peer = PeerStats {
                 sent_bytes: second * 1_000,
                 received_bytes: second * 500,
                 sent_packets: second * 10,
                 lost_packets: second,
-                ..PeerFigures::default()
+                ..PeerStats::default()
             };
-            let mut figures = Figures::default();
-            figures.peers.insert(peer.clone(), of_peer);
+            let mut stats = Stats::default();
+            stats.peers.insert(peer.clone(), of_peer);
             let state = if second < 198 {
                 ConnectionState::Established
             } else {
@@ -313,7 +349,7 @@ mod tests {
                 ..ConnectionInfo::empty("127.0.0.1:1".parse().unwrap(), state)
             };
             let at = start + Duration::from_secs(second);
-            memory.sample(at, figures, &[row]);
+            memory.sample(at, stats, &[row]);
         }
         let rtts = memory.rtts(&peer);
         assert_eq!(rtts.len(), MINUTE);

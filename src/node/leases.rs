@@ -134,7 +134,7 @@ impl Node {
     /// Returns [`list_leases`](Self::list_leases) as the answer to the command `nodosum leases`.
     #[cfg(feature = "http")]
     #[doc(hidden)]
-    pub fn leases(&self, timeout: Duration) -> Result<crate::http::json::Json, LeaseError> {
+    pub fn leases(&self, timeout: Duration) -> Result<crate::http::json::Leases, LeaseError> {
         let list = self.list_leases(timeout)?;
         Ok(crate::http::json::leases(self.id(), &list))
     }

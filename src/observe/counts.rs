@@ -19,6 +19,14 @@ use parking_lot::Mutex;
 
 use crate::{names::NodeId, observe::rows::ConnectionInfo};
 
+#[doc(hidden)]
+pub use self::{
+    AppStats as AppFigures, ConnectionStats as ConnectionFigures, GossipStats as GossipFigures,
+    InboxStats as InboxFigures, PeerStats as PeerFigures, QueueStats as QueueFigures,
+    RequestOutcome as RequestEnd, Stats as Figures,
+};
+pub(crate) use SharedAppStats as SharedAppFigures;
+
 /// The maximum number of application names that have their own counters. A node can have
 /// [`MAX_APPS`](crate::delivery::inbox::MAX_APPS) applications at a time. The limit here is twice as high, because
 /// closed applications keep their counters.
@@ -47,8 +55,9 @@ pub struct Durations {
 
 impl Durations {
     pub(crate) fn add(&mut self, took: Duration) {
-        let is_shorter = |bound: &u64| Duration::from_micros(*bound) < took;
-        self.counts[BOUNDS.partition_point(is_shorter)] += 1;
+        let interval = BOUNDS.partition_point(|bound| Duration::from_micros(*bound) < took);
+        self.counts[interval] += 1;
+
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.sum_nanos = self.sum_nanos.saturating_add(nanos);
     }
@@ -79,11 +88,13 @@ impl Durations {
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let wanted = ((self.count() as f64 * share.clamp(0.0, 1.0)).ceil() as u64).max(1);
         let mut seen = 0;
-        let (end, _) = self.intervals().find(|(_, count)| {
+        for (end, count) in self.intervals() {
             seen += count;
-            seen >= wanted
-        })?;
-        end
+            if seen >= wanted {
+                return end;
+            }
+        }
+        None
     }
 
     /// Adds all durations of `other` to this histogram.
@@ -108,16 +119,16 @@ named! {
     /// The result of a request that this node has sent.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     #[non_exhaustive]
-    pub enum RequestEnd {
+    pub enum RequestOutcome {
         /// A reply came.
         Ok = "ok",
         /// The handler returned an error, or the peer has no handler.
         Error = "error",
-        /// No reply came before the time-out.
+        /// No reply came before the timeout.
         Timeout = "timeout",
         /// The connection ended before a reply came.
         Disconnected = "disconnected",
-        /// The application stopped waiting before the time-out.
+        /// The application stopped waiting before the timeout.
         Abandoned = "abandoned",
     }
 
@@ -142,7 +153,7 @@ named! {
 /// The counters of one application. All counters start at 0 when the node starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct AppFigures {
+pub struct AppStats {
     /// The number of messages and datagrams that this application has sent.
     pub sent: u64,
     /// The number of messages and datagrams that this application has received.
@@ -152,21 +163,21 @@ pub struct AppFigures {
     /// The number of messages, datagrams, requests and replies that were not delivered, for each reason.
     pub dropped: BTreeMap<DropReason, u64>,
     /// The number of requests of this application that are waiting for a reply. Always 0 if the node does not measure
-    /// requests; see [`Node::figures`](crate::Node::figures).
+    /// requests; see [`Node::stats`](crate::Node::stats).
     pub in_flight: u64,
     /// The durations of this application's requests, for each result. Empty if the node does not measure requests; see
-    /// [`Node::figures`](crate::Node::figures).
-    pub requests: BTreeMap<RequestEnd, Durations>,
+    /// [`Node::stats`](crate::Node::stats).
+    pub requests: BTreeMap<RequestOutcome, Durations>,
     /// The number of times that a handler of this application has panicked.
     pub handler_panics: u64,
     /// The current state of the inbox. `None` if the application is not registered now.
-    pub inbox: Option<InboxFigures>,
+    pub inbox: Option<InboxStats>,
 }
 
 /// The current state of an application's inbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct InboxFigures {
+pub struct InboxStats {
     /// The number of received messages that the application has not taken yet.
     pub messages: usize,
     /// The size in bytes of all messages that wait in the inbox or that the application has taken and not yet dropped.
@@ -188,7 +199,7 @@ pub struct InboxFigures {
 /// The traffic between this node and one peer, on all their connections together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PeerFigures {
+pub struct PeerStats {
     /// The number of UDP payload bytes that this node has sent to the peer.
     pub sent_bytes: u64,
     /// The number of UDP payload bytes that this node has received from the peer.
@@ -205,7 +216,7 @@ pub struct PeerFigures {
     pub ping_failures: u64,
 }
 
-impl PeerFigures {
+impl PeerStats {
     pub(crate) fn merge(&mut self, other: &Self) {
         self.sent_bytes += other.sent_bytes;
         self.received_bytes += other.received_bytes;
@@ -231,7 +242,7 @@ impl PeerFigures {
 /// node starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct GossipFigures {
+pub struct GossipStats {
     /// The number of probes for each result. With a probe, this node checks whether a member is alive. These are the
     /// results:
     ///
@@ -264,7 +275,7 @@ pub struct GossipFigures {
 /// The state of a queue between two threads of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct QueueFigures {
+pub struct QueueStats {
     /// The name of the queue. `notices` contains reports from connections, and `commands` contains calls from other
     /// threads. The node's thread `nd-reactor` reads both queues.
     pub name: &'static str,
@@ -277,7 +288,7 @@ pub struct QueueFigures {
 /// Counts the connections of a node, and its attempts to connect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct ConnectionFigures {
+pub struct ConnectionStats {
     /// The number of connections that this node has dialled and established since its start.
     pub opened_dialed: u64,
     /// The number of connections that this node has accepted and established since its start.
@@ -292,27 +303,27 @@ pub struct ConnectionFigures {
     pub dials: BTreeMap<&'static str, u64>,
 }
 
-/// All counters of a node; see [`Node::figures`](crate::Node::figures).
+/// All counters of a node; see [`Node::stats`](crate::Node::stats).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Figures {
+pub struct Stats {
     /// The counters of each application. The entry [`OTHERS`] counts all applications that have no entry of their own.
-    pub apps: BTreeMap<String, AppFigures>,
+    pub apps: BTreeMap<String, AppStats>,
     /// The traffic with each peer. At most 1,000 peers have an entry.
-    pub peers: BTreeMap<NodeId, PeerFigures>,
+    pub peers: BTreeMap<NodeId, PeerStats>,
     /// The traffic with all peers that have no entry in `peers`. When this node forgets a former member, it removes the
     /// member's entry and adds the traffic here.
-    pub other_peers: PeerFigures,
+    pub other_peers: PeerStats,
     /// The numbers of connections, and of attempts to connect.
-    pub connections: ConnectionFigures,
+    pub connections: ConnectionStats,
     /// The durations of successful handshakes.
     pub handshakes: Durations,
     /// The round-trip times of the health pings, which the node regularly sends over its connections.
     pub pings: Durations,
     /// The counters of the failure detector.
-    pub gossip: GossipFigures,
+    pub gossip: GossipStats,
     /// The queues between threads.
-    pub queues: Vec<QueueFigures>,
+    pub queues: Vec<QueueStats>,
     /// The number of bytes that are waiting to be sent, on all connections of this process. A process can contain
     /// several nodes.
     pub outbox_bytes: usize,
@@ -324,22 +335,22 @@ pub struct Figures {
 
 /// The counters of one application. Many threads update these counters.
 #[derive(Debug, Default)]
-pub(crate) struct SharedAppFigures {
+pub(crate) struct SharedAppStats {
     pub(crate) sent: AtomicU64,
     pub(crate) received: AtomicU64,
     pub(crate) requests_received: AtomicU64,
     pub(crate) handler_panics: AtomicU64,
     /// The counters that have no atomic field above.
-    others: Mutex<AppFigures>,
+    others: Mutex<AppStats>,
 }
 
-impl SharedAppFigures {
+impl SharedAppStats {
     pub(crate) fn drop_for(&self, reason: DropReason, count: u64) {
         *self.others.lock().dropped.entry(reason).or_default() += count;
     }
 
-    fn get(&self) -> AppFigures {
-        AppFigures {
+    fn get(&self) -> AppStats {
+        AppStats {
             sent: self.sent.load(Relaxed),
             received: self.received.load(Relaxed),
             requests_received: self.requests_received.load(Relaxed),
@@ -353,24 +364,24 @@ impl SharedAppFigures {
 /// the request. So each request is counted exactly once.
 #[derive(Debug)]
 pub(crate) struct Flight {
-    figures: Arc<SharedAppFigures>,
+    stats: Arc<SharedAppStats>,
     started: Instant,
-    end: RequestEnd,
+    end: RequestOutcome,
     took: Duration,
 }
 
 impl Flight {
-    pub(crate) fn begin(figures: &Arc<SharedAppFigures>, started: Instant) -> Self {
-        figures.others.lock().in_flight += 1;
+    pub(crate) fn begin(stats: &Arc<SharedAppStats>, started: Instant) -> Self {
+        stats.others.lock().in_flight += 1;
         Self {
-            figures: Arc::clone(figures),
+            stats: Arc::clone(stats),
             started,
-            end: RequestEnd::Abandoned,
+            end: RequestOutcome::Abandoned,
             took: Duration::ZERO,
         }
     }
 
-    pub(crate) fn end(mut self, end: RequestEnd, now: Instant) {
+    pub(crate) fn end(mut self, end: RequestOutcome, now: Instant) {
         self.end = end;
         self.took = now.saturating_duration_since(self.started);
     }
@@ -378,21 +389,20 @@ impl Flight {
 
 impl Drop for Flight {
     fn drop(&mut self) {
-        let mut figures = self.figures.others.lock();
-        figures.in_flight -= 1;
-        let requests = figures.requests.entry(self.end);
-        requests.or_default().add(self.took);
+        let mut stats = self.stats.others.lock();
+        stats.in_flight -= 1;
+        stats.requests.entry(self.end).or_default().add(self.took);
     }
 }
 
 /// The counters of all applications. The key is the name of the application, or [`OTHERS`].
 #[derive(Debug, Default)]
-pub(crate) struct AppTable(Mutex<BTreeMap<String, Arc<SharedAppFigures>>>);
+pub(crate) struct AppTable(Mutex<BTreeMap<String, Arc<SharedAppStats>>>);
 
 impl AppTable {
     /// Returns the counters for an application that this node registers. If `name` is new and the table already has
     /// `MAX_APPS_COUNTED` application names, returns the counters of [`OTHERS`] instead.
-    pub(crate) fn of(&self, name: &str) -> Arc<SharedAppFigures> {
+    pub(crate) fn of(&self, name: &str) -> Arc<SharedAppStats> {
         let mut all = self.0.lock();
         let named = all.keys().filter(|name| *name != OTHERS).count();
         let has_room = named < MAX_APPS_COUNTED || all.contains_key(name);
@@ -400,10 +410,12 @@ impl AppTable {
         Arc::clone(all.entry(name.to_owned()).or_default())
     }
 
-    pub(crate) fn get(&self) -> BTreeMap<String, AppFigures> {
-        let all = self.0.lock();
-        let figures = all.iter().map(|(name, of)| (name.clone(), of.get()));
-        figures.collect()
+    pub(crate) fn get(&self) -> BTreeMap<String, AppStats> {
+        self.0
+            .lock()
+            .iter()
+            .map(|(name, stats)| (name.clone(), stats.get()))
+            .collect()
     }
 }
 
@@ -439,20 +451,20 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only differences matter")]
     fn a_request_is_counted_once_however_it_ends() {
-        let figures = Arc::new(SharedAppFigures::default());
+        let stats = Arc::new(SharedAppStats::default());
         let start = Instant::now();
-        let [answered, given_up] = [(); 2].map(|()| Flight::begin(&figures, start));
-        assert_eq!(figures.get().in_flight, 2);
-        answered.end(RequestEnd::Ok, start + Duration::from_millis(1));
+        let [answered, given_up] = [(); 2].map(|()| Flight::begin(&stats, start));
+        assert_eq!(stats.get().in_flight, 2);
+        answered.end(RequestOutcome::Ok, start + Duration::from_millis(1));
         drop(given_up);
-        let now = figures.get();
+        let now = stats.get();
         assert_eq!(now.in_flight, 0);
-        assert_eq!(now.requests[&RequestEnd::Ok].count(), 1);
+        assert_eq!(now.requests[&RequestOutcome::Ok].count(), 1);
         assert_eq!(
-            now.requests[&RequestEnd::Ok].sum(),
+            now.requests[&RequestOutcome::Ok].sum(),
             Duration::from_millis(1)
         );
-        assert_eq!(now.requests[&RequestEnd::Abandoned].count(), 1);
+        assert_eq!(now.requests[&RequestOutcome::Abandoned].count(), 1);
     }
 
     #[test]

@@ -7,7 +7,15 @@ macro_rules! named {
         pub enum $enum:ident { $($(#[$doc:meta])* $value:ident = $name:literal,)* }
     )*) => {$(
         $(#[$about])*
-        pub enum $enum { $($(#[$doc])* #[doc = concat!("\n\nIts name is `", $name, "`.")] $value,)* }
+        #[cfg_attr(feature = "http", derive(serde::Serialize, serde::Deserialize))]
+        pub enum $enum {
+            $(
+                $(#[$doc])*
+                #[doc = concat!("\n\nIts name is `", $name, "`.")]
+                #[cfg_attr(feature = "http", serde(rename = $name))]
+                $value,
+            )*
+        }
 
         impl $enum {
             #[allow(dead_code, reason = "not everybody needs all values of each enum")]

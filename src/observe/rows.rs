@@ -30,9 +30,9 @@ named! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Doubt {
         /// The peer's host sent an ICMP "port unreachable" or a QUIC stateless reset. This normally means that the
-        /// peer's process has ended. But anybody can forge the ICMP message.
+        /// peer's process has exited. But anybody can forge the ICMP message.
         Refused = "refused",
-        /// The connection, or an attempt to connect, ended because of a time-out or a fatal error.
+        /// The connection, or an attempt to connect, ended because of a timeout or a fatal error.
         Lost = "lost",
         /// The connection is open, but the peer acknowledges no data.
         Stalled = "stalled",
@@ -117,8 +117,8 @@ impl MemberInfo {
     /// Returns the names of the applications on the member; see [`Node::register`](crate::Node::register).
     ///
     /// Returns `None` if this node does not know them. That can happen if the two nodes are not connected, or have
-    /// connected only a moment ago. It also happens if the member runs the first release of nodosum, which does not
-    /// tell which applications it has.
+    /// connected only a moment ago. It also happens if the member speaks protocol version 1, which does not
+    /// advertise applications.
     pub fn apps(&self) -> Option<&[String]> {
         self.apps.as_deref()
     }
@@ -182,11 +182,15 @@ pub struct ConnectionInfo {
 /// Returns one row for each peer. If a peer has several rows, prefers the row of an established connection.
 #[cfg(feature = "http")]
 pub(crate) fn by_peer(rows: &[ConnectionInfo]) -> BTreeMap<&NodeId, &ConnectionInfo> {
-    let (up, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_up());
-    // A later row replaces an earlier one in the map. So `rev` puts the established connections last.
-    let rows = up.into_iter().chain(others).rev();
-    rows.filter_map(|row| Some((row.peer.as_ref()?, row)))
-        .collect()
+    let mut by_peer: BTreeMap<&NodeId, &ConnectionInfo> = BTreeMap::new();
+    for row in rows {
+        let Some(peer) = &row.peer else { continue };
+        let chosen = by_peer.entry(peer).or_insert(row);
+        if row.is_up() && !chosen.is_up() {
+            *chosen = row;
+        }
+    }
+    by_peer
 }
 
 impl ConnectionInfo {
@@ -364,12 +368,12 @@ pub struct EventCounts {
     /// Events and queries that this node has received from other nodes. Each of them counts only once, even if several
     /// copies arrive.
     pub received: u64,
-    /// Copies of events and queries that this node had already received.
+    /// Duplicates of events and queries that this node had already received.
     pub copies: u64,
     /// Events and queries that this node dropped while spreading them, because its gossip queue was full or they were
     /// too large for a datagram. Usually they still arrive, because other nodes also forward them.
     pub dropped: u64,
-    /// Queries that this node did not answer. Either too many queries were waiting, or the time-out had passed.
+    /// Queries that this node did not answer. Either too many queries were waiting, or the timeout had passed.
     pub unanswered: u64,
     /// Query answers of this node that did not reach the asking node, or that the asking node refused.
     pub answers_lost: u64,
@@ -383,7 +387,7 @@ pub struct EventCounts {
 #[cfg_attr(feature = "http", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "http", serde(default))]
 #[non_exhaustive]
-pub struct LostCounts {
+pub struct DroppedCounts {
     /// Gossip datagrams that this node could not send. The operating system refused the datagram, this node had no key
     /// yet, or the receiver was no longer a member.
     pub gossip: u64,
@@ -417,7 +421,7 @@ pub struct TransportCounts {
     pub requests_given_up: u64,
     /// Requests from peers that this node did not answer, because the peer had cancelled them.
     pub requests_withdrawn: u64,
-    /// Requests from peers that this node did not handle, because their time-out had passed.
+    /// Requests from peers that this node did not handle, because their timeout had passed.
     pub requests_expired: u64,
     /// Replies from peers that arrived after the application had stopped waiting.
     pub replies_late: u64,
@@ -442,6 +446,37 @@ pub struct TransportCounts {
     pub retries: u64,
     /// Panics in the code that drives a connection. Each panic ends only the affected connection.
     pub worker_panics: u64,
+}
+
+/// A struct that consists of counters. Metrics and `nodosum status` list them by name.
+#[cfg(feature = "http")]
+pub trait Counters {
+    /// Returns each counter with its JSON key, in the order of the fields.
+    fn by_name(&self) -> Vec<(&'static str, u64)>;
+}
+
+/// Implements [`Counters`]. The pattern makes the compiler refuse a list that lacks a field.
+macro_rules! counters {
+    ($($counts:ident { $($field:ident),* })*) => {$(
+        #[cfg(feature = "http")]
+        impl Counters for $counts {
+            fn by_name(&self) -> Vec<(&'static str, u64)> {
+                let Self { $($field),* } = *self;
+                vec![$((stringify!($field), $field as u64)),*]
+            }
+        }
+    )*};
+}
+
+counters! {
+    MemberCounts { alive, suspect, dead, left }
+    ConnectionCounts { established, handshaking, draining, down }
+    RefusedCounts {
+        gossip, quic, records, unproven_records, statements, events, stale_events, keyrings, syncs,
+        implausible, conflicting, stale, stray
+    }
+    EventCounts { emitted, received, copies, dropped, unanswered, answers_lost }
+    DroppedCounts { gossip, news, members, probes, waiting_records, remembered }
 }
 
 /// The text in `SeedInfo::last_error` if the seed's address belongs to this node itself.
@@ -469,7 +504,10 @@ pub struct SeedInfo {
 impl SeedInfo {
     /// Returns `last_error` if the seed is not connected. Otherwise, this function returns `None`.
     pub fn trouble(&self) -> Option<&str> {
-        self.last_error.as_deref().filter(|_| !self.connected)
+        if self.connected {
+            return None;
+        }
+        self.last_error.as_deref()
     }
 
     /// Returns true if the address belongs to this node itself.
@@ -524,16 +562,16 @@ pub struct Status {
     /// This node's estimate of its own health ("local health" in Lifeguard). 0 means healthy. With a higher score, this
     /// node is probably slow, so it waits longer for the answers of other members.
     pub health_score: u32,
-    /// The longest delay with which a timer of this node fired in the last two seconds. More than about 0.1 s means
-    /// that the host is short of processor time. The node then does fewer things at the same time, and waits longer for
-    /// answers.
+    /// The old name of [`scheduling_lag`](Self::scheduling_lag).
+    #[doc(hidden)]
     pub strain: Duration,
     /// The number of threads of this node. In `nodosum run`, these are all threads of the process.
     pub threads: usize,
     /// The data that this node has refused.
     pub refused: RefusedCounts,
-    /// Counts what the membership protocol has dropped, such as gossip datagrams and member records.
-    pub lost: LostCounts,
+    /// The old name of [`dropped`](Self::dropped).
+    #[doc(hidden)]
+    pub lost: DroppedCounts,
     /// The data that is waiting to be sent, and the data that was not delivered.
     pub transport: TransportCounts,
     /// The number of times that this node has saved the list of known members in the state directory.
@@ -545,11 +583,17 @@ pub struct Status {
     pub http_addr: Option<SocketAddr>,
     /// The QUIC address that this node advertises. Other nodes dial this address.
     pub quic_addr: SocketAddr,
-    /// The time from which this node's certificate is valid.
+    /// The old name of [`certificate_valid_from`](Self::certificate_valid_from).
+    #[doc(hidden)]
     pub certificate_begins: SystemTime,
-    /// The time until which this node's certificate is valid.
+    /// The old name of [`certificate_expires`](Self::certificate_expires).
+    #[doc(hidden)]
     pub certificate_ends: SystemTime,
 }
+
+/// The old name of [`DroppedCounts`].
+#[doc(hidden)]
+pub type LostCounts = DroppedCounts;
 
 /// Returns the time from which a certificate should be renewed: after two thirds of its validity period, whether that
 /// period is a day or a year.
@@ -558,6 +602,28 @@ pub(crate) fn renewal_due(begins: SystemTime, ends: SystemTime) -> SystemTime {
 }
 
 impl Status {
+    /// Returns the longest delay with which a timer of this node fired in the last two seconds. More than about 0.1 s
+    /// means that the host is short of CPU time. The node then does fewer things at the same time, and waits longer
+    /// for answers.
+    pub fn scheduling_lag(&self) -> Duration {
+        self.strain
+    }
+
+    /// Returns what the membership protocol has dropped, such as gossip datagrams and member records.
+    pub fn dropped(&self) -> DroppedCounts {
+        self.lost
+    }
+
+    /// Returns the time from which this node's certificate is valid.
+    pub fn certificate_valid_from(&self) -> SystemTime {
+        self.certificate_begins
+    }
+
+    /// Returns the time at which this node's certificate expires.
+    pub fn certificate_expires(&self) -> SystemTime {
+        self.certificate_ends
+    }
+
     /// Returns the time from which this node's certificate should be renewed: after two thirds of its validity period.
     pub fn renewal_due(&self) -> SystemTime {
         renewal_due(self.certificate_begins, self.certificate_ends)

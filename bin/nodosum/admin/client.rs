@@ -6,26 +6,30 @@ use std::{
     time::Duration,
 };
 
-use nodosum::unversioned::json::Json;
+use nodosum::program::json;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::retry_on_intr,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    protocol::{Command, Envelope, MAX_REPLY_LINE, Reply, VERSION, read_json, read_payload},
+    protocol::{Command, Envelope, MAX_REPLY_LINE, VERSION, read_line, read_payload},
+    replies::{Keys, Reply},
     socket,
 };
 use crate::{
-    CALL_TIMEOUT,
     args::Admin,
-    print::{Failure, cannot, clean},
+    print::{Exit, Failure, cannot, clean},
+    serve::settings::InUse,
 };
 
-/// The client waits this much longer than the command's time-out, so that the node's own time-out
+/// The default time limit for a running node to answer a command. Commands that wait for other nodes have their own.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The client waits this much longer than the command's timeout, so that the node's own timeout
 /// error can still arrive. This is also the time limit for sending a request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 
 /// A connection to a node. Each connection carries one request.
 pub(crate) struct Client {
@@ -44,7 +48,7 @@ pub(crate) enum More {
 impl Client {
     /// Connects to the node and sends `command` with `payload`.
     ///
-    /// The node waits at most `timeout` for other nodes. The client waits at most `timeout` plus `PATIENCE` for each
+    /// The node waits at most `timeout` for other nodes. The client waits at most `timeout` plus `TIMEOUT_MARGIN` for each
     /// reply. With `--follow`, the client has no time limit, because the next reply can take days.
     pub(crate) fn ask(
         admin: &Admin,
@@ -56,21 +60,22 @@ impl Client {
             Some(path) if !path.as_os_str().is_empty() => socket::connect(path)?,
             _ => socket::connect_only()?,
         };
-        let patience = if command.is_following() {
+        let read_timeout = if command.is_following() {
             None
         } else {
-            Some(timeout.unwrap_or(CALL_TIMEOUT) + PATIENCE)
+            Some(timeout.unwrap_or(CALL_TIMEOUT) + TIMEOUT_MARGIN)
         };
-        let request = Json::of(&Envelope {
+
+        let request = json::line(&Envelope {
             version: VERSION,
             command,
             timeout_seconds: timeout.map(|timeout| timeout.as_secs_f64()),
             payload_bytes: payload.len() as u64,
         });
         let send = || {
-            stream.set_write_timeout(Some(PATIENCE))?;
-            stream.set_read_timeout(patience)?;
-            (&stream).write_all(format!("{request}\n").as_bytes())?;
+            stream.set_write_timeout(Some(TIMEOUT_MARGIN))?;
+            stream.set_read_timeout(read_timeout)?;
+            (&stream).write_all(request.as_bytes())?;
             (&stream).write_all(payload)
         };
         // The node can refuse a request and close the connection before it has read the whole request.
@@ -80,18 +85,33 @@ impl Client {
         {
             return Err(lost(error));
         }
-        let reader = BufReader::new(stream);
-        Ok(Self { reader })
+
+        Ok(Self {
+            reader: BufReader::new(stream),
+        })
     }
 
     /// Returns the next reply from the node. If the node has sent an error instead, this function returns that error as
     /// a [`Failure`].
     pub(crate) fn reply(&mut self) -> Result<Reply, Failure> {
-        let reply: Reply = read_json(&mut self.reader, MAX_REPLY_LINE).map_err(lost)?;
-        if reply.kind != "error" {
-            return Ok(reply);
+        self.reply_as()
+    }
+
+    /// Like [`reply`](Self::reply), for a dialogue that has its own type of replies.
+    pub(crate) fn reply_as<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
+        #[derive(Deserialize)]
+        #[serde(tag = "reply", rename_all = "snake_case")]
+        enum Kind {
+            Error(Failure),
+            #[serde(other)]
+            Other,
         }
-        let failure: Failure = reply.object.to().map_err(|error| lost(error.into()))?;
+
+        let line = read_line(&mut self.reader, MAX_REPLY_LINE).map_err(lost)?;
+        let Kind::Error(failure) = parse(&line)? else {
+            return parse(&line);
+        };
+
         if failure.message.contains("unknown variant") {
             let why = "the node has an earlier version, which does not know this command";
             return Err(Failure::usage(why));
@@ -104,26 +124,9 @@ impl Client {
         })
     }
 
-    /// Returns the JSON object of the next reply.
-    pub(crate) fn object(&mut self) -> Result<Json, Failure> {
-        let mut reply = self.reply()?;
-        if reply.kind == "status" {
-            // A node that runs the first release of nodosum does not send `certificate_renewal_due`, so the client adds
-            // a default value.
-            let missing = Json::object().with("certificate_renewal_due", false);
-            reply.object.complete(missing);
-        }
-        Ok(reply.object)
-    }
-
-    /// Returns the next reply as a `T`, which sees the kind of the reply under the key `reply`.
-    pub(crate) fn typed_reply<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
-        Json::of(&self.reply()?).to().map_err(|_| unexpected())
-    }
-
     /// Sends a further line after the request.
     pub(crate) fn send(&self, message: &impl Serialize) -> Result<(), Failure> {
-        let line = format!("{}\n", Json::of(message));
+        let line = json::line(message);
         self.reader
             .get_ref()
             .write_all(line.as_bytes())
@@ -133,18 +136,6 @@ impl Client {
     /// Returns the connection. Replies that have arrived but were not read may be lost.
     pub(crate) fn into_stream(self) -> UnixStream {
         self.reader.into_inner()
-    }
-
-    /// Reads replies as long as their kind is `kind`. Returns their JSON objects, and the first reply of another kind.
-    pub(crate) fn all(&mut self, kind: &str) -> Result<(Vec<Json>, Reply), Failure> {
-        let mut objects = Vec::new();
-        loop {
-            let reply = self.reply()?;
-            if reply.kind != kind {
-                return Ok((objects, reply));
-            }
-            objects.push(reply.object);
-        }
     }
 
     /// Blocks until the node sends data, the reader of `output` goes away, or `timeout` has passed.
@@ -182,35 +173,92 @@ impl Client {
     }
 }
 
-/// Sends a command that the node can answer immediately, and returns the JSON object of the reply. An empty object is
-/// an error.
-pub(crate) fn call(admin: &Admin, command: Command) -> Result<Json, Failure> {
-    let object = Client::ask(admin, command, &[], None)?.object()?;
-    match object.fields() {
-        [] => Err(unexpected()),
-        _ => Ok(object),
+/// Sends a command that the node can answer immediately, and returns the reply.
+pub(crate) fn call(admin: &Admin, command: Command) -> Result<Reply, Failure> {
+    Client::ask(admin, command, &[], None)?.reply()
+}
+
+pub(crate) fn status(admin: &Admin) -> Result<json::Status, Failure> {
+    match call(admin, Command::Status)? {
+        Reply::Status(status) => Ok(*status),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) fn members(admin: &Admin) -> Result<json::Members, Failure> {
+    match call(admin, Command::Members)? {
+        Reply::Members(members) => Ok(members),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) fn conns(admin: &Admin) -> Result<json::Connections, Failure> {
+    match call(admin, Command::Conns)? {
+        Reply::Conns(conns) => Ok(conns),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) fn keys(admin: &Admin) -> Result<Keys, Failure> {
+    match call(admin, Command::Keys)? {
+        Reply::Keys(keys) => Ok(keys),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) fn leases(admin: &Admin) -> Result<json::Leases, Failure> {
+    match call(admin, Command::Leases)? {
+        Reply::Leases(leases) => Ok(leases),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) fn settings(admin: &Admin) -> Result<InUse, Failure> {
+    match call(admin, Command::Settings)? {
+        Reply::Settings(settings) => Ok(settings),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Returns `None` if the node has no voters, or is too old to know leases.
+pub(crate) fn leases_if_configured(admin: &Admin) -> Result<Option<json::Leases>, Failure> {
+    match leases(admin) {
+        Ok(leases) => Ok(Some(leases)),
+        Err(failure) if matches!(failure.exit, Exit::Configuration | Exit::Usage) => Ok(None),
+        Err(failure) => Err(failure),
     }
 }
 
 /// Returns the events that the node remembers.
-pub(crate) fn events(admin: &Admin) -> Result<Vec<Json>, Failure> {
-    let command = Command::Events { follow: false };
-    let (events, _) = Client::ask(admin, command, &[], None)?.all("event")?;
+pub(crate) fn events(admin: &Admin) -> Result<Vec<json::Event>, Failure> {
+    let mut client = Client::ask(admin, Command::Events { follow: false }, &[], None)?;
+    let mut events = Vec::new();
+    while let Reply::Event(event) = client.reply()? {
+        events.push(event);
+    }
     Ok(events)
+}
+
+fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<T, Failure> {
+    // The error can quote the line.
+    serde_json::from_slice(line)
+        .map_err(|error| cannot("understand the node's answer")(clean(&error.to_string())))
 }
 
 /// Returns the error for a reply without the expected content.
 pub(crate) fn unexpected() -> Failure {
-    Failure::failed("the node gave an answer that does not belong to the question")
+    Failure::failed("the node sent an unexpected reply")
 }
 
 fn lost(error: io::Error) -> Failure {
     match error.kind() {
-        ErrorKind::UnexpectedEof => Failure::unreachable("the node ended before it answered"),
-        // A read from a socket reports its time-out as `WouldBlock`.
+        ErrorKind::UnexpectedEof => {
+            Failure::unreachable("the node closed the connection before it answered")
+        }
+        // A read from a socket reports its timeout as `WouldBlock`.
         ErrorKind::WouldBlock => Failure::unreachable("the node did not answer in time")
-            .hint("its process is there, but stopped, hung, or without a processor"),
+            .hint("its process exists, but is stopped, hangs, or gets no CPU time"),
         ErrorKind::InvalidData => cannot("understand the node's answer")(error),
-        _ => Failure::unreachable(format!("lost the node: {error}")),
+        _ => Failure::unreachable(format!("lost the connection to the node:  {error}")),
     }
 }

@@ -1,129 +1,146 @@
-//! Carries out the commands that clients send to the admin socket, and creates the replies.
+//! Executes the commands that clients send to the admin socket, and creates the replies.
 
 use std::{
     collections::BTreeMap, io, os::unix::net::UnixStream, str::FromStr as _, time::Duration,
 };
 
 use nodosum::{
-    App, CommandError, EventError, KeyId, LeaseError, MemberInfo, MemberStatus, Node, NodeId,
-    QueryFilter, RegisterError, RequestError, SendErrorKind,
-    unversioned::json::{self, Json},
+    App, CommandError, EventError, KeyId, LeaseError, MemberStatus, Node, NodeId, QueryFilter,
+    RegisterError, RequestError, SendErrorKind,
+    program::json::{self, SCHEMA, Seconds},
 };
 
 use super::{
+    explanation::Explanation,
     holder::{self, VOTERS_TIMEOUT},
     lock,
-    protocol::{Command, Envelope, LogChange, Owners},
-    server::{write_answers, write_events, write_payload, write_reply},
+    protocol::{self, Command, Envelope, LogChange},
+    replies::{Delivery, Keys, NodeError, Owners, Reply, Tags},
+    streams::{write_answers, write_events, write_payload, write_reply},
     wait::wait,
 };
 use crate::{
     print::{Deadline, Exit, Failure, clock::dates},
     serve::{logging, settings},
-    values::MAX_TIMEOUT,
+    values::{MAX_TIMEOUT, log_filter},
 };
 
-/// Carries out the command of `request`, and writes the answer to `client`. The outer error means that the command has
+/// Executes the command of `request`, and writes the answer to `client`. The outer error means that the command has
 /// failed. The inner error means that a write has failed, because the client has disconnected or reads too slowly.
-pub(crate) fn carry_out(
+pub(crate) fn execute(
     node: &Node,
     client: &UnixStream,
     request: Envelope,
     payload: Vec<u8>,
 ) -> Result<io::Result<()>, Failure> {
-    let timeout = || {
-        let seconds = request.timeout_seconds;
-        duration(seconds.ok_or_else(|| Failure::usage("the request has no time-out"))?)
+    let timeout = || match request.timeout_seconds {
+        Some(seconds) => duration(seconds),
+        None => Err(Failure::usage("the request has no timeout")),
     };
-    let (id, cluster) = (node.id(), node.cluster());
-    let (kind, object) = match request.command {
-        Command::Members => ("members", json::members(id, cluster, &node.members())),
-        Command::Conns => ("conns", json::connections(id, &node.connections())),
-        Command::Status => ("status", json::status(&node.status())),
+    let id = node.id();
+
+    let reply = match request.command {
+        Command::Members => Reply::Members(json::members(id, node.cluster(), &node.members())),
+        Command::Conns => Reply::Conns(json::connections(id, &node.connections())),
+        Command::Status => Reply::Status(Box::new(json::status(&node.status()))),
         Command::Events { follow } => return Ok(write_events(node, client, follow)),
         Command::Wait(conditions) => {
             wait(node, client, &conditions, timeout()?)?;
-            // This key tells the client that the node knows the condition.
-            ("done", Json::object().with("voting", conditions.voting))
+            Reply::Done {
+                voting: conditions.voting,
+            }
         }
-        Command::Ping { node: peer } => {
-            let rtt = ping(node, &peer, timeout()?)?;
-            ("pong", Json::object().with("rtt_seconds", rtt))
-        }
+        Command::Ping { node: peer } => Reply::Pong {
+            rtt_seconds: Seconds(ping(node, &peer, timeout()?)?),
+        },
         Command::Send { mut to, app } => {
             to.sort();
             to.dedup();
-            let delivery = send(node, Some(&to), &app, timeout()?, &payload);
-            ("delivery", delivery?)
+            Reply::Delivery(send(node, Some(&to), &app, timeout()?, &payload)?)
         }
-        Command::Broadcast { app } => ("delivery", send(node, None, &app, timeout()?, &payload)?),
+        Command::Broadcast { app } => {
+            Reply::Delivery(send(node, None, &app, timeout()?, &payload)?)
+        }
         Command::Request { to, app } => {
-            let reply = register(node, &app)?.request(&to, payload, timeout()?);
-            let reply = reply.map_err(|error| request_failure(node, error))?;
+            let reply = register(node, &app)?
+                .request(&to, payload, timeout()?)
+                .map_err(|error| request_failure(node, error))?;
             return Ok(write_payload(client, &reply));
         }
-        Command::Join { seeds } => {
-            let answered = node.join(&seeds, timeout()?)?;
-            ("joined", Json::object().with("answered", answered))
-        }
+        Command::Join { seeds } => Reply::Joined {
+            answered: node.join(&seeds, timeout()?)?,
+        },
         Command::Leave => {
             let report = node.leave(timeout()?)?;
-            let object = Json::object()
-                .with_all("confirmed", &report.confirmed)
-                .with_all("unconfirmed", &report.unconfirmed);
-            ("left", object)
+            Reply::Left {
+                confirmed: report.confirmed,
+                unconfirmed: report.unconfirmed,
+            }
         }
-        Command::ForceLeave { node: dead } => done(node.force_leave(&dead))?,
+        Command::ForceLeave { node: dead } => {
+            node.force_leave(&dead)?;
+            Reply::DONE
+        }
         Command::Explain { node: member } => {
-            let explanation = node.explain(&member)?;
-            ("explanation", json::explanation(id, &explanation, &dates()))
+            let explanation = Explanation::new(id, &node.explain(&member)?, &dates());
+            Reply::Explanation(Box::new(explanation))
         }
-        Command::Keys => ("keys", json::keys(id, cluster, &node.keys()?)),
-        Command::RotateKey => {
-            let key = node.rotate_key()?.to_string();
-            ("rotated", Json::object().with("key", key))
-        }
+        Command::Keys => Reply::Keys(Keys::new(id, node.cluster(), node.keys()?)),
+        Command::RotateKey => Reply::Rotated {
+            key: node.rotate_key()?.to_string(),
+        },
         Command::RemoveKey { key } => {
-            let key = KeyId::from_str(&key).map_err(Failure::usage)?;
-            done(node.remove_key(key))?
+            node.remove_key(KeyId::from_str(&key).map_err(Failure::usage)?)?;
+            Reply::DONE
         }
-        Command::Event { name } => done(node.emit_event(&name, payload))?,
+        Command::Event { name } => {
+            node.emit_event(&name, payload)?;
+            Reply::DONE
+        }
         Command::Query(query) => {
             let (filter, absent) = filter(node, query.nodes, query.tags)?;
             let answers = node.query(&query.name, payload, filter, timeout()?)?;
-            return Ok(write_answers(client, answers, &absent));
+            return Ok(write_answers(client, answers, absent));
         }
-        Command::Owners(Owners { key, count, tags }) => {
-            let has = |member: &MemberInfo| {
-                let mut wanted = tags.iter();
-                wanted.all(|(tag, value)| member.tags.get(tag) == Some(value))
-            };
-            let owners = node.owners(&key, count as usize, has);
-            ("owners", json::owners(id, &key, &owners))
-        }
+        Command::Owners(wanted) => Reply::Owners(owners(node, wanted)),
         Command::Lock { name, dialogue } => {
             return lock::serve(node, client, &name, dialogue, timeout()?);
         }
-        Command::Leases => ("leases", node.leases(VOTERS_TIMEOUT)?),
+        Command::Leases => Reply::Leases(json::leases(id, &node.list_leases(VOTERS_TIMEOUT)?)),
         Command::Holder { name, follow } => {
             if follow {
                 return Ok(holder::follow(client, &name, &node.watch_lease(&name)?));
             }
-            let state = node.lease_state(&name, VOTERS_TIMEOUT)?;
-            return Ok(holder::write_holder(client, &name, &state));
+            holder::reply(&name, &node.lease_state(&name, VOTERS_TIMEOUT)?)
         }
-        Command::Tags(change) => {
-            let tags = node.edit_tags(change.set, change.delete.into_iter().collect())?;
-            ("tags", json::tags(id, &tags))
-        }
+        Command::Tags(change) => Reply::Tags(Tags {
+            schema: SCHEMA,
+            node: id.clone(),
+            tags: node.edit_tags(change.set, change.delete.into_iter().collect())?,
+        }),
         Command::SetLog(change) => {
             set_log(change)?;
             log(node)?
         }
         Command::Log => log(node)?,
-        Command::Settings => ("settings", settings::in_use()),
+        Command::Settings => Reply::Settings(settings::in_use()),
     };
-    Ok(write_reply(client, kind, object))
+    Ok(write_reply(client, &reply))
+}
+
+fn owners(node: &Node, wanted: protocol::Owners) -> Owners {
+    let owners = node.owners(&wanted.key, wanted.count as usize, |member| {
+        wanted
+            .tags
+            .iter()
+            .all(|(tag, value)| member.tags.get(tag) == Some(value))
+    });
+    Owners {
+        schema: SCHEMA,
+        node: node.id().clone(),
+        key: wanted.key,
+        owners,
+    }
 }
 
 fn ping(node: &Node, peer: &NodeId, timeout: Duration) -> Result<Duration, Failure> {
@@ -139,8 +156,9 @@ fn request_failure(node: &Node, error: RequestError) -> Failure {
     match error {
         RequestError::TooLarge { .. } => Failure::usage(error),
         RequestError::NotConnected(peer) => absence(node, &peer),
-        RequestError::NoHandler { .. } => Failure::failed(error)
-            .hint("'nodosum run' answers \"echo\"; others are what programs register"),
+        RequestError::NoHandler { .. } => Failure::failed(error).hint(
+            "'nodosum run' answers \"echo\"; other applications must be registered by a program",
+        ),
         // The arm `_` also handles variants that later versions of the library add.
         _ => Failure::failed(error),
     }
@@ -152,9 +170,15 @@ fn absence(node: &Node, peer: &NodeId) -> Failure {
         Ok(found) => found,
         Err(error) => return error.into(),
     };
-    let (status, why) = (found.membership.status, found.connection.last_error);
-    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-    Failure::failed(format!("no connection to {peer}, which is {status}{why}"))
+
+    let mut message = format!(
+        "no connection to {peer}, which is {}",
+        found.membership.status
+    );
+    if let Some(error) = found.connection.last_error {
+        message += &format!(": {error}");
+    }
+    Failure::failed(message)
 }
 
 /// Returns an [`App`] that only sends. Its messages and requests go to the application `name` on other nodes.
@@ -166,41 +190,44 @@ fn register(node: &Node, name: &str) -> Result<App, Failure> {
 }
 
 /// Sends `payload` to the nodes in `to`. If `to` is `None`, this function sends `payload` to all other members.
-/// In the returned JSON object, `ok` lists the nodes that have acknowledged the message, and `failed` lists the others.
 fn send(
     node: &Node,
     to: Option<&[NodeId]>,
     app: &str,
     timeout: Duration,
     payload: &[u8],
-) -> Result<Json, Failure> {
+) -> Result<Delivery, Failure> {
     let deadline = Deadline::after(timeout);
     let app = register(node, app)?;
     let delivery = match to {
         Some(nodes) => app.send_many(nodes, payload, timeout),
         None => app.broadcast(payload, timeout),
     };
-    let failed = delivery.failed.into_iter().map(|(peer, error)| {
-        let why = match error {
+
+    let mut failed = Vec::new();
+    for (peer, error) in delivery.failed {
+        let error = match error {
             SendErrorKind::NotConnected(_) => absence(node, &peer).message,
             _ => error.to_string(),
         };
-        failure((peer, why))
-    });
-    let (mut ok, mut failed) = (Vec::new(), failed.collect::<Vec<_>>());
+        failed.push(NodeError { node: peer, error });
+    }
+
+    let mut ok = Vec::new();
     for peer in delivery.ok {
         match app.flush(&peer, deadline.remaining()) {
             Ok(()) => ok.push(peer),
-            Err(error) => {
-                let why = format!("sent, but not acknowledged: {error}");
-                failed.push(failure((peer, why)));
-            }
+            Err(error) => failed.push(NodeError {
+                node: peer,
+                error: format!("sent, but not acknowledged: {error}"),
+            }),
         }
     }
-    Ok(Json::object()
-        .with("schema", 1)
-        .with_all("ok", &ok)
-        .with_all("failed", failed))
+    Ok(Delivery {
+        schema: SCHEMA,
+        ok,
+        failed,
+    })
 }
 
 /// Returns the filter that selects the nodes for a query. The returned `Vec` names the selected nodes that cannot
@@ -219,34 +246,25 @@ fn filter(
             absent.push(member);
         }
     }
-    let with_tag = |filter: QueryFilter, (key, value)| filter.tag(key, value);
-    Ok((tags.into_iter().fold(filter, with_tag), absent))
+
+    for (key, value) in tags {
+        filter = filter.tag(key, value);
+    }
+    Ok((filter, absent))
 }
 
 /// Returns the reply that contains the current log filter of the node.
-fn log(node: &Node) -> Result<(&'static str, Json), Failure> {
-    let object = Json::object().with("schema", 1).with("node", node.id());
-    let object = logging::in_force(object);
-    let object = object.ok_or_else(|| Failure::failed("this node logs nothing"))?;
-    Ok(("log", object))
-}
-
-/// Returns the reply to a command that returns no data.
-fn done<E: Into<Failure>>(outcome: Result<(), E>) -> Result<(&'static str, Json), Failure> {
-    let done = outcome.map(|()| ("done", Json::object()));
-    done.map_err(Into::into)
-}
-
-/// Returns a JSON object with the name of a node and the error for this node.
-pub(crate) fn failure((node, error): (NodeId, String)) -> Json {
-    Json::object().with("node", &node).with("error", error)
+fn log(node: &Node) -> Result<Reply, Failure> {
+    logging::filter_of(node.id())
+        .map(Reply::Log)
+        .ok_or_else(|| Failure::failed("this node has no logger"))
 }
 
 fn duration(seconds: f64) -> Result<Duration, Failure> {
     Duration::try_from_secs_f64(seconds)
         .ok()
         .filter(|duration| *duration <= MAX_TIMEOUT)
-        .ok_or_else(|| Failure::usage(format!("{seconds} is no time-out in seconds")))
+        .ok_or_else(|| Failure::usage(format!("{seconds} is not a valid timeout in seconds")))
 }
 
 impl From<CommandError> for Failure {
@@ -254,7 +272,7 @@ impl From<CommandError> for Failure {
         use CommandError as E;
         match error {
             E::UnknownMember(_) => {
-                Self::new(Exit::Unmet, error).hint("'nodosum members' lists those there are")
+                Self::new(Exit::Unmet, error).hint("'nodosum members' lists the members")
             }
             E::NotDead { .. } | E::UnknownKey(_) | E::KeyInUse(_) => Self::new(Exit::Unmet, error),
             E::InvalidSeed(_) | E::TagsTooLarge(_) => Self::usage(error),
@@ -290,13 +308,18 @@ impl From<EventError> for Failure {
 }
 
 fn set_log(change: LogChange) -> Result<(), Failure> {
-    let (filter, seconds) = (change.filter, change.for_seconds);
-    let checked = filter.as_deref().map(logging::check_filter).transpose();
-    checked.map_err(Failure::usage)?;
-    logging::set_other(filter.clone(), seconds.map(duration).transpose()?);
+    let LogChange {
+        filter,
+        for_seconds: seconds,
+    } = change;
+    if let Some(filter) = &filter {
+        log_filter(filter).map_err(Failure::usage)?;
+    }
+
+    logging::set_override(filter.clone(), seconds.map(duration).transpose()?);
     match filter.as_deref() {
         Some(filter) => log::info!(target: "admin", filter, seconds; "log filter set"),
-        None => log::info!(target: "admin", "log filter of the configuration is back"),
+        None => log::info!(target: "admin", "log filter reset"),
     }
     Ok(())
 }

@@ -3,31 +3,30 @@
 use std::{io, os::unix::net::UnixStream, time::Duration};
 
 use crossbeam_channel::RecvTimeoutError;
-use jiff::Timestamp;
-use nodosum::{LeaseState, LeaseWatch, unversioned::json::Json};
+
+use nodosum::{LeaseState, LeaseWatch, program::json::rfc3339};
 
 use super::{
-    protocol::{HOLDER_INTERVAL, Holder, HolderState},
-    server::write_reply,
+    replies::{HOLDER_INTERVAL, Holder, HolderState, Reply},
+    streams::write_reply,
 };
 
 /// How long the voters may take to tell who holds a lease. This includes a handshake with each of them.
 pub(super) const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn write_holder(client: &UnixStream, name: &str, state: &LeaseState) -> io::Result<()> {
+pub(super) fn reply(name: &str, state: &LeaseState) -> Reply {
     let mut reply = Holder::unknown(name);
     match state {
         LeaseState::Held(holder) => {
-            let since = Timestamp::try_from(holder.since).unwrap_or(Timestamp::UNIX_EPOCH);
             reply.state = HolderState::Held;
             reply.holder = Some(holder.node.clone());
-            reply.since = Some(format!("{since:.6}"));
+            reply.since = Some(rfc3339(holder.since));
             reply.fence = Some(holder.fencing_token);
         }
         LeaseState::Free => reply.state = HolderState::Free,
         _ => {}
     }
-    write_reply(client, "holder", Json::of(&reply))
+    Reply::Holder(reply)
 }
 
 /// Writes the state of the lease and each change, until the node stops or the client disconnects. Repeats the state in
@@ -41,7 +40,7 @@ pub(super) fn follow(client: &UnixStream, name: &str, watch: &LeaseWatch) -> io:
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if let Some(state) = &latest {
-            write_holder(client, name, state)?;
+            write_reply(client, &reply(name, state))?;
         }
     }
 }

@@ -16,9 +16,11 @@ use std::{
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
-    net::{RecvFlags, SendFlags, recv, send},
+    net::{RecvFlags, recv, send},
 };
 use serde::{Serialize, de::DeserializeOwned};
+
+use crate::sys;
 
 /// A longer line is cut, and then makes no sense. Real lines have about 100 bytes, or 100 for each voter.
 const MAX_LINE_BYTES: usize = 16 * 1024;
@@ -79,8 +81,7 @@ impl Lines {
     pub(crate) fn send(&self, message: &impl Serialize) {
         let mut line = serde_json::to_vec(message).expect("messages are plain data");
         line.push(b'\n');
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        let _ = send(&self.stream, &line, flags);
+        let _ = send(&self.stream, &line, sys::SEND_NOW);
     }
 
     fn read(&mut self) -> Vec<u8> {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     print::{Deadline, Failure, cannot, clock::uptime},
-    serve::run::has_ended,
+    serve::run::has_stopped,
 };
 
 /// How often the thread of a waiting client looks whether the client is still there, and what it waits for. A grant
@@ -120,7 +120,7 @@ impl Locker<'_> {
 
         drop(lease);
         while !self.is_accepted_within(WAITING_INTERVAL) {
-            if self.lines.is_closed() || has_ended(self.node) {
+            if self.lines.is_closed() || has_stopped(self.node) {
                 break;
             }
         }

@@ -3,26 +3,31 @@
 //! The admin socket is a Unix socket, normally with the file mode 0600. Then only the owner of the socket and root can
 //! connect. [`socket`] explains when the group of the socket can connect too.
 //!
-//! - [`protocol`] defines the requests and the replies.
+//! - [`protocol`] defines the requests, and [`replies`] and [`explanation`] the answers.
 //! - [`client`] sends requests to a node.
 //! - [`server`] runs in the node and accepts clients.
 //! - [`seats`] limits the number of clients.
-//! - [`commands`] carries out the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
+//! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
+//! - [`streams`] writes the replies.
 //! - [`lines`] carries the messages about a lease that a client holds.
 //! - [`socket`] chooses the path of the socket, and replaces the socket file of a crashed node.
 
 pub(crate) mod client;
 pub(crate) mod commands;
+pub(crate) mod explanation;
 mod holder;
 pub(crate) mod lines;
 mod lock;
 pub(crate) mod protocol;
+pub(crate) mod replies;
 mod seats;
 pub(crate) mod server;
 pub(crate) mod socket;
+mod streams;
 mod wait;
 
 pub(crate) use self::{
     client::{Client, More, call, unexpected},
     protocol::Command,
+    replies::Reply,
 };

@@ -14,7 +14,7 @@
 //! The node first checks the protocol version in the request. If the client uses a different version, the node sends an
 //! error that names both versions.
 //!
-//! The functions in `src/http/json.rs` create most of the JSON objects in the replies.
+//! [`replies`](super::replies) defines what the node answers.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +22,8 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{NodeId, unversioned::json::Json};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use nodosum::NodeId;
+use serde::{Deserialize, Serialize};
 
 use crate::{args::Conditions, print::clock::Uptime};
 
@@ -172,42 +172,6 @@ pub(crate) enum LockRequest {
     },
 }
 
-/// The reply to [`Command::Holder`], and the JSON output of `nodosum leases NAME`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Holder {
-    pub(crate) schema: u32,
-    pub(crate) lease: String,
-    pub(crate) state: HolderState,
-    pub(crate) holder: Option<NodeId>,
-    pub(crate) since: Option<String>,
-    pub(crate) fence: Option<u64>,
-}
-
-impl Holder {
-    pub(crate) fn unknown(lease: &str) -> Self {
-        Self {
-            schema: 1,
-            lease: lease.to_owned(),
-            state: HolderState::Unknown,
-            holder: None,
-            since: None,
-            fence: None,
-        }
-    }
-}
-
-/// How often a node repeats the [`Holder`] to a client that follows a lease.
-pub(crate) const HOLDER_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum HolderState {
-    Held,
-    Free,
-    /// The voters have no quorum.
-    Unknown,
-}
-
 /// A query to other nodes. It goes only to nodes that have all `tags`. If `nodes` is not empty, a node must also
 /// be in `nodes` to get the query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -239,27 +203,13 @@ pub(crate) struct LogChange {
     pub(crate) for_seconds: Option<f64>,
 }
 
-/// One line of the answer that the node sends.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Reply {
-    /// The kind of the reply, such as `members`. The node can answer one request with many replies, such as one reply
-    /// for each event. The last reply then has a different kind, such as `end`.
-    #[serde(rename = "reply")]
-    pub(crate) kind: String,
-    #[serde(flatten)]
-    pub(crate) object: Json,
-}
-
-/// Reads a JSON value from one line. Returns an error if the line has more than `longest` bytes.
-pub(crate) fn read_json<T: DeserializeOwned>(
-    reader: &mut impl BufRead,
-    longest: u64,
-) -> io::Result<T> {
+/// Reads one line. Returns an error if the line has more than `longest` bytes.
+pub(crate) fn read_line(reader: &mut impl BufRead, longest: u64) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     // Reads up to `longest + 1` bytes, because `longest` does not count the newline.
     reader.take(longest + 1).read_until(b'\n', &mut line)?;
     match line.last() {
-        Some(b'\n') => Ok(serde_json::from_slice(&line)?),
+        Some(b'\n') => Ok(line),
         _ if line.len() as u64 > longest => Err(too_long(longest)),
         _ => Err(ErrorKind::UnexpectedEof.into()),
     }
@@ -273,10 +223,10 @@ pub(crate) fn read_payload(reader: &mut impl Read, length: u64) -> io::Result<Ve
     }
     let mut payload = Vec::new();
     reader.take(length).read_to_end(&mut payload)?;
-    match payload.len() as u64 == length {
-        true => Ok(payload),
-        false => Err(ErrorKind::UnexpectedEof.into()),
+    if payload.len() as u64 != length {
+        return Err(ErrorKind::UnexpectedEof.into());
     }
+    Ok(payload)
 }
 
 fn too_long(longest: u64) -> io::Error {
@@ -332,29 +282,16 @@ mod tests {
             };
             let mut line = serde_json::to_vec(&envelope).unwrap();
             line.push(b'\n');
-            let back: Envelope = read_json(&mut line.as_slice(), MAX_REQUEST_LINE).unwrap();
+            let line = read_line(&mut line.as_slice(), MAX_REQUEST_LINE).unwrap();
+            let back: Envelope = serde_json::from_slice(&line).unwrap();
             assert_eq!(back, envelope);
         }
     }
 
     #[test]
-    fn a_reply_survives_the_line_with_its_keys_in_order() {
-        for line in [
-            "{\"reply\":\"done\"}",
-            "{\"reply\":\"pong\",\"rtt_seconds\":0.0004}",
-            "{\"reply\":\"delivery\",\"schema\":1,\"ok\":[\"n2\"],\
-             \"failed\":[{\"node\":\"n3\",\"error\":\"no\"}]}",
-            "{\"reply\":\"error\",\"exit\":\"unmet\",\"message\":\"m\",\"hint\":null}",
-        ] {
-            let reply: Reply = serde_json::from_str(line).unwrap();
-            assert_eq!(serde_json::to_string(&reply).unwrap(), line);
-        }
-    }
-
-    #[test]
     fn lines_and_payloads_are_bounded_and_cut_ones_noticed() {
-        let line = |mut bytes: &[u8]| read_json::<u32>(&mut bytes, 3).map_err(|it| it.kind());
-        assert_eq!(line(b"123\nrest"), Ok(123));
+        let line = |mut bytes: &[u8]| read_line(&mut bytes, 3).map_err(|it| it.kind());
+        assert_eq!(line(b"123\nrest"), Ok(b"123\n".to_vec()));
         assert_eq!(line(b"1234\n"), Err(ErrorKind::InvalidData));
         assert_eq!(line(b"12"), Err(ErrorKind::UnexpectedEof));
         assert_eq!(line(b""), Err(ErrorKind::UnexpectedEof));

@@ -10,31 +10,27 @@
 //! The process then ends, which disconnects the clients.
 
 use std::{
-    io::{self, BufReader, Write as _},
-    ops::ControlFlow,
+    io::{self, BufReader},
     os::unix::net::UnixStream,
     sync::{Arc, Weak},
     thread::{self, JoinHandle},
     time::Duration,
 };
 
-use nodosum::{
-    Answers, EventKind, Node, NodeId,
-    unversioned::{
-        json::{self, Json},
-        spawn_for_app,
-    },
-};
+use nodosum::{Node, program::spawn_for_app};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
 };
+use serde::Deserialize;
 
 use super::{
-    commands::{carry_out, failure},
-    protocol::{Command, Envelope, MAX_REQUEST_LINE, Reply, VERSION, read_json, read_payload},
+    commands::execute,
+    protocol::{Command, Envelope, MAX_REQUEST_LINE, VERSION, read_line, read_payload},
+    replies::Reply,
     seats::{Kind, Seat, Seats},
-    socket::{Bound, is_gone},
+    socket::Bound,
+    streams::write_reply,
 };
 use crate::print::{Deadline, Failure, cannot};
 
@@ -47,10 +43,6 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for each write to a client that follows something. This limit is longer than `CLIENT_TIMEOUT`, because
 /// people sometimes pause the output in their terminal.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// While the thread of a client waits for events or for answers from other nodes, it checks at this interval whether
-/// the client has disconnected.
-pub(super) const LOOK_AROUND: Duration = Duration::from_secs(1);
 
 /// When the server stops, it waits at most `GRACE` for all clients to get their answers. During that time, it checks
 /// every `GRACE_INTERVAL` whether any client is left.
@@ -110,15 +102,19 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
             }
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => {
-                log::error!(target: "admin", error:% = error; "admin server gave up");
+                log::error!(target: "admin", error:% = error; "admin server failed");
                 return;
             }
         }
         if !waiting[1].revents().is_empty() {
             return;
         }
-        let accepted = bound.listener.accept();
-        match accepted.and_then(|(stream, _)| admit(node, &seats, stream)) {
+
+        match bound
+            .listener
+            .accept()
+            .and_then(|(stream, _)| admit(node, &seats, stream))
+        {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => {
@@ -141,7 +137,7 @@ fn admit(node: &Arc<Node>, seats: &Arc<Seats>, stream: UnixStream) -> io::Result
         Err(refusal) => {
             // This write never blocks, because one short line fits into the buffer of a new socket.
             // An error is ignored, because the client may have disconnected already.
-            let _ = write_failure(&stream, &refusal);
+            let _ = write_reply(&stream, &Reply::Error(refusal));
             return Ok(());
         }
     };
@@ -153,10 +149,10 @@ fn admit(node: &Arc<Node>, seats: &Arc<Seats>, stream: UnixStream) -> io::Result
 fn serve(node: &Node, stream: &UnixStream, seat: Seat) {
     let written = match answer(node, stream, seat) {
         Ok(written) => written,
-        Err(failure) => write_failure(stream, &failure),
+        Err(failure) => write_reply(stream, &Reply::Error(failure)),
     };
     if let Err(error) = written {
-        log::debug!(target: "admin", error:% = error; "client went away");
+        log::debug!(target: "admin", error:% = error; "client disconnected");
     }
 }
 
@@ -170,100 +166,44 @@ fn answer(node: &Node, stream: &UnixStream, seat: Seat) -> Result<io::Result<()>
     };
     let _seat = seat.change_to(kind)?;
     if kind == Kind::Follower {
-        let timeout = stream.set_write_timeout(Some(FOLLOWER_TIMEOUT));
-        timeout.map_err(cannot("set a timeout"))?;
+        stream
+            .set_write_timeout(Some(FOLLOWER_TIMEOUT))
+            .map_err(cannot("set a timeout"))?;
     }
 
-    carry_out(node, stream, request, payload)
+    execute(node, stream, request, payload)
 }
 
 fn read_request(stream: &UnixStream) -> Result<(Envelope, Vec<u8>), Failure> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        version: u64,
+    }
+
     let mut reader = BufReader::new(stream);
-    let broken = |error: io::Error| Failure::usage(format!("request: {error}"));
-    let request: Json = read_json(&mut reader, MAX_REQUEST_LINE).map_err(broken)?;
+    let line = read_line(&mut reader, MAX_REQUEST_LINE).map_err(malformed)?;
+
     // Looks at the version first, because requests of other versions can have different keys.
-    let other = request["version"].as_u64();
-    if let Some(other) = other.filter(|version| *version != u64::from(VERSION)) {
-        let ours = format!("the node speaks version {VERSION} of the admin protocol");
+    let Versioned { version } = serde_json::from_slice(&line).map_err(malformed)?;
+    if version != u64::from(VERSION) {
         return Err(Failure::failed(format!(
-            "{ours}, the command version {other}"
+            "the node speaks version {VERSION} of the admin protocol, the command version {version}"
         )));
     }
-    let envelope: Envelope = request.to().map_err(|error| broken(error.into()))?;
+
+    let envelope: Envelope = serde_json::from_slice(&line).map_err(malformed)?;
     let payload = read_payload(&mut reader, envelope.payload_bytes)
         .map_err(|error| Failure::usage(format!("payload: {error}")))?;
     Ok((envelope, payload))
 }
 
-fn write_failure(stream: &UnixStream, failure: &Failure) -> io::Result<()> {
-    write_reply(stream, "error", Json::of(failure))
-}
-
-pub(super) fn write_reply(mut stream: &UnixStream, kind: &str, object: Json) -> io::Result<()> {
-    let kind = kind.to_owned();
-    let line = serde_json::to_string(&Reply { kind, object })? + "\n";
-    stream.write_all(line.as_bytes())
-}
-
-/// Writes the bytes that another node has returned for `nodosum request`.
-pub(super) fn write_payload(mut stream: &UnixStream, payload: &[u8]) -> io::Result<()> {
-    let length = Json::object().with("payload_bytes", payload.len());
-    write_reply(stream, "payload", length)?;
-    stream.write_all(payload)
-}
-
-/// Sends the client the past events that the node remembers. If `follow` is true, also sends each new event, until the
-/// node stops or the client disconnects. The events are renumbered for each client, from 1 and without gaps.
-pub(super) fn write_events(node: &Node, stream: &UnixStream, follow: bool) -> io::Result<()> {
-    let (recent, events) = node.replay();
-    let mut seq = 0;
-    let mut write = |at, kind: &EventKind| {
-        seq += 1;
-        write_reply(stream, "event", json::event(seq, at, kind))
-    };
-    if let Some(first) = recent.front().filter(|first| first.seq > 1) {
-        let missed = first.seq - 1;
-        write(first.at, &EventKind::Lagged { missed })?;
-    }
-    for event in &recent {
-        write(event.at, &event.kind)?;
-    }
-    while follow && let ControlFlow::Continue(event) = events.next_within(LOOK_AROUND) {
-        match event {
-            Some(event) => write(event.at, &event.kind)?,
-            None if is_gone(stream) => return Ok(()),
-            None => {}
-        }
-    }
-    write_reply(stream, "end", Json::object())
-}
-
-/// Sends the client each answer to its query as soon as the answer arrives. Returns early if the client disconnects.
-/// `absent` lists the selected nodes that cannot answer, because they are dead or have left the cluster.
-pub(super) fn write_answers(
-    stream: &UnixStream,
-    mut answers: Answers,
-    absent: &[NodeId],
-) -> io::Result<()> {
-    while let ControlFlow::Continue(came) = answers.next_within(LOOK_AROUND) {
-        if is_gone(stream) {
-            return Ok(());
-        }
-        if let Some((node, answer)) = came {
-            write_reply(stream, "answer", json::answer(&node, &answer))?;
-        }
-    }
-    let report = answers.report();
-    let refused = report.refused.into_iter().map(failure);
-    let object = Json::object()
-        .with_all("refused", refused)
-        .with_all("missing", report.missing.iter().chain(absent));
-    write_reply(stream, "asked", object)
+fn malformed(error: impl std::fmt::Display) -> Failure {
+    Failure::usage(format!("request: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::Shutdown;
+    use std::{io::Write as _, net::Shutdown};
 
     use super::*;
     use crate::print::Exit;

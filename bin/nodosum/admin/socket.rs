@@ -37,11 +37,14 @@ use std::{
 use nodosum::NodeId;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType},
+    net::{self, SocketAddrUnix},
     process::geteuid,
 };
 
-use crate::print::{Failure, clean};
+use crate::{
+    print::{Failure, clean},
+    sys,
+};
 
 /// The directory for the admin sockets of nodes that run as root, or as the systemd service from the nodosum package.
 const SYSTEM_DIR: &str = "/run/nodosum";
@@ -74,7 +77,7 @@ impl Bound {
             Ok(bound) => {
                 *self = bound;
                 log::warn!(target: "admin", path:% = self.path.display();
-                    "the admin socket had been removed; it is there again");
+                    "the admin socket had been removed and was created again");
             }
             // The server retries regularly. `take` clears `identity`, so only the first failure is logged.
             Err(failure) if self.identity.take().is_some() => {
@@ -124,9 +127,16 @@ pub(crate) fn place(asked: Option<&Path>, node: &NodeId) -> Result<PathBuf, Fail
 }
 
 fn make_dir(dir: &Path) -> Result<(), Failure> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    let dir = dir.display();
-    made.map_err(|error| unusable(format!("cannot make the directory {dir}: {error}")))
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|error| {
+            unusable(format!(
+                "cannot create the directory {}: {error}",
+                dir.display()
+            ))
+        })
 }
 
 /// Returns the error for a path that is unusable for the admin socket.
@@ -142,7 +152,8 @@ fn unusable(why: String) -> Failure {
 fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
     let refused = |why: &str| unusable(format!("the directory {} {why}", dir.display()));
     let found =
-        fs::symlink_metadata(dir).map_err(|error| refused(&format!("is no use: {error}")))?;
+        fs::symlink_metadata(dir).map_err(|error| refused(&format!("is unusable: {error}")))?;
+
     if !found.is_dir() {
         return Err(refused("is not a directory"));
     }
@@ -159,12 +170,13 @@ fn private(dir: &Path, foreign: bool) -> Result<(), Failure> {
 pub(crate) fn bind(path: &Path) -> Result<Bound, Failure> {
     let name = path.display();
     let failed = |error: io::Error| {
-        let failure = unusable(format!("cannot make the admin socket {name}: {error}"));
+        let failure = unusable(format!("cannot create the admin socket {name}: {error}"));
         match error.kind() {
             ErrorKind::InvalidFilename => failure.hint("socket paths have at most about 100 bytes"),
             _ => failure,
         }
     };
+
     let parent = path.parent();
     if let Some(parent) = parent.filter(|parent| !parent.as_os_str().is_empty()) {
         make_dir(parent)?;
@@ -172,6 +184,7 @@ pub(crate) fn bind(path: &Path) -> Result<Bound, Failure> {
     refuse_live(path)?;
     // Deletes the old socket file if a crashed node has left one.
     let _ = fs::remove_file(path);
+
     let mode = mode_in(parent, &default_dir());
     let listener = listen(path, mode).map_err(failed)?;
     Ok(Bound {
@@ -186,17 +199,19 @@ pub(crate) fn bind(path: &Path) -> Result<Bound, Failure> {
 /// The group may use the socket too if `dir` is the default directory and has the group permissions `r` and `x`.
 /// nodosum never sets these permissions, so an administrator has set them on purpose.
 fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
-    let found = dir.filter(|dir| *dir == default_dir).map(fs::metadata);
-    let is_for_group =
-        found.is_some_and(|found| found.is_ok_and(|dir| dir.mode() & 0o050 == 0o050));
-    if is_for_group { 0o660 } else { 0o600 }
+    if dir != Some(default_dir) {
+        return 0o600;
+    }
+    match fs::metadata(default_dir) {
+        Ok(dir) if dir.mode() & 0o050 == 0o050 => 0o660,
+        Ok(_) | Err(_) => 0o600,
+    }
 }
 
 /// Creates a listening socket. Sets the file mode before it calls `listen`, so that nobody can connect while the file
 /// still has its default mode.
 fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let socket = sys::unix_socket()?;
     net::bind(&socket, &SocketAddrUnix::new(path)?)?;
     fs::set_permissions(path, Permissions::from_mode(mode))?;
     if fs::metadata(path)?.mode() & 0o777 & !mode != 0 {
@@ -232,14 +247,15 @@ pub(crate) fn connect(path: &Path) -> Result<UnixStream, Failure> {
 }
 
 fn unreached(path: &Path, error: &io::Error) -> Failure {
+    let other = error.to_string();
     let (why, hint) = match error.kind() {
         ErrorKind::NotFound => ("not found", RUN_HELP),
         ErrorKind::ConnectionRefused => ("nobody listens", RUN_HELP),
         ErrorKind::PermissionDenied => (
             "permission denied",
-            "type it as root, or as a member of the group of the packaged service, nodosum",
+            "run it as root, or as a member of the group nodosum",
         ),
-        _ => (&*error.to_string(), RUN_HELP),
+        _ => (other.as_str(), RUN_HELP),
     };
     Failure::unreachable(format!("cannot reach a node at {}: {why}", path.display())).hint(hint)
 }
@@ -257,14 +273,19 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
             refused = Some(unreached(path, &error));
         }
     };
+
     for dir in dirs {
-        let entries = fs::read_dir(dir).map_err(|error| refuse(dir, error));
-        let Ok(entries) = entries else {
-            continue;
+        let entries = match fs::read_dir(dir) {
+            Ok(entries) => entries,
+            Err(error) => {
+                refuse(dir, error);
+                continue;
+            }
         };
         // `dirs[1]` is `/run/nodosum`, which may belong to another user. That is safe, because only root can create a
         // directory in `/run`.
         private(dir, dir == dirs[1])?;
+
         let paths = entries.take(MAX_FOUND).flatten().map(|entry| entry.path());
         let mut live = Vec::new();
         for path in paths.filter(|path| path.extension() == Some(OsStr::new("sock"))) {
@@ -273,6 +294,7 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
                 Err(error) => refuse(&path, error),
             }
         }
+
         match &live[..] {
             [] => {}
             [_] => return Ok(live.remove(0).1),

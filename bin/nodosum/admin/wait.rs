@@ -8,7 +8,7 @@ use super::socket::is_gone;
 use crate::{
     args::Conditions,
     print::{Deadline, Exit, Failure, duration, plural},
-    serve::run::has_ended,
+    serve::run::has_stopped,
 };
 
 /// How often the node checks the conditions.
@@ -33,8 +33,8 @@ pub(super) fn wait(
 
         thread::sleep(CHECK_INTERVAL.min(deadline.remaining()));
         // If the client has disconnected, nobody reads the text.
-        if has_ended(node) || is_gone(client) {
-            return Err(Failure::unreachable("the node has ended"));
+        if has_stopped(node) || is_gone(client) {
+            return Err(Failure::unreachable("the node has stopped"));
         }
     }
 }
@@ -97,7 +97,8 @@ fn timed_out(
         }
     }
 
-    let (waited, missing) = (duration(timeout), missing.join(", "));
+    let waited = duration(timeout);
+    let missing = missing.join(", ");
     let failure = Failure::new(Exit::Unmet, format!("timed out after {waited}: {missing}"));
     Failure { hint, ..failure }
 }

@@ -1,78 +1,111 @@
 //! `nodosum conns` lists the connections of a running node.
 
-use nodosum::unversioned::json::Json;
+use std::cmp::Ordering;
 
+use nodosum::{Side, program::json::Connection};
+
+use super::unknown_last;
 use crate::{
-    admin::{Command, call, unexpected},
-    args::Conns,
-    ask::{Order, key_of, order},
-    print::{Column, Exit, Failure, render, watch},
+    admin::client,
+    args::{ConnOrder, Conns},
+    print::{self, Cell, Exit, Failure, cell, render, watch},
 };
 
-const COLUMNS: [Column; 21] = [
-    Column::text("PEER", "peer"),
-    Column::text("SIDE", "side"),
-    Column::text("STATE", "state"),
-    Column::text("ADDR", "addr"),
-    Column::number("RTT", "rtt_seconds"),
-    Column::number("MINRTT", "min_rtt_seconds").wide(),
-    Column::number("CWND", "cwnd_bytes").wide(),
-    Column::number("MTU", "mtu_bytes").wide(),
-    Column::number("SENT", "sent_bytes"),
-    Column::number("RECEIVED", "received_bytes"),
-    Column::number("PKT-OUT", "sent_packets").wide(),
-    Column::number("PKT-IN", "received_packets").wide(),
-    Column::number("LOST", "lost_packets"),
-    Column::number("STREAMS", "streams").wide(),
-    Column::number("IDLE", "idle_seconds"),
-    Column::number("UP", "up_seconds"),
-    Column::number("PING", "last_ping_seconds").wide(),
-    Column::number("UNANSWERED", "ping_failures").wide(),
-    Column::number("DIALS", "dials").wide(),
-    Column::number("NEXT-DIAL", "next_dial_seconds"),
-    Column::text("LAST-ERROR", "last_error"),
-];
+type Column = print::Column<Connection>;
 
-/// The values of `--sort`. Traffic and losses are sorted with the largest number first, because people look for the
-/// largest numbers.
-pub(crate) const ORDERS: [Order; 7] = [
-    ("peer", "peer"),
-    ("state", "state"),
-    ("rtt", "rtt_seconds"),
-    ("up", "up_seconds"),
-    ("sent", "-sent_bytes"),
-    ("received", "-received_bytes"),
-    ("lost", "-lost_packets"),
+const COLUMNS: [Column; 21] = [
+    Column::text("PEER", "peer", |row| Cell::optional(row.peer.as_ref())),
+    Column::text("SIDE", "side", |row| {
+        Cell::optional(row.side.map(Side::as_str))
+    }),
+    Column::state("STATE", "state", |row| cell(row.state.as_str())),
+    Column::text("ADDR", "addr", |row| cell(row.addr)),
+    Column::number("RTT", "rtt_seconds", |row| Cell::seconds(row.rtt_seconds)),
+    Column::number("MINRTT", "min_rtt_seconds", |row| {
+        Cell::seconds(row.min_rtt_seconds)
+    })
+    .wide(),
+    Column::number("CWND", "cwnd_bytes", |row| Cell::Bytes(row.cwnd_bytes)).wide(),
+    Column::number("MTU", "mtu_bytes", |row| Cell::Bytes(row.mtu_bytes)).wide(),
+    Column::number("SENT", "sent_bytes", |row| Cell::Bytes(row.sent_bytes)),
+    Column::number("RECEIVED", "received_bytes", |row| {
+        Cell::Bytes(row.received_bytes)
+    }),
+    Column::number("PKT-OUT", "sent_packets", |row| cell(row.sent_packets)).wide(),
+    Column::number("PKT-IN", "received_packets", |row| {
+        cell(row.received_packets)
+    })
+    .wide(),
+    Column::number("LOST", "lost_packets", |row| cell(row.lost_packets)),
+    Column::number("STREAMS", "streams", |row| cell(row.streams)).wide(),
+    Column::number("IDLE", "idle_seconds", |row| {
+        Cell::seconds(row.idle_seconds)
+    }),
+    Column::number("UP", "up_seconds", |row| Cell::seconds(row.up_seconds)),
+    Column::number("PING", "last_ping_seconds", |row| {
+        Cell::seconds(row.last_ping_seconds)
+    })
+    .wide(),
+    Column::number("UNANSWERED", "ping_failures", |row| cell(row.ping_failures)).wide(),
+    Column::number("DIALS", "dials", |row| cell(row.dials)).wide(),
+    Column::number("NEXT-DIAL", "next_dial_seconds", |row| {
+        Cell::seconds(row.next_dial_seconds)
+    }),
+    Column::text("LAST-ERROR", "last_error", |row| {
+        Cell::optional(row.last_error.as_ref())
+    }),
 ];
 
 pub(crate) fn run(args: &Conns) -> Result<Exit, Failure> {
     let read = &args.watch.read;
-    watch(&args.watch, || {
-        let mut view = call(&read.admin, Command::Conns)?;
-        let conns = view.list_mut("connections").ok_or_else(unexpected)?;
-        select(args, conns);
-        let is_filtered = !args.status.is_empty() || args.name.is_some();
-        let found = Exit::found(conns);
-        let exit = if is_filtered { found } else { Exit::Done };
-        let rows = view.list("connections");
-        let text = render(read.layout, &COLUMNS, rows, &view);
-        Ok((text, exit))
+    let is_filtered = !args.status.is_empty() || args.name.is_some();
+
+    watch(read.layout.output, args.watch.interval, || {
+        let mut answer = client::conns(&read.admin)?;
+        select(args, &mut answer.connections);
+
+        let rows = &answer.connections;
+        let exit = if is_filtered {
+            Exit::found(rows)
+        } else {
+            Exit::Done
+        };
+        Ok((render(read.layout, &COLUMNS, rows, &answer), exit))
     })
 }
 
 /// Removes all connections that do not match the filters. Sorts the other connections in the order that the user has
 /// chosen.
-fn select(args: &Conns, conns: &mut Vec<Json>) {
-    conns.retain(|conn| {
-        let state = conn.text("state");
-        (args.status.is_empty() || args.status.iter().any(|wanted| wanted == state))
-            && args.name.as_ref().is_none_or(|name| {
-                let peer = conn["peer"].as_str();
-                peer.is_some_and(|peer| name.is_match(peer))
-            })
+fn select(args: &Conns, conns: &mut Vec<Connection>) {
+    if !args.status.is_empty() {
+        conns.retain(|conn| args.status.contains(&conn.state));
+    }
+    if let Some(name) = &args.name {
+        conns.retain(|conn| {
+            conn.peer
+                .as_ref()
+                .is_some_and(|peer| name.is_match(peer.as_str()))
+        });
+    }
+
+    conns.sort_by(|a, b| {
+        compare(args.sort, a, b)
+            .then_with(|| a.peer.cmp(&b.peer))
+            .then_with(|| a.addr.cmp(&b.addr))
     });
-    let key = key_of(&ORDERS, &args.sort);
-    conns.sort_by(|a, b| order(a, b, &[key, "peer", "addr"]));
+}
+
+/// Traffic and losses are sorted with the largest number first, because people look for the largest numbers.
+fn compare(order: ConnOrder, a: &Connection, b: &Connection) -> Ordering {
+    match order {
+        ConnOrder::Peer => a.peer.cmp(&b.peer),
+        ConnOrder::State => a.state.as_str().cmp(b.state.as_str()),
+        ConnOrder::Rtt => unknown_last(a.rtt_seconds, b.rtt_seconds),
+        ConnOrder::Up => unknown_last(a.up_seconds, b.up_seconds),
+        ConnOrder::Sent => b.sent_bytes.cmp(&a.sent_bytes),
+        ConnOrder::Received => b.received_bytes.cmp(&a.received_bytes),
+        ConnOrder::Lost => b.lost_packets.cmp(&a.lost_packets),
+    }
 }
 
 #[cfg(test)]
@@ -81,7 +114,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::args;
+    use crate::{args, ask::samples};
 
     fn selected(flags: &[&str]) -> Vec<String> {
         let line = ["nodosum", "conns"].iter().chain(flags);
@@ -93,11 +126,17 @@ mod tests {
             { "peer": "n2", "state": "down", "sent_bytes": 5 },
             { "peer": null, "state": "handshaking", "sent_bytes": 7 },
         ]);
-        let mut conns = Json::of(&json!({ "connections": conns }));
-        let conns = conns.list_mut("connections").unwrap();
-        select(&args, conns);
-        let peers = conns.iter().map(|conn| conn.text("peer").to_owned());
-        peers.collect()
+        let mut conns = conns
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(samples::connection)
+            .collect();
+        select(&args, &mut conns);
+        conns
+            .into_iter()
+            .map(|conn| conn.peer.map(|peer| peer.to_string()).unwrap_or_default())
+            .collect()
     }
 
     #[test]

@@ -18,17 +18,22 @@ use std::{
 };
 
 use jiff::Timestamp;
-use nodosum::unversioned::json::Json;
+use nodosum::program::json::{self, Payload, Status};
 use rustix::system::uname;
+use serde::Serialize;
 
 use crate::{
-    CALL_TIMEOUT,
-    admin::{Command, call, client},
+    admin::{
+        Command, Reply, call,
+        client::{self, CALL_TIMEOUT},
+        unexpected,
+    },
     args::{Admin, Bundle, Debug},
     ask::doctor,
     local::tls,
-    print::{Exit, Failure, cannot, duration, note, print},
-    serve::{config_file, settings::Setting},
+    print::{Exit, Failure, duration, note, print},
+    serve::{config_file, logging::LogFilter},
+    sys,
 };
 
 /// The maximum number of threads in the file `threads.tsv` of the archive.
@@ -42,14 +47,18 @@ const MAX_HTTP_BYTES: u64 = 16 << 20;
 
 pub(crate) fn run(args: &Debug) -> Result<Exit, Failure> {
     let Debug::Bundle(args) = args;
-    let status = call(&args.admin, Command::Status)?;
+    let status = client::status(&args.admin)?;
+
     let time = Timestamp::now();
     let begun = time.strftime("%Y%m%dT%H%M%SZ");
-    let stem = format!("nodosum-{}-{begun}", status.text("node"));
-    let path = args.out.clone();
-    let path = path.unwrap_or_else(|| format!("{stem}.tar").into());
+    let stem = format!("nodosum-{}-{begun}", status.node);
+    let path = args
+        .out
+        .clone()
+        .unwrap_or_else(|| format!("{stem}.tar").into());
     let shown = path.display();
     let failed = tls::unwritable(&path);
+
     // Creates the file before collecting the data, so that a wrong path fails at once. Only the owner may read the
     // file, because it contains the names and addresses of nodes.
     let file = tls::create(&path, 0o600).map_err(&failed)?;
@@ -83,34 +92,43 @@ impl Archive {
         let path = format!("{}/{name}", self.stem);
         self.tar.append_data(&mut header, path, text.as_bytes())
     }
+
+    fn add_json(&mut self, name: &str, part: Result<impl Serialize, Failure>) -> io::Result<()> {
+        self.add(name, part.map(|object| json::line(&object)))
+    }
 }
 
-fn collect(args: &Bundle, status: &Json, mut archive: Archive) -> io::Result<()> {
+fn collect(args: &Bundle, status: &Status, mut archive: Archive) -> io::Result<()> {
     let admin = &args.admin;
-    let pid = status.number("pid");
-    let ask = |command| call(admin, command).map(|view| format!("{view}\n"));
+    let pid = status.pid;
+
     archive.add("about.txt", Ok(about(status)))?;
-    archive.add("status.json", Ok(format!("{status}\n")))?;
-    archive.add("conns.json", ask(Command::Conns))?;
+    archive.add_json("status.json", Ok(status))?;
+    archive.add_json("conns.json", client::conns(admin))?;
     archive.add("threads.tsv", threads(pid))?;
+
     if !args.duration.is_zero() {
-        let pause = duration(args.duration);
-        note(&format!("looking again in {pause}"));
+        note(&format!(
+            "reading the counters again in {}",
+            duration(args.duration)
+        ));
         thread::sleep(args.duration);
-        archive.add("later/status.json", ask(Command::Status))?;
-        archive.add("later/conns.json", ask(Command::Conns))?;
+        archive.add_json("later/status.json", client::status(admin))?;
+        archive.add_json("later/conns.json", client::conns(admin))?;
         archive.add("later/threads.tsv", threads(pid))?;
     }
-    archive.add("members.json", ask(Command::Members))?;
-    archive.add("keys.json", ask(Command::Keys))?;
-    archive.add("log.json", ask(Command::Log))?;
+
+    archive.add_json("members.json", client::members(admin))?;
+    archive.add_json("keys.json", client::keys(admin))?;
+    archive.add_json("log.json", log_filter(admin))?;
     archive.add("events.jsonl", events(admin))?;
-    if let Ok(addr) = status.text("http").parse() {
+    if let Some(addr) = status.http {
         archive.add("metrics.txt", fetch(addr, "/metrics"))?;
         archive.add("page.json", fetch(addr, "/debug/quic?format=json"))?;
     }
-    let settings = settings_in_use(admin).map(|rows| config_file::to_toml(&rows, true));
+    let settings = client::settings(admin).map(|used| config_file::to_toml(&used.settings, true));
     archive.add("settings.toml", settings)?;
+
     for name in ["limits", "status", "smaps_rollup"] {
         archive.add(&format!("proc/{name}"), proc(&format!("{pid}/{name}")))?;
     }
@@ -123,55 +141,62 @@ fn collect(args: &Bundle, status: &Json, mut archive: Archive) -> io::Result<()>
     for name in ["loadavg", "meminfo"] {
         archive.add(&format!("proc/{name}"), proc(name))?;
     }
+
     archive.add("doctor.txt", Ok(doctor::report(admin)))?;
     archive.tar.into_inner()?.sync_all()
 }
 
-fn about(status: &Json) -> String {
+fn about(status: &Status) -> String {
     let system = uname();
     format!(
         "node      {}\ncluster   {}\nversion   {}\ncommand   {}\nsystem    {} {} {}\npid       {}\nwritten   {:.3}\n",
-        status.text("node"),
-        status.text("cluster"),
-        status.text("version"),
+        status.node,
+        status.cluster,
+        status.version,
         env!("CARGO_PKG_VERSION"),
         system.sysname().to_string_lossy(),
         system.release().to_string_lossy(),
         system.machine().to_string_lossy(),
-        status.number("pid"),
+        status.pid,
         Timestamp::now(),
     )
 }
 
+/// Returns the events as lines of JSON. Replaces each payload by its length, because payloads can be private.
 fn events(admin: &Admin) -> Result<String, Failure> {
-    let events = client::events(admin)?.into_iter();
-    let lines = events.map(|event| format!("{}\n", without_payload(event)));
-    Ok(lines.collect())
-}
-
-/// Replaces the payload of an event by the length of the payload, because payloads can be private.
-fn without_payload(event: Json) -> Json {
-    let digits = event.text("payload_hex").len() / 2;
-    let bytes = event.text("payload").len().max(digits);
-    if bytes == 0 {
-        return event;
+    let mut lines = String::new();
+    for mut event in client::events(admin)? {
+        if let Some(user) = &mut event.user
+            && user.payload.size() > 0
+        {
+            user.payload = Payload::new(format!("({} bytes)", user.payload.size()).as_bytes());
+        }
+        lines += &json::line(&event);
     }
-    let others = event.fields().iter();
-    let others = others.filter(|(key, _)| !key.starts_with("payload"));
-    Json::Object(others.cloned().collect()).with("payload", format!("({bytes} bytes)"))
+    Ok(lines)
 }
 
-pub(super) fn settings_in_use(admin: &Admin) -> Result<Vec<Setting>, Failure> {
-    let settings = call(admin, Command::Settings)?;
-    let settings = settings["settings"].to();
-    settings.map_err(cannot("understand the node's settings"))
+fn log_filter(admin: &Admin) -> Result<LogFilter, Failure> {
+    match call(admin, Command::Log)? {
+        Reply::Log(filter) => Ok(filter),
+        _ => Err(unexpected()),
+    }
 }
 
-/// Returns a table with the name, the state and the processor time of each thread in the node.
-fn threads(pid: u64) -> Result<String, Failure> {
+fn require_proc() -> Result<(), Failure> {
+    if !sys::HAS_PROC {
+        return Err(Failure::failed("this needs Linux"));
+    }
+    Ok(())
+}
+
+/// Returns a table with the name, the state and the CPU time of each thread in the node.
+fn threads(pid: u32) -> Result<String, Failure> {
+    require_proc()?;
     let failed = |error: io::Error| Failure::failed(format!("threads of {pid}: {error}"));
     let mut lines = String::from("tid\tname\tstate\tuser_ticks\tsystem_ticks\n");
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(failed)?;
+
     for task in tasks.take(MAX_THREADS).flatten() {
         // A thread can end while this loop is running. The file of this thread is then missing.
         let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
@@ -180,15 +205,18 @@ fn threads(pid: u64) -> Result<String, Failure> {
         };
         let name = head.split_once('(').map_or("", |(_, name)| name);
         let fields: Vec<&str> = rest.split_whitespace().collect();
-        let field = |at: usize| fields.get(at).copied().unwrap_or("");
-        let (tid, [state, user, system]) = (task.file_name(), [0, 11, 12].map(field));
-        let tid = tid.display();
-        let _ = writeln!(lines, "{tid}\t{name}\t{state}\t{user}\t{system}");
+        let [state, user, system] = [0, 11, 12].map(|at| fields.get(at).copied().unwrap_or(""));
+        let _ = writeln!(
+            lines,
+            "{}\t{name}\t{state}\t{user}\t{system}",
+            task.file_name().display()
+        );
     }
     Ok(lines)
 }
 
 fn proc(name: &str) -> Result<String, Failure> {
+    require_proc()?;
     let mut text = String::new();
     File::open(format!("/proc/{name}"))
         .and_then(|file| file.take(MAX_PROC_BYTES).read_to_string(&mut text))
@@ -210,6 +238,7 @@ fn fetch(addr: SocketAddr, page: &str) -> Result<String, Failure> {
         stream.take(MAX_HTTP_BYTES).read_to_end(&mut answer)?;
         io::Result::Ok(answer)
     };
+
     let answer = ask().map_err(|error| failed(&error))?;
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
@@ -255,7 +284,7 @@ mod tests {
 
     #[test]
     fn this_process_has_threads() {
-        let listed = threads(std::process::id().into()).unwrap();
+        let listed = threads(std::process::id()).unwrap();
         assert!(listed.lines().count() >= 2, "{listed}");
     }
 }

@@ -1,28 +1,42 @@
 //! `nodosum events` shows the events of a running node.
 
-use std::{io, slice};
+use std::io;
 
-use nodosum::unversioned::json::Json;
+use nodosum::program::json::Event;
 
 use crate::{
-    admin::{Client, Command, More},
+    admin::{Client, Command, More, Reply},
     args::Events,
-    print::{Column, Exit, Failure, Format, plain_cell, plural, print, render},
+    print::{self, Cell, Exit, Failure, Format, cell, plural, print, render_one},
 };
 
+type Column = print::Column<Event>;
+
 /// The columns of `nodosum events`. The command prints each event as it arrives, so it cannot fit the column widths to
-/// later events. The titles are padded with spaces to reserve the width. The table format omits the columns after
-/// `REASON`, because the text in `REASON` includes their values.
+/// later events. The table format omits the columns after `REASON`,
+/// because the text in `REASON` includes their values.
 pub(super) const COLUMNS: [Column; 9] = [
-    Column::text("SEQ ", "seq"),
-    Column::text("AT                         ", "at"),
-    Column::text("EVENT         ", "event"),
-    Column::text("NODE        ", "node"),
-    Column::text("REASON", "reason").shown(explanation),
-    Column::text("MISSED", "missed").wide(),
-    Column::text("UNACKNOWLEDGED", "unacknowledged").wide(),
-    Column::text("NAME", "name").wide(),
-    Column::text("PAYLOAD", "payload").wide(),
+    Column::text("SEQ", "seq", |row| cell(row.seq)).min_width(4),
+    Column::text("AT", "at", |row| cell(&row.at)).min_width(27),
+    Column::text("EVENT", "event", |row| cell(&row.kind)).min_width(14),
+    Column::text("NODE", "node", |row| Cell::optional(row.node.as_ref())).min_width(12),
+    Column::text("REASON", "reason", |row| {
+        Cell::optional(row.reason.as_ref())
+    })
+    .shown(explanation),
+    Column::text("MISSED", "missed", |row| Cell::optional(row.missed)).wide(),
+    Column::text("UNACKNOWLEDGED", "unacknowledged", |row| {
+        Cell::optional(row.unacknowledged)
+    })
+    .wide(),
+    Column::text("NAME", "name", |row| {
+        Cell::optional(row.user.as_ref().map(|user| &user.name))
+    })
+    .wide(),
+    Column::text("PAYLOAD", "payload", |row| {
+        Cell::optional(row.user.as_ref().map(|user| &user.payload))
+    })
+    .wide(),
 ];
 
 pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
@@ -30,7 +44,9 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
         follow: args.follow,
     };
     let mut client = Client::ask(&args.read.admin, command, &[], None)?;
-    let (mut layout, mut columns) = (args.read.layout, &COLUMNS[..]);
+
+    let mut layout = args.read.layout;
+    let mut columns = &COLUMNS[..];
     match layout.output {
         // For events, `-o wide` falls back to the normal table. The extra columns would not be aligned, because they
         // follow `REASON`, whose width varies from row to row.
@@ -39,18 +55,16 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
         Format::Name => columns = &COLUMNS[2..],
         _ => {}
     }
+
     loop {
         if args.follow && client.await_more(io::stdout(), None)? == More::OutputClosed {
             return Ok(Exit::Done);
         }
-        let reply = client.reply()?;
-        if reply.kind != "event" {
+        let Reply::Event(event) = client.reply()? else {
             return Ok(Exit::Done);
-        }
-        let event = reply.object;
+        };
         if concerns(args, &event) {
-            let rows = slice::from_ref(&event);
-            print(&render(layout, columns, rows, &event))?;
+            print(&render_one(layout, columns, &event))?;
             layout.no_header = true;
         }
     }
@@ -58,26 +72,25 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
 
 /// Returns true if `event` passes the filter `--name`. A `lagged` event, which has the key `missed`, always passes. It
 /// reports that the client has missed events, and these may have been about a matching node.
-fn concerns(args: &Events, event: &Json) -> bool {
-    match (&args.name, event["node"].as_str()) {
-        (Some(name), Some(node)) => name.is_match(node),
-        (Some(_), None) => !event["missed"].is_null(),
+fn concerns(args: &Events, event: &Event) -> bool {
+    match (&args.name, &event.node) {
+        (Some(name), Some(node)) => name.is_match(node.as_str()),
+        (Some(_), None) => event.missed.is_some(),
         (None, _) => true,
     }
 }
 
 /// Returns the text for the column `REASON`: the details of the event, such as its reason or its payload.
-fn explanation(event: &Json) -> String {
-    let mut parts = Vec::from_iter(event["reason"].as_str().map(str::to_owned));
-    if let Some(name) = event["name"].as_str() {
-        let text = format!("{name} {}", plain_cell(event, "payload"));
+fn explanation(event: &Event) -> String {
+    let mut parts = Vec::from_iter(event.reason.clone());
+    if let Some(user) = &event.user {
+        let text = format!("{} {}", user.name, user.payload);
         parts.push(text.trim_end().to_owned());
     }
-    if let Some(missed) = event["missed"].as_u64() {
+    if let Some(missed) = event.missed {
         parts.push(format!("{} missing here", plural(missed, "event")));
     }
-    let unacknowledged = event.number("unacknowledged");
-    if unacknowledged > 0 {
+    if let Some(unacknowledged @ 1..) = event.unacknowledged {
         let messages = plural(unacknowledged, "message");
         parts.push(format!("{messages} never acknowledged"));
     }
@@ -88,7 +101,7 @@ fn explanation(event: &Json) -> String {
 mod tests {
     use std::time::SystemTime;
 
-    use nodosum::{EventKind, unversioned::json};
+    use nodosum::{EventKind, program::json};
 
     use super::*;
     use crate::print::Layout;
@@ -124,7 +137,7 @@ mod tests {
         };
         let event = json::event(3, AT, &kind);
         assert_eq!(
-            render(Layout::default(), &COLUMNS, &[event], &Json::default()),
+            render_one(Layout::default(), &COLUMNS, &event),
             "SEQ   AT                           EVENT           NODE          REASON\n\
              3     1970-01-01T00:00:00.000000Z  disconnected    n2            \
              idle\\u{a}; 2 messages never acknowledged\n"

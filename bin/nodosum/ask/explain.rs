@@ -6,58 +6,87 @@
 
 use std::fmt::Write as _;
 
-use nodosum::{NodeId, unversioned::json::Json};
+use nodosum::{
+    ConnectionState, MemberStatus, NodeId,
+    explain::Doubt,
+    program::json::{self, Connection},
+};
 
 use crate::{
-    admin::{Command, call},
+    admin::{
+        Command, Reply, call,
+        explanation::{Accusation, Evidence, Explanation, Outcome, OutcomeKind, Probe, Suspicion},
+        unexpected,
+    },
     args::Read,
-    print::{Exit, Failure, Format, clean, plural, print, readable},
+    print::{Cell, Exit, Failure, Format, clean, plural, print},
 };
 
 pub(crate) fn run(read: &Read, node: NodeId) -> Result<Exit, Failure> {
-    let view = call(&read.admin, Command::Explain { node })?;
+    let Reply::Explanation(explanation) = call(&read.admin, Command::Explain { node })? else {
+        return Err(unexpected());
+    };
+
     match read.layout.output {
-        Format::Json | Format::Jsonl => print(&format!("{view}\n")),
-        Format::Table | Format::Wide => print(&story(&view)),
+        Format::Json | Format::Jsonl => print(&json::line(&explanation)),
+        Format::Table | Format::Wide => print(&story(&explanation)),
         Format::Tsv | Format::Name => {
-            let why = "an explanation is no row";
-            Err(Failure::usage(why).hint("leave -o out, or use -o json"))
+            Err(Failure::usage("an explanation is not a table").hint("omit -o, or use -o json"))
         }
     }
 }
 
-fn story(view: &Json) -> String {
-    let [member, status, since] = ["member", "status", "since"].map(|key| clean(view.text(key)));
-    let status = match &*status {
-        "left" => format!("left at {since}"),
+fn story(view: &Explanation) -> String {
+    let since = clean(&view.since);
+    let status = match view.status {
+        MemberStatus::Left => format!("left at {since}"),
         status => format!("is {status} since {since}"),
     };
-    let incarnation = view.number("incarnation");
-    let mut out = format!("{member} {status}, incarnation {incarnation}\n");
-    let connection = match view["member"] == view["node"] {
-        true => "none: it is the node that was asked".to_owned(),
-        false => connection(&view["connection"], view.holds("on_demand")),
-    };
-    line(&mut out, "connection", &connection);
-    evidence(&mut out, &view["evidence"]);
-    let health = format!("{} (0 is healthy)", view.number("health_score"));
-    line(&mut out, "own health", &health);
-    let case = &view["case"];
-    if case.is_null() {
-        out.push_str("\nIt was never suspected, or too long ago.\n");
+    let mut out = format!(
+        "{} {status}, incarnation {}\n",
+        view.member, view.incarnation
+    );
+
+    if view.member == view.node {
+        line(
+            &mut out,
+            "connection",
+            "none: it is the node that was asked",
+        );
     } else {
-        let title = match case["verdict"].is_null() {
-            true => "The suspicion now",
-            false => "The last suspicion",
-        };
-        tell(&mut out, title, case, view);
-        if let Some(at) = view["dead_at"].as_str() {
-            let then = "it is dead unless it answers or refutes";
-            line(&mut out, &clock(at), then);
+        line(
+            &mut out,
+            "connection",
+            &connection(&view.connection, view.on_demand),
+        );
+    }
+    evidence(&mut out, &view.evidence);
+    line(
+        &mut out,
+        "own health",
+        &format!("{} (0 is healthy)", view.health_score),
+    );
+
+    match &view.suspicion {
+        None => out.push_str("\nIt was never suspected, or too long ago.\n"),
+        Some(suspicion) => {
+            let title = match suspicion.outcome {
+                None => "The current suspicion",
+                Some(_) => "The last suspicion",
+            };
+            history(&mut out, title, suspicion, view);
+            if let Some(at) = &view.dead_at {
+                line(
+                    &mut out,
+                    &clock(at),
+                    "it is dead unless it answers or refutes",
+                );
+            }
         }
     }
-    if !view["last_death"].is_null() {
-        tell(&mut out, "Its last death", &view["last_death"], view);
+
+    if let Some(suspicion) = &view.last_death {
+        history(&mut out, "Its last death", suspicion, view);
     }
     out
 }
@@ -72,149 +101,195 @@ fn clock(at: &str) -> String {
     clean(time.trim_end_matches('Z').get(..12).unwrap_or(time))
 }
 
-fn connection(view: &Json, on_demand: bool) -> String {
-    let mut words = match view.text("state") {
-        "down" if on_demand => "none: it is opened on demand".to_owned(),
-        state => state.to_owned(),
+fn connection(connection: &Connection, on_demand: bool) -> String {
+    let mut words = match connection.state {
+        ConnectionState::Down if on_demand => "none: it is opened on demand".to_owned(),
+        ConnectionState::Established => format!(
+            "established, up for {}, last datagram {} ago, last ping {}, {} unanswered",
+            Cell::seconds(connection.up_seconds).readable(),
+            Cell::seconds(connection.idle_seconds).readable(),
+            Cell::seconds(connection.last_ping_seconds).readable(),
+            plural(connection.ping_failures, "ping"),
+        ),
+        state => state.as_str().to_owned(),
     };
-    let mut when = "last error";
-    if words == "established" {
-        let [up, idle, ping] =
-            ["up_seconds", "idle_seconds", "last_ping_seconds"].map(|key| readable(view, key));
-        let lost = plural(view.number("ping_failures"), "ping");
-        words += &format!(
-            ", up for {up}, last datagram {idle} ago, last ping {ping}, {lost} unanswered"
+
+    if let Some(error) = &connection.last_error {
+        let label = match connection.state {
+            ConnectionState::Established => "earlier error",
+            _ => "last error",
+        };
+        let _ = write!(words, "; {label}: {error}");
+    }
+    if let Some(next) = connection.next_dial_seconds {
+        let _ = write!(
+            words,
+            "; {}, next in {next}",
+            plural(connection.dials, "dial")
         );
-        when = "the one before, or a dial, ended";
-    }
-    if let Some(error) = view["last_error"].as_str() {
-        let _ = write!(words, "; {when}: {error}");
-    }
-    if !view["next_dial_seconds"].is_null() {
-        let dials = plural(view.number("dials"), "dial");
-        let next = readable(view, "next_dial_seconds");
-        let _ = write!(words, "; {dials}, next in {next}");
     }
     words
 }
 
-fn evidence(out: &mut String, evidence: &Json) {
-    if let Some(at) = evidence["last_answer"].as_str() {
-        let at = clock(at);
-        line(out, "last answer", &format!("{at} over the connection"));
+fn evidence(out: &mut String, evidence: &Evidence) {
+    if let Some(at) = &evidence.last_answer {
+        line(
+            out,
+            "last answer",
+            &format!("{} over the connection", clock(at)),
+        );
     }
-    for doubt in evidence.list("doubts") {
-        let why = match doubt.text("doubt") {
-            "refused" => "its host said that nobody is at that port",
-            "lost" => "the connection was lost",
-            "stalled" => "nothing that was sent was taken",
-            "unanswered" => "pings were not answered",
-            other => other,
+    for failure in &evidence.failures {
+        let what = match failure.kind {
+            Doubt::Refused => "its host reported that the port is closed",
+            Doubt::Lost => "the connection was lost",
+            Doubt::Stalled => "sent data was not acknowledged",
+            Doubt::Unanswered => "pings were not answered",
         };
-        let at = clock(doubt.text("at"));
-        line(out, "doubt", &format!("{at} {why}"));
+        line(out, "evidence", &format!("{} {what}", clock(&failure.at)));
     }
 }
 
-/// Appends the history of the suspicion `case` to `out`, oldest first. The history lists the accusations, this node's
-/// probes of the member, and the state of the connection at two moments: when the member became a suspect, and when it
-/// was declared dead.
-fn tell(out: &mut String, title: &str, case: &Json, view: &Json) {
-    let confirmations = match case.number("confirmations_wanted") {
-        0 => "so few need no confirmation",
-        1 => "one confirmation makes it shortest",
-        wanted => &format!("{wanted} confirmations make it shortest"),
-    };
-    let [shortest, longest] =
-        ["shortest_seconds", "longest_seconds"].map(|key| readable(case, key));
-    let range = match shortest == longest {
-        true => longest,
-        false => format!("{shortest} to {longest}"),
-    };
-    let (incarnation, members) = (case.number("incarnation"), case.number("members"));
-    *out += &format!(
-        "\n{title}: incarnation {incarnation}, {members} members, {range}; {confirmations}\n"
+/// Appends the history of a suspicion to `out`.
+fn history(out: &mut String, title: &str, suspicion: &Suspicion, view: &Explanation) {
+    let _ = writeln!(
+        out,
+        "\n{title}: incarnation {}, {} members, {}",
+        suspicion.incarnation,
+        suspicion.members,
+        timeout(suspicion)
     );
-    let accusations = case.list("accusations").iter();
-    let accusations = accusations.map(|accused| (accused.text("at"), accusation(accused, view)));
-    let probes = case.list("probes").iter();
-    let probes = probes.map(|ended| (ended.text("ended"), probe(ended)));
-    let mut told: Vec<(&str, String)> = accusations.chain(probes).collect();
-    let verdict = &case["verdict"];
-    for (key, when) in [
-        ("when_suspected", "when it was suspected"),
-        ("when_dead", "when it was declared dead"),
-    ] {
-        let at = view[key].text("at");
-        let is_before_the_end = verdict.is_null() || at <= verdict.text("at");
-        if !view[key].is_null() && at >= case.text("began") && is_before_the_end {
-            let then = connection(&view[key]["connection"], view.holds("on_demand"));
-            told.push((at, format!("the connection {when}: {then}")));
-        }
-    }
-    told.sort_by_key(|(at, _)| *at);
-    let more = case.number("more_accusations") + case.number("more_probes");
-    if more > 0 {
-        told.push(("", format!("and {more} more of accusations and probes")));
-    }
-    let vetoes = case.number("vetoes");
-    if vetoes > 0 {
-        let vetoes = format!("claims of its death that an answer outweighed: {vetoes}");
-        told.push(("", vetoes));
-    }
-    for (at, text) in told {
+    for (at, text) in timeline(suspicion, view) {
         line(out, &clock(at), &text);
     }
-    if verdict.is_null() {
-        return;
+
+    let more = suspicion
+        .more_accusations
+        .saturating_add(suspicion.more_probes);
+    if more > 0 {
+        line(out, "", &format!("and {more} more accusations or probes"));
     }
-    let ending = match (verdict.text("ending"), verdict.text("from")) {
-        ("dead", _) if verdict.holds("fast") => "dead, sooner because its ports refused",
-        ("taken_over", from) if !from.is_empty() => &format!("dead by the word of {from}"),
-        (ending, _) => ending,
+    if suspicion.vetoes > 0 {
+        let text = format!(
+            "claims of its death that an answer outweighed: {}",
+            suspicion.vetoes
+        );
+        line(out, "", &text);
+    }
+
+    let Some(outcome) = &suspicion.outcome else {
+        return;
     };
-    let ending = format!("{ending}; own health {}", verdict.number("health_score"));
-    line(out, &clock(verdict.text("at")), &ending);
-    // Also prints the evidence as it was when the suspicion ended, if it has changed since. Evidence is
-    // the member's last answer, and any signs that its connection has failed.
-    if verdict["evidence"] != view["evidence"] {
+    let text = format!(
+        "{}; own health {}",
+        outcome_text(outcome),
+        outcome.health_score
+    );
+    line(out, &clock(&outcome.at), &text);
+    if outcome.evidence != view.evidence {
         out.push_str("  What was known then:\n");
-        evidence(out, &verdict["evidence"]);
+        evidence(out, &outcome.evidence);
     }
 }
 
-fn accusation(accused: &Json, view: &Json) -> String {
-    let what = match accused.holds("dead") {
-        true => "says it is dead",
-        false => "accuses it",
+/// Describes the timeout of a suspicion, which shrinks with each confirmation.
+fn timeout(suspicion: &Suspicion) -> String {
+    let shortest = suspicion.shortest_seconds.to_string();
+    let longest = suspicion.longest_seconds.to_string();
+    let range = if shortest == longest {
+        longest
+    } else {
+        format!("{shortest} to {longest}")
     };
-    let mut words = format!("{} {what}", accused.text("by"));
-    if accused["by"] == view["node"] {
-        words.push_str(" (this node)");
-    } else if !accused.holds("first_hand") {
-        words.push_str(", as others tell");
+
+    match suspicion.confirmations_wanted {
+        0 => format!("timeout {range}; no confirmation is needed"),
+        wanted => format!(
+            "timeout {range}; the shortest needs {}",
+            plural(wanted, "confirmation")
+        ),
     }
-    if accused.holds("counted") {
+}
+
+/// Returns what happened during a suspicion, each with its time, oldest first: the accusations, this node's probes,
+/// and the state of the connection when the member became suspect and when it was declared dead.
+fn timeline<'a>(suspicion: &'a Suspicion, view: &'a Explanation) -> Vec<(&'a str, String)> {
+    let mut entries: Vec<(&str, String)> = Vec::new();
+    for entry in &suspicion.accusations {
+        entries.push((&entry.at, accusation(entry, &view.node)));
+    }
+    for entry in &suspicion.probes {
+        entries.push((&entry.ended, probe(entry)));
+    }
+
+    for (moment, when) in [
+        (&view.when_suspected, "when it was suspected"),
+        (&view.when_dead, "when it was declared dead"),
+    ] {
+        let Some(moment) = moment else { continue };
+        let is_after = suspicion
+            .outcome
+            .as_ref()
+            .is_some_and(|outcome| moment.at > outcome.at);
+        if moment.at >= suspicion.began && !is_after {
+            let state = connection(&moment.connection, view.on_demand);
+            entries.push((&moment.at, format!("the connection {when}: {state}")));
+        }
+    }
+
+    entries.sort_by_key(|(at, _)| *at);
+    entries
+}
+
+fn accusation(accusation: &Accusation, this_node: &NodeId) -> String {
+    let what = if accusation.dead {
+        "says it is dead"
+    } else {
+        "accuses it"
+    };
+    let mut words = format!("{} {what}", accusation.by);
+    if accusation.by == *this_node {
+        words.push_str(" (this node)");
+    } else if !accusation.first_hand {
+        words.push_str(", as others report");
+    }
+    if accusation.counted {
         words.push_str("; counts as a confirmation");
     }
     words
 }
 
-fn probe(probe: &Json) -> String {
-    let outcome = match probe.holds("answered") {
-        true => "was answered",
-        false => "failed",
+fn probe(probe: &Probe) -> String {
+    let outcome = if probe.answered {
+        "was answered"
+    } else {
+        "failed"
     };
-    let took = readable(probe, "took_seconds");
-    let mut words = format!("this node's probe {outcome} after {took}");
-    let (helpers, nacks) = (probe.number("helpers"), probe.number("nacks"));
-    if helpers > 0 {
-        words += &format!("; helpers that tried: {helpers}, of whom {nacks} heard nothing either");
+    let mut words = format!("this node's probe {outcome} after {}", probe.took_seconds);
+    if probe.helpers > 0 {
+        let _ = write!(
+            words,
+            "; {}, {}",
+            plural(probe.helpers, "indirect probe"),
+            plural(probe.nacks, "nack")
+        );
     }
-    if probe.holds("over_connection") {
+    if probe.over_connection {
         words.push_str("; the connection was tried as well");
     }
     words
+}
+
+fn outcome_text(outcome: &Outcome) -> String {
+    match (outcome.kind, &outcome.from) {
+        (OutcomeKind::Refuted, _) => "refuted".to_owned(),
+        (OutcomeKind::Left, _) => "left".to_owned(),
+        (OutcomeKind::Dead, _) if outcome.fast => {
+            "dead, sooner because its ports refused".to_owned()
+        }
+        (OutcomeKind::TakenOver, Some(from)) => format!("declared dead by {from}"),
+        (OutcomeKind::Dead | OutcomeKind::TakenOver, _) => "dead".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -222,6 +297,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::ask::samples;
+
+    fn told(view: Value) -> String {
+        story(&serde_json::from_value(view).unwrap())
+    }
 
     fn at(second: u32) -> String {
         format!("2026-01-02T03:04:{second:02}.500Z")
@@ -233,7 +313,7 @@ mod tests {
             "up_seconds": 60.0, "idle_seconds": 3.0, "last_ping_seconds": 0.002, "ping_failures": 2,
         });
         let down = json!({
-            "state": "down", "last_error": "idle time-out", "next_dial_seconds": 12.0, "dials": 2,
+            "state": "down", "last_error": "idle timeout", "next_dial_seconds": 12.0, "dials": 2,
         });
         let evidence = json!({
             "last_answer": at(1),
@@ -262,8 +342,8 @@ mod tests {
                     "evidence": evidence,
                 },
             },
-            "last_death": null, "connection": down,
-            "when_suspected": { "at": at(5), "connection": established }, "when_dead": null,
+            "last_death": null, "connection": samples::connection(&down),
+            "when_suspected": { "at": at(5), "connection": samples::connection(&established) }, "when_dead": null,
         })
     }
 
@@ -271,28 +351,25 @@ mod tests {
     fn a_suspicion_that_runs_says_when_it_ends() {
         let mut view = view();
         view["dead_at"] = at(13).into();
-        assert!(
-            story(&Json::of(&view))
-                .contains("03:04:13.500 it is dead unless it answers or refutes\n")
-        );
+        assert!(told(view).contains("03:04:13.500 it is dead unless it answers or refutes\n"));
     }
 
     #[test]
     fn an_explanation_is_told_in_the_order_of_time() {
         assert_eq!(
-            story(&Json::of(&view())),
+            told(view()),
             "n3 is dead since 2026-01-02T03:04:09.500Z, incarnation 4
-  connection   down; last error: idle time-out; 2 dials, next in 12.0 s
+  connection   down; last error: idle timeout; 2 dials, next in 12.0 s
   last answer  03:04:01.500 over the connection
-  doubt        03:04:04.500 pings were not answered
+  evidence     03:04:04.500 pings were not answered
   own health   0 (0 is healthy)
 
-The last suspicion: incarnation 4, 3 members, 3.0 s to 18.0 s; one confirmation makes it shortest
+The last suspicion: incarnation 4, 3 members, timeout 3.0 s to 18.0 s; the shortest needs 1 confirmation
   03:04:05.500 n1 accuses it (this node)
-  03:04:05.500 this node's probe failed after 1.0 s; helpers that tried: 1, of whom 1 heard nothing either; the connection was tried as well
+  03:04:05.500 this node's probe failed after 1.0 s; 1 indirect probe, 1 nack; the connection was tried as well
   03:04:05.500 the connection when it was suspected: established, up for 1m 00s, last datagram 3.0 s ago, last ping 2.00 ms, 2 pings unanswered
   03:04:06.500 n2 accuses it; counts as a confirmation
-               and 2 more of accusations and probes
+               and 2 more accusations or probes
   03:04:09.500 dead; own health 1
 "
         );
@@ -303,15 +380,15 @@ The last suspicion: incarnation 4, 3 members, 3.0 s to 18.0 s; one confirmation 
         let mut view = view();
         view["evidence"]["last_answer"] = at(20).into();
         assert!(
-            story(&Json::of(&view)).ends_with(
+            told(view.clone()).ends_with(
                 "own health 1
   What was known then:
   last answer  03:04:01.500 over the connection
-  doubt        03:04:04.500 pings were not answered
+  evidence     03:04:04.500 pings were not answered
 "
             ),
             "{}",
-            story(&Json::of(&view))
+            told(view)
         );
     }
 
@@ -319,8 +396,8 @@ The last suspicion: incarnation 4, 3 members, 3.0 s to 18.0 s; one confirmation 
     fn who_was_never_suspected_has_no_story_and_names_are_harmless() {
         let mut view = view();
         view["case"] = Value::Null;
-        view["status"] = "alive\u{1b}[31m".into();
-        let text = story(&Json::of(&view));
+        view["connection"]["last_error"] = "gone\u{1b}[31m".into();
+        let text = told(view);
         assert!(
             text.contains("never suspected") && !text.contains('\u{1b}'),
             "{text}"

@@ -1,83 +1,44 @@
-//! `nodosum leases`, and what `nodosum doctor` says about the voters.
+//! `nodosum leases` shows who holds which lease.
 
-use std::{io, slice, time::Duration};
+use std::{io, time::Duration};
 
-use nodosum::{NodeId, unversioned::json::Json};
-use serde::Deserialize;
+use nodosum::program::json::Lease;
 
 use crate::{
     admin::{
-        Client, Command, More, call,
-        protocol::{HOLDER_INTERVAL, Holder, HolderState},
+        Client, Command, More, Reply, client,
+        replies::{HOLDER_INTERVAL, Holder, HolderState},
         unexpected,
     },
-    args::{Admin, Leases, Read},
-    ask::doctor::{Finding, fail, warn},
-    print::{Column, Exit, Failure, Format, Layout, clean, note, print, render, show},
+    args::{Leases, Read},
+    print::{
+        Cell, Column, Exit, Failure, Format, Layout, cell, clean, note, print, render, render_one,
+    },
 };
 
 /// If the node says nothing for this long, it hangs, and what it said last may no longer hold.
 const MAX_SILENCE: Duration = HOLDER_INTERVAL.saturating_mul(3);
 
-const LEASE_COLUMNS: [Column; 4] = [
-    Column::text("LEASE", "lease"),
-    Column::text("NODE", "node"),
-    Column::text("SINCE", "since"),
-    Column::number("FENCE", "fence"),
+const LEASE_COLUMNS: [Column<Lease>; 4] = [
+    Column::text("LEASE", "lease", |row| cell(&row.lease)),
+    Column::text("NODE", "node", |row| cell(&row.node)),
+    Column::text("SINCE", "since", |row| cell(&row.since)),
+    Column::number("FENCE", "fence", |row| cell(row.fencing_token)),
 ];
 
-/// The titles are padded, because `--follow` prints each row before it knows the next.
-const HOLDER_COLUMNS: [Column; 5] = [
-    Column::text("LEASE", "lease"),
-    Column::text("STATE  ", "state"),
-    Column::text("HOLDER      ", "holder"),
-    Column::text("SINCE                      ", "since"),
-    Column::text("FENCE", "fence"),
+type HolderColumn = Column<Holder>;
+
+/// The columns have a minimum width, because `--follow` prints each row before it knows the next.
+const HOLDER_COLUMNS: [HolderColumn; 5] = [
+    HolderColumn::text("LEASE", "lease", |row| cell(&row.lease)),
+    HolderColumn::text("STATE", "state", |row| cell(row.state.as_str())).min_width(7),
+    HolderColumn::text("HOLDER", "holder", |row| {
+        Cell::optional(row.holder.as_ref())
+    })
+    .min_width(12),
+    HolderColumn::text("SINCE", "since", |row| Cell::optional(row.since.as_ref())).min_width(27),
+    HolderColumn::text("FENCE", "fence", |row| Cell::optional(row.fence)),
 ];
-
-/// What the reply to [`Command::Leases`] says about the voters.
-#[derive(Debug, Deserialize)]
-pub(super) struct Voters {
-    /// The node that has answered.
-    node: NodeId,
-    voters: Vec<Voter>,
-    /// Mistakes in the configuration. A node of an earlier version reports none.
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Voter {
-    node: NodeId,
-    /// Why it does not vote.
-    problem: Option<String>,
-}
-
-impl Voters {
-    /// Asks the node. Returns `None` if it has no voters, or knows no leases at all.
-    pub(super) fn ask(admin: &Admin) -> Result<Option<Self>, Failure> {
-        match call(admin, Command::Leases) {
-            Ok(view) => Self::of(&view).map(Some),
-            Err(failure) if matches!(failure.exit, Exit::Configuration | Exit::Usage) => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    fn of(view: &Json) -> Result<Self, Failure> {
-        view.to().map_err(|_| unexpected())
-    }
-
-    /// Returns why the node that has answered does not vote, if it is a voter.
-    pub(super) fn own_problem(&self) -> Option<&str> {
-        let own = self.voters.iter().find(|voter| voter.node == self.node)?;
-        own.problem.as_deref()
-    }
-
-    fn have_quorum(&self) -> bool {
-        let voting = self.voters.iter().filter(|voter| voter.problem.is_none());
-        voting.count() > self.voters.len() / 2
-    }
-}
 
 pub(crate) fn run(args: &Leases) -> Result<Exit, Failure> {
     match &args.name {
@@ -89,18 +50,22 @@ pub(crate) fn run(args: &Leases) -> Result<Exit, Failure> {
 
 /// Shows who holds which lease, and which voters answer.
 fn list(read: &Read) -> Result<Exit, Failure> {
-    let view = call(&read.admin, Command::Leases)?;
-    let voters = Voters::of(&view)?;
-    show(read, &LEASE_COLUMNS, view.list("leases"), &view)?;
+    let answer = client::leases(&read.admin)?;
+    print(&render(
+        read.layout,
+        &LEASE_COLUMNS,
+        &answer.leases,
+        &answer,
+    ))?;
 
-    for voter in &voters.voters {
+    for voter in &answer.voters {
         let state = voter.problem.as_deref().unwrap_or("it votes");
         note(&format!("voter {}: {}", voter.node, clean(state)));
     }
-    if !voters.have_quorum() {
+    if !answer.has_quorum() {
         note("warning: the voters have no quorum, so this list may be incomplete");
     }
-    for warning in &voters.warnings {
+    for warning in &answer.warnings {
         note(&format!("warning: {}", clean(warning)));
     }
     Ok(Exit::Done)
@@ -108,7 +73,7 @@ fn list(read: &Read) -> Result<Exit, Failure> {
 
 /// Prints the holder of one lease.
 fn holder(read: &Read, name: &str) -> Result<Exit, Failure> {
-    let holder: Holder = ask_for_holder(read, name, false)?.typed_reply()?;
+    let holder = next_holder(&mut ask_for_holder(read, name, false)?)?;
     if holder.state == HolderState::Held || !is_name_only(read.layout) {
         print(&holder_text(read.layout, &holder))?;
     }
@@ -132,7 +97,7 @@ fn follow(read: &Read, name: &str) -> Result<Exit, Failure> {
     let mut printed = None;
     loop {
         let holder = match client.await_more(io::stdout(), Some(MAX_SILENCE))? {
-            More::Reply => client.typed_reply()?,
+            More::Reply => next_holder(&mut client)?,
             More::Timeout => Holder::unknown(name),
             More::OutputClosed => return Ok(Exit::Done),
         };
@@ -149,14 +114,20 @@ fn ask_for_holder(read: &Read, name: &str, follow: bool) -> Result<Client, Failu
     Client::ask(&read.admin, Command::Holder { name, follow }, &[], None)
 }
 
+fn next_holder(client: &mut Client) -> Result<Holder, Failure> {
+    match client.reply()? {
+        Reply::Holder(holder) => Ok(holder),
+        _ => Err(unexpected()),
+    }
+}
+
 fn is_name_only(layout: Layout) -> bool {
     matches!(layout.output, Format::Table | Format::Name)
 }
 
 fn holder_text(layout: Layout, holder: &Holder) -> String {
     if !is_name_only(layout) {
-        let row = Json::of(holder);
-        return render(layout, &HOLDER_COLUMNS, slice::from_ref(&row), &row);
+        return render_one(layout, &HOLDER_COLUMNS, holder);
     }
 
     // No node can have one of these two names.
@@ -165,38 +136,4 @@ fn holder_text(layout: Layout, holder: &Holder) -> String {
         None if holder.state == HolderState::Free => "-\n".to_owned(),
         None => "?\n".to_owned(),
     }
-}
-
-/// Returns a finding for each voter that does not vote, and for each mistake in the lists of voters.
-pub(super) fn findings(admin: &Admin) -> Vec<Finding> {
-    let voters = match Voters::ask(admin) {
-        Ok(Some(voters)) => voters,
-        Ok(None) => return Vec::new(),
-        Err(failure) => {
-            let text = format!("cannot ask about the voters: {}", failure.message);
-            return vec![warn("leases", text, "try 'nodosum leases'")];
-        }
-    };
-
-    let mut findings = Vec::new();
-    for voter in &voters.voters {
-        let Some(problem) = &voter.problem else {
-            continue;
-        };
-        let text = format!("voter {}: {problem}", voter.node);
-        let advice = "start it with the same 'voters' and 'lease_time' as all nodes; \
-                      'nodosum wait --voting' on its host waits until it votes";
-        if voters.have_quorum() {
-            findings.push(warn("leases", text, advice));
-        } else {
-            findings.push(fail("leases", text, advice));
-        }
-    }
-
-    for warning in voters.warnings {
-        let advice = "give every node the same three or five 'voters'; \
-                      add or remove only one voter at a time";
-        findings.push(warn("leases", warning, advice));
-    }
-    findings
 }

@@ -1,84 +1,112 @@
 //! `nodosum members` lists the members of the cluster.
 
-use nodosum::unversioned::json::Json;
+use std::cmp::Ordering;
 
+use nodosum::program::json::Member;
+
+use super::{explain, unknown_last};
 use crate::{
-    admin::{Command, call, unexpected},
-    args::Members,
-    ask::{Order, explain, key_of, order},
-    print::{Column, Exit, Failure, render, watch},
+    admin::client,
+    args::{MemberOrder, Members},
+    print::{self, Cell, Exit, Failure, cell, render, watch},
 };
 
+type Column = print::Column<Member>;
+
 pub(crate) const COLUMNS: [Column; 10] = [
-    Column::text("NODE", "node").shown(|member| {
-        let mark = if member.holds("self") { " *" } else { "" };
-        format!("{}{mark}", member.text("node"))
+    Column::text("NODE", "node", |row| cell(&row.node)).shown(marked_name),
+    Column::state("STATUS", "status", |row| cell(row.status)),
+    Column::state("CONN", "connected", |row| cell(row.connected)).shown(connection),
+    Column::text("QUIC", "quic_addr", |row| cell(row.quic_addr)),
+    Column::text("GOSSIP", "gossip_addr", |row| cell(row.gossip_addr)).wide(),
+    Column::number("RTT", "rtt_seconds", |row| Cell::seconds(row.rtt_seconds)),
+    Column::number("INC", "incarnation", |row| cell(row.incarnation)).wide(),
+    Column::text("VERSION", "version", |row| cell(&row.version)),
+    Column::text("CERTIFICATE", "fingerprint_sha256", |row| {
+        cell(&row.fingerprint_sha256)
+    })
+    .wide(),
+    Column::text("TAGS", "tags", |row| {
+        Cell::list(row.tags.iter().map(|(key, value)| format!("{key}={value}")))
     }),
-    Column::text("STATUS", "status"),
-    Column::text("CONN", "connected").shown(|member| {
-        let text = match member {
-            member if member.holds("self") => "self",
-            member if member.holds("connected") => "up",
-            member if member.holds("on_demand") => "on demand",
-            _ => "down",
-        };
-        text.to_owned()
-    }),
-    Column::text("QUIC", "quic_addr"),
-    Column::text("GOSSIP", "gossip_addr").wide(),
-    Column::number("RTT", "rtt_seconds"),
-    Column::number("INC", "incarnation").wide(),
-    Column::text("VERSION", "version"),
-    Column::text("CERTIFICATE", "fingerprint_sha256").wide(),
-    Column::text("TAGS", "tags"),
 ];
 
-pub(crate) const ORDERS: [Order; 4] = [
-    ("node", "node"),
-    ("status", "status"),
-    ("rtt", "rtt_seconds"),
-    ("incarnation", "incarnation"),
-];
+fn marked_name(member: &Member) -> String {
+    let mark = if member.is_self { " *" } else { "" };
+    format!("{}{mark}", member.node)
+}
+
+fn connection(member: &Member) -> String {
+    let word = if member.is_self {
+        "self"
+    } else if member.connected {
+        "up"
+    } else if member.on_demand {
+        "on demand"
+    } else {
+        "down"
+    };
+    word.to_owned()
+}
 
 pub(crate) fn run(args: &Members) -> Result<Exit, Failure> {
     let read = &args.watch.read;
-    if let Some(node) = args.node.as_ref().filter(|_| args.explain) {
+    if args.explain
+        && let Some(node) = &args.node
+    {
         return explain::run(read, node.clone());
     }
-    watch(&args.watch, || {
-        let mut view = call(&read.admin, Command::Members)?;
-        let members = view.list_mut("members").ok_or_else(unexpected)?;
-        select(args, members);
+
+    watch(read.layout.output, args.watch.interval, || {
+        let mut answer = client::members(&read.admin)?;
+        select(args, &mut answer.members);
+
         // An empty list gives the exit code `Unmet`. Only a filter can empty the list, because the node itself
         // is a member.
-        let exit = Exit::found(members);
-        let text = render(read.layout, &COLUMNS, view.list("members"), &view);
-        Ok((text, exit))
+        let exit = Exit::found(&answer.members);
+        Ok((
+            render(read.layout, &COLUMNS, &answer.members, &answer),
+            exit,
+        ))
     })
 }
 
 /// Removes all members that do not match the filters. Sorts the other members in the order that the user has chosen.
-fn select(args: &Members, members: &mut Vec<Json>) {
-    members.retain(|member| {
-        let (node, status) = (member.text("node"), member.text("status"));
-        let has = |(key, value): &(String, String)| {
-            member["tags"][key.as_str()].as_str() == Some(value.as_str())
-        };
-        let runs = |app: &String| {
-            let mut apps = member.list("apps").iter();
-            // This is the rule of `App::members`.
-            let is_reachable = member.holds("connected") || member.holds("on_demand");
-            let is_silent = is_reachable && member["apps"].is_null();
-            is_silent || apps.any(|it| it.as_str() == Some(app))
-        };
-        (args.status.is_empty() || args.status.iter().any(|wanted| wanted == status))
-            && args.node.as_ref().is_none_or(|it| it.as_str() == node)
-            && args.name.as_ref().is_none_or(|name| name.is_match(node))
-            && args.tags.iter().all(has)
-            && args.app.as_ref().is_none_or(runs)
-    });
-    let key = key_of(&ORDERS, &args.sort);
-    members.sort_by(|a, b| order(a, b, &[key, "node"]));
+fn select(args: &Members, members: &mut Vec<Member>) {
+    if !args.status.is_empty() {
+        members.retain(|member| args.status.contains(&member.status));
+    }
+    if let Some(node) = &args.node {
+        members.retain(|member| member.node == *node);
+    }
+    if let Some(name) = &args.name {
+        members.retain(|member| name.is_match(member.node.as_str()));
+    }
+    for (key, value) in &args.tags {
+        members.retain(|member| member.tags.get(key) == Some(value));
+    }
+    if let Some(app) = &args.app {
+        members.retain(|member| may_run(member, app));
+    }
+
+    members.sort_by(|a, b| compare(args.sort, a, b).then_with(|| a.node.cmp(&b.node)));
+}
+
+/// This is the rule of `App::members`.
+fn may_run(member: &Member, app: &String) -> bool {
+    match &member.apps {
+        Some(apps) => apps.contains(app),
+        None => member.connected || member.on_demand,
+    }
+}
+
+fn compare(order: MemberOrder, a: &Member, b: &Member) -> Ordering {
+    match order {
+        MemberOrder::Node => a.node.cmp(&b.node),
+        MemberOrder::Status => a.status.cmp(&b.status),
+        MemberOrder::Rtt => unknown_last(a.rtt_seconds, b.rtt_seconds),
+        MemberOrder::Incarnation => a.incarnation.cmp(&b.incarnation),
+    }
 }
 
 #[cfg(test)]
@@ -87,11 +115,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{args, print::Layout};
+    use crate::{args, ask::samples, print::Layout};
 
-    fn members() -> Vec<Json> {
+    fn members() -> Vec<Member> {
         let member = |node: &str, status: &str, rtt: Option<f64>, zone: &str| {
-            Json::of(&json!({
+            samples::member(&json!({
                 "node": node, "status": status, "quic_addr": "127.0.0.1:7946", "incarnation": 1,
                 "tags": {"zone": zone}, "self": node == "n1", "connected": rtt.is_some(),
                 "rtt_seconds": rtt, "version": "0.1.0",
@@ -112,7 +140,7 @@ mod tests {
         };
         let mut members = members();
         select(&args, &mut members);
-        let names = members.iter().map(|member| member.text("node").to_owned());
+        let names = members.iter().map(|member| member.node.to_string());
         names.collect()
     }
 
@@ -141,14 +169,14 @@ mod tests {
             panic!("not members");
         };
         let member = json!({ "node": "n9", "connected": false, "on_demand": true, "apps": null });
-        let mut members = vec![Json::of(&member)];
+        let mut members = vec![samples::member(&member)];
         select(&args, &mut members);
         assert_eq!(members.len(), 1);
     }
 
     #[test]
     fn the_table_marks_the_node_itself_and_escapes_tags() {
-        let text = render(Layout::default(), &COLUMNS, &members(), &Json::default());
+        let text = render(Layout::default(), &COLUMNS, &members(), &());
         assert_eq!(
             text,
             "NODE  STATUS  CONN  QUIC                RTT  VERSION  TAGS\n\

@@ -5,24 +5,34 @@ use std::{
     ffi::OsStr,
     io::{self, Read as _},
     os::unix::ffi::OsStrExt as _,
-    slice, thread,
+    thread,
     time::Duration,
 };
 
-use nodosum::unversioned::json::Json;
+use nodosum::{
+    NodeId,
+    program::json::{SCHEMA, Seconds},
+};
+use serde::Serialize;
 
 use crate::{
-    admin::{Client, Command, protocol::MAX_PAYLOAD},
+    admin::{Client, Command, Reply, protocol::MAX_PAYLOAD, replies::Delivery, unexpected},
     args::{Event, Message, Ping, Read, Request, Send},
-    ask::order,
-    print::{Column, Exit, Failure, cannot, is_terminal, print, render, show},
+    print::{Cell, Column, Exit, Failure, cannot, cell, is_terminal, print, render, render_one},
 };
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-const PONG_COLUMNS: [Column; 2] = [
-    Column::text("NODE", "node"),
-    Column::text("RTT", "rtt_seconds"),
+#[derive(Serialize)]
+struct Pong {
+    schema: u32,
+    node: NodeId,
+    rtt_seconds: Seconds,
+}
+
+const PONG_COLUMNS: [Column<Pong>; 2] = [
+    Column::text("NODE", "node", |row| cell(&row.node)),
+    Column::text("RTT", "rtt_seconds", |row| Cell::Seconds(row.rtt_seconds)),
 ];
 
 pub(crate) fn ping(args: &Ping) -> Result<Exit, Failure> {
@@ -31,24 +41,32 @@ pub(crate) fn ping(args: &Ping) -> Result<Exit, Failure> {
         if round > 0 {
             thread::sleep(PING_INTERVAL);
         }
-        let node = args.node.clone();
-        let command = Command::Ping { node };
+
+        let command = Command::Ping {
+            node: args.node.clone(),
+        };
         let mut client = Client::ask(&args.read.admin, command, &[], Some(args.timeout))?;
-        let rtt = client.object()?["rtt_seconds"].clone();
-        let pong = Json::object()
-            .with("schema", 1)
-            .with("node", &args.node)
-            .with("rtt_seconds", rtt);
-        let rows = slice::from_ref(&pong);
-        print(&render(layout, &PONG_COLUMNS, rows, &pong))?;
+        let Reply::Pong { rtt_seconds } = client.reply()? else {
+            return Err(unexpected());
+        };
+
+        let pong = Pong {
+            schema: SCHEMA,
+            node: args.node.clone(),
+            rtt_seconds,
+        };
+        print(&render_one(layout, &PONG_COLUMNS, &pong))?;
         layout.no_header = true;
     }
     Ok(Exit::Done)
 }
 
 pub(crate) fn send(args: &Send) -> Result<Exit, Failure> {
-    let (to, app) = (args.to.clone(), args.message.app.clone());
-    deliver(&args.read, &args.message, Command::Send { to, app })
+    let command = Command::Send {
+        to: args.to.clone(),
+        app: args.message.app.clone(),
+    };
+    deliver(&args.read, &args.message, command)
 }
 
 pub(crate) fn broadcast(message: &Message, read: &Read) -> Result<Exit, Failure> {
@@ -56,53 +74,67 @@ pub(crate) fn broadcast(message: &Message, read: &Read) -> Result<Exit, Failure>
     deliver(read, message, Command::Broadcast { app })
 }
 
-/// A column that shows `ok` or the error for each node.
-pub(super) const OUTCOME: Column =
-    Column::text("OUTCOME", "error").shown(|row| row["error"].as_str().unwrap_or("ok").to_owned());
+/// The result of a message for one node.
+#[derive(Serialize)]
+struct Outcome {
+    node: NodeId,
+    error: Option<String>,
+}
+
+const OUTCOME_COLUMNS: [Column<Outcome>; 2] = [
+    Column::text("NODE", "node", |row| cell(&row.node)),
+    Column::<Outcome>::text("OUTCOME", "error", |row| Cell::optional(row.error.as_ref()))
+        .shown(|row| row.error.as_deref().unwrap_or("ok").to_owned()),
+];
 
 /// Sends a message and prints the result for each node.
 fn deliver(read: &Read, message: &Message, command: Command) -> Result<Exit, Failure> {
     let payload = payload(&message.payload)?;
-    let timeout = Some(message.timeout);
-    let delivery = Client::ask(&read.admin, command, &payload, timeout)?.object()?;
-    let columns = [Column::text("NODE", "node"), OUTCOME];
-    let rows = outcomes(&delivery);
-    show(read, &columns, &rows, &delivery)?;
-    Ok(exit_of(&delivery, "ok", "failed"))
-}
+    let mut client = Client::ask(&read.admin, command, &payload, Some(message.timeout))?;
+    let Reply::Delivery(delivery) = client.reply()? else {
+        return Err(unexpected());
+    };
 
-/// Returns the exit code of a command that has sent something to several nodes. `view` is the
-/// command's result. `answered` is the JSON key of the list of nodes that answered, and `failed` is
-/// the key of the list of nodes that did not.
-pub(super) fn exit_of(view: &Json, answered: &str, failed: &str) -> Exit {
-    match view.list(failed) {
-        [] => Exit::found(view.list(answered)),
-        _ => Exit::Failed,
+    print(&render(
+        read.layout,
+        &OUTCOME_COLUMNS,
+        &outcomes(&delivery),
+        &delivery,
+    ))?;
+    if !delivery.failed.is_empty() {
+        return Ok(Exit::Failed);
     }
-}
-
-/// Returns the table row of one node. `error` is `None` if the command succeeded for that node.
-pub(super) fn outcome(node: &Json, error: Option<&str>) -> Json {
-    let row = Json::object().with("node", node.clone());
-    row.with("error", error)
+    Ok(Exit::found(&delivery.ok))
 }
 
 /// Returns one row for each node, sorted by the name of the node.
-fn outcomes(delivery: &Json) -> Vec<Json> {
-    let ok = delivery.list("ok").iter().map(|node| outcome(node, None));
-    let failed = delivery.list("failed").iter().cloned();
-    let mut rows: Vec<Json> = ok.chain(failed).collect();
-    rows.sort_by(|a, b| order(a, b, &["node"]));
+fn outcomes(delivery: &Delivery) -> Vec<Outcome> {
+    let ok = delivery.ok.iter().map(|node| Outcome {
+        node: node.clone(),
+        error: None,
+    });
+    let failed = delivery.failed.iter().map(|failed| Outcome {
+        node: failed.node.clone(),
+        error: Some(failed.error.clone()),
+    });
+
+    let mut rows: Vec<_> = ok.chain(failed).collect();
+    rows.sort_by(|a, b| a.node.cmp(&b.node));
     rows
 }
 
 pub(crate) fn request(args: &Request) -> Result<Exit, Failure> {
     let payload = payload(&args.message.payload)?;
-    let (to, app) = (args.to.clone(), args.message.app.clone());
-    let (command, timeout) = (Command::Request { to, app }, args.message.timeout);
-    let mut client = Client::ask(&args.admin, command, &payload, Some(timeout))?;
-    let announced = client.object()?;
-    let mut answer = client.payload(announced.number("payload_bytes"))?;
+    let command = Command::Request {
+        to: args.to.clone(),
+        app: args.message.app.clone(),
+    };
+    let mut client = Client::ask(&args.admin, command, &payload, Some(args.message.timeout))?;
+    let Reply::Payload { payload_bytes } = client.reply()? else {
+        return Err(unexpected());
+    };
+    let mut answer = client.payload(payload_bytes)?;
+
     // On a terminal, prints a newline after the reply, so that the prompt starts on a new line. If the output is a file
     // or a pipe, it contains exactly the bytes of the reply.
     if is_terminal() && answer.last().is_some_and(|last| *last != b'\n') {
@@ -115,7 +147,7 @@ pub(crate) fn request(args: &Request) -> Result<Exit, Failure> {
 pub(crate) fn event(args: &Event) -> Result<Exit, Failure> {
     let payload = payload(&args.payload)?;
     let name = args.name.clone();
-    Client::ask(&args.admin, Command::Event { name }, &payload, None)?.object()?;
+    Client::ask(&args.admin, Command::Event { name }, &payload, None)?.reply()?;
     Ok(Exit::Done)
 }
 
@@ -126,8 +158,10 @@ pub(crate) fn payload(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     if argument == "-" {
         payload.clear();
         // Reads at most `MAX_PAYLOAD + 1` bytes. The additional byte shows that the payload is too large.
-        let read = io::stdin().take(MAX_PAYLOAD + 1).read_to_end(&mut payload);
-        read.map_err(cannot("read standard input"))?;
+        io::stdin()
+            .take(MAX_PAYLOAD + 1)
+            .read_to_end(&mut payload)
+            .map_err(cannot("read standard input"))?;
     }
     if payload.len() as u64 > MAX_PAYLOAD {
         let why = format!("the payload has more than {MAX_PAYLOAD} bytes");
@@ -138,22 +172,20 @@ pub(crate) fn payload(argument: &OsStr) -> Result<Vec<u8>, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
     #[test]
     fn outcomes_are_listed_by_node_whatever_they_are() {
-        let delivery = json!({ "ok": ["n3", "n1"], "failed": [{ "node": "n2", "error": "gone" }] });
+        let delivery = json!({ "schema": 1, "ok": ["n3", "n1"], "failed": [{ "node": "n2", "error": "gone" }] });
         let expected = json!([
             { "node": "n1", "error": null },
             { "node": "n2", "error": "gone" },
             { "node": "n3", "error": null },
         ]);
         assert_eq!(
-            Json::List(outcomes(&Json::of(&delivery)))
-                .to::<Value>()
-                .unwrap(),
+            json!(outcomes(&serde_json::from_value(delivery).unwrap())),
             expected
         );
     }

@@ -6,7 +6,9 @@ pub(crate) mod debug;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod explain;
+pub(crate) mod keys;
 pub(crate) mod leases;
+#[cfg_attr(not(target_os = "linux"), path = "lock/unsupported.rs")]
 pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod messages;
@@ -18,46 +20,45 @@ pub(crate) mod wait;
 
 use std::cmp::Ordering;
 
-use nodosum::unversioned::json::Json;
-
-use crate::args::MEMBER_STATUSES;
-
-/// One way to sort rows: the value of `--sort` that selects it, and the JSON key that [`order`] then compares.
-pub(crate) type Order = (&'static str, &'static str);
-
-/// Returns the values that `--sort` accepts.
-pub(crate) fn names<const N: usize>(orders: &[Order; N]) -> [&'static str; N] {
-    orders.map(|(name, _)| name)
+/// Compares two values for a table in ascending order. An unknown value comes last.
+fn unknown_last<T: Ord>(a: Option<T>, b: Option<T>) -> Ordering {
+    match (a, b) {
+        (Some(a), Some(b)) => a.cmp(&b),
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+        (None, None) => Ordering::Equal,
+    }
 }
 
-/// Returns the JSON key to sort by. `name` is the value that the user has given to `--sort`.
-fn key_of(orders: &[Order], name: &str) -> &'static str {
-    let order = orders.iter().find(|order| order.0 == name);
-    order.map_or("", |(_, key)| key)
-}
+/// Rows for the tests of the commands.
+#[cfg(test)]
+mod samples {
+    use nodosum::program::json::{Connection, Member};
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
 
-/// Compares two rows by the columns `keys`. The first column that differs decides.
-///
-/// Numbers sort in ascending order, or in descending order if the key begins with `-`. Other values
-/// come after the numbers and sort as text. The column `status` sorts like `MEMBER_STATUSES`.
-fn order(a: &Json, b: &Json, keys: &[&str]) -> Ordering {
-    let compare = |key: &&str| {
-        let largest = key.strip_prefix('-');
-        let key = largest.unwrap_or(key);
-        let number = |row: &Json| {
-            // Maps the status of a member to its index in `MEMBER_STATUSES`, so that rows sort as alive, suspect, dead,
-            // left.
-            let is_state = |state: &&str| key == "status" && *state == row.text(key);
-            let place = MEMBER_STATUSES.iter().position(is_state);
-            row[key].as_f64().or_else(|| Some(place? as f64))
-        };
-        let by = match (number(a), number(b)) {
-            (Some(a), Some(b)) if largest.is_some() => b.total_cmp(&a),
-            (Some(a), Some(b)) => a.total_cmp(&b),
-            (a, b) => b.is_some().cmp(&a.is_some()),
-        };
-        by.then_with(|| a.text(key).cmp(b.text(key)))
-    };
-    let order = keys.iter().map(compare).find(|order| order.is_ne());
-    order.unwrap_or(Ordering::Equal)
+    fn changed<T: DeserializeOwned>(mut row: Value, changes: &Value) -> T {
+        for (key, value) in changes.as_object().unwrap() {
+            row[key] = value.clone();
+        }
+        serde_json::from_value(row).unwrap()
+    }
+
+    pub(super) fn member(changes: &Value) -> Member {
+        let row = json!({
+            "status": "alive", "quic_addr": "127.0.0.1:7946", "gossip_addr": "127.0.0.1:7947",
+            "incarnation": 1, "tags": {}, "self": false, "connected": false, "version": "0.1.0",
+            "fingerprint_sha256": "",
+        });
+        changed(row, changes)
+    }
+
+    pub(super) fn connection(changes: &Value) -> Connection {
+        let row = json!({
+            "addr": "127.0.0.1:7946", "cwnd_bytes": 0, "mtu_bytes": 0, "sent_bytes": 0,
+            "received_bytes": 0, "sent_packets": 0, "received_packets": 0, "lost_packets": 0,
+            "streams": 0, "ping_failures": 0, "dials": 0,
+        });
+        changed(row, changes)
+    }
 }

@@ -1,19 +1,49 @@
 //! `nodosum query` sends a query to all nodes or to selected nodes, and prints the answers.
 
-use nodosum::unversioned::json::Json;
+use nodosum::{
+    NodeId,
+    program::json::{Payload, SCHEMA},
+};
+use serde::Serialize;
 
+use super::messages;
 use crate::{
-    admin::{Client, Command, protocol},
+    admin::{
+        Client, Command, Reply, protocol,
+        replies::{Answer, NodeError},
+        unexpected,
+    },
     args::Query,
-    ask::{messages, order},
-    print::{Column, Exit, Failure, plain_cell, show},
+    print::{self, Cell, Exit, Failure, cell, print, render},
     values::check_tags,
 };
 
+/// The output of `-o json`.
+#[derive(Serialize)]
+struct Report {
+    schema: u32,
+    answers: Vec<Answer>,
+    refused: Vec<NodeError>,
+    missing: Vec<NodeId>,
+}
+
+/// The answer of one node, or the reason why there is none.
+#[derive(Serialize)]
+struct Row {
+    node: NodeId,
+    #[serde(flatten)]
+    payload: Option<Payload>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+type Column = print::Column<Row>;
+
 const COLUMNS: [Column; 3] = [
-    Column::text("NODE", "node"),
-    messages::OUTCOME,
-    Column::text("ANSWER", "payload").shown(|row| plain_cell(row, "payload")),
+    Column::text("NODE", "node", |row| cell(&row.node)),
+    Column::text("OUTCOME", "error", |row| Cell::optional(row.error.as_ref()))
+        .shown(|row| row.error.as_deref().unwrap_or("ok").to_owned()),
+    Column::text("ANSWER", "payload", |row| Cell::list(&row.payload)),
 ];
 
 pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
@@ -24,63 +54,90 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
         nodes: args.nodes.clone(),
         tags: args.tags.iter().cloned().collect(),
     });
-    let mut client = Client::ask(&args.read.admin, query, &payload, Some(args.timeout))?;
-    let (mut answers, asked) = client.all("answer")?;
-    answers.sort_by(|a, b| order(a, b, &["node"]));
-    let view = Json::object()
-        .with("schema", 1)
-        .with_all("answers", answers)
-        .with("refused", asked.object["refused"].clone())
-        .with("missing", asked.object["missing"].clone());
-    let rows = outcomes(&view);
-    show(&args.read, &COLUMNS, &rows, &view)?;
-    Ok(messages::exit_of(&view, "answers", "missing"))
+    let report = collect(Client::ask(
+        &args.read.admin,
+        query,
+        &payload,
+        Some(args.timeout),
+    )?)?;
+
+    print(&render(args.read.layout, &COLUMNS, &rows(&report), &report))?;
+    if !report.missing.is_empty() {
+        return Ok(Exit::Failed);
+    }
+    Ok(Exit::found(&report.answers))
 }
 
-/// Returns one row for each node. The row contains the answer of the node, or the reason why there is no answer.
-fn outcomes(view: &Json) -> Vec<Json> {
-    let answered = view.list("answers").iter().map(|answer| {
-        let is_text = !answer["payload"].is_null();
-        let key = if is_text { "payload" } else { "payload_hex" };
-        Json::object()
-            .with("node", answer["node"].clone())
-            .with(key, answer[key].clone())
+fn collect(mut client: Client) -> Result<Report, Failure> {
+    let mut answers = Vec::new();
+    loop {
+        match client.reply()? {
+            Reply::Answer(answer) => answers.push(answer),
+            Reply::Asked { refused, missing } => {
+                answers.sort_by(|a, b| a.node.cmp(&b.node));
+                return Ok(Report {
+                    schema: SCHEMA,
+                    answers,
+                    refused,
+                    missing,
+                });
+            }
+            _ => return Err(unexpected()),
+        }
+    }
+}
+
+/// Returns one row for each node, sorted by the name of the node.
+fn rows(report: &Report) -> Vec<Row> {
+    let answered = report.answers.iter().map(|answer| Row {
+        node: answer.node.clone(),
+        payload: Some(answer.payload.clone()),
+        error: None,
     });
-    let refused = view.list("refused").iter().cloned();
-    let missing = view.list("missing").iter();
-    let missing = missing.map(|node| messages::outcome(node, Some("nothing in time")));
-    let mut rows: Vec<Json> = answered.chain(refused).chain(missing).collect();
-    rows.sort_by(|a, b| order(a, b, &["node"]));
+    let refused = report.refused.iter().map(|refusal| Row {
+        node: refusal.node.clone(),
+        payload: None,
+        error: Some(refusal.error.clone()),
+    });
+    let missing = report.missing.iter().map(|node| Row {
+        node: node.clone(),
+        payload: None,
+        error: Some("timed out".to_owned()),
+    });
+
+    let mut rows: Vec<_> = answered.chain(refused).chain(missing).collect();
+    rows.sort_by(|a, b| a.node.cmp(&b.node));
     rows
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
     #[test]
     fn everybody_asked_has_a_row_whatever_came_of_it() {
-        let view = json!({
-            "answers": [
-                { "node": "n4", "payload": null, "payload_hex": "00ff" },
-                { "node": "n2", "payload": "yes" },
-            ],
-            "refused": [{ "node": "n1", "error": "no handler" }],
-            "missing": ["n3"],
-        });
+        let node = |name: &str| name.parse::<NodeId>().unwrap();
+        let answer = |name, bytes: &[u8]| Answer {
+            node: node(name),
+            payload: Payload::new(bytes),
+        };
+        let report = Report {
+            schema: SCHEMA,
+            answers: vec![answer("n4", &[0, 255]), answer("n2", b"yes")],
+            refused: vec![NodeError {
+                node: node("n1"),
+                error: "no handler".to_owned(),
+            }],
+            missing: vec![node("n3")],
+        };
         let expected = json!([
             { "node": "n1", "error": "no handler" },
             { "node": "n2", "payload": "yes" },
-            { "node": "n3", "error": "nothing in time" },
-            { "node": "n4", "payload_hex": "00ff" },
+            { "node": "n3", "error": "timed out" },
+            { "node": "n4", "payload": null, "payload_hex": "00ff" },
         ]);
-        assert_eq!(
-            Json::List(outcomes(&Json::of(&view)))
-                .to::<Value>()
-                .unwrap(),
-            expected
-        );
+        assert_eq!(json!(rows(&report)), expected);
     }
 }

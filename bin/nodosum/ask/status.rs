@@ -1,87 +1,126 @@
 //! `nodosum status` shows the state of a running node.
 
-use std::{slice, time::Duration};
-
-use nodosum::{SeedInfo, unversioned::json::Json};
-
-use crate::{
-    admin::{Command, call},
-    args::Watch,
-    print::{Column, Exit, Failure, Format, clean, duration, plural, readable, render, watch},
+use nodosum::{
+    SeedInfo,
+    program::{Counters, json::Status},
 };
 
-/// The columns of the TSV output, as JSON keys. TSV shows the whole status in a single row.
-const KEYS: &str = "node cluster version pid uptime_seconds ready \
-    members_alive members_suspect members_dead members_left \
-    connections_established connections_handshaking connections_draining connections_down \
-    health_score threads open_fds rss_bytes roster_saves roster_failures \
-    certificate_ends certificate_remaining_seconds";
+use crate::{
+    admin::client,
+    args::Watch,
+    print::{Cell, Column, Exit, Failure, bytes, cell, clean, join, plural, render_one, watch},
+};
+
+/// TSV shows the whole status in a single row.
+const COLUMNS: [Column<Status>; 22] = [
+    Column::tsv("node", |row| cell(&row.node)),
+    Column::tsv("cluster", |row| cell(&row.cluster)),
+    Column::tsv("version", |row| cell(&row.version)),
+    Column::tsv("pid", |row| cell(row.pid)),
+    Column::tsv("uptime_seconds", |row| Cell::Seconds(row.uptime_seconds)),
+    Column::tsv("ready", |row| cell(row.ready)),
+    Column::tsv("members_alive", |row| cell(row.members.alive)),
+    Column::tsv("members_suspect", |row| cell(row.members.suspect)),
+    Column::tsv("members_dead", |row| cell(row.members.dead)),
+    Column::tsv("members_left", |row| cell(row.members.left)),
+    Column::tsv("connections_established", |row| {
+        cell(row.connections.established)
+    }),
+    Column::tsv("connections_handshaking", |row| {
+        cell(row.connections.handshaking)
+    }),
+    Column::tsv("connections_draining", |row| cell(row.connections.draining)),
+    Column::tsv("connections_down", |row| cell(row.connections.down)),
+    Column::tsv("health_score", |row| cell(row.health_score)),
+    Column::tsv("threads", |row| cell(row.threads)),
+    Column::tsv("open_fds", |row| Cell::optional(row.open_fds)),
+    Column::tsv("rss_bytes", |row| Cell::optional(row.rss_bytes)),
+    Column::tsv("roster_saves", |row| cell(row.roster_saves)),
+    Column::tsv("roster_failures", |row| cell(row.roster_failures)),
+    Column::tsv("certificate_ends", |row| cell(&row.certificate_expires)),
+    Column::tsv("certificate_remaining_seconds", |row| {
+        Cell::Seconds(row.certificate_remaining_seconds)
+    }),
+];
 
 pub(crate) fn run(args: &Watch) -> Result<Exit, Failure> {
-    let read = &args.read;
-    watch(args, || {
-        let status = call(&read.admin, Command::Status)?;
-        let text = match read.layout.output {
-            Format::Table | Format::Wide => page(&status),
-            Format::Json | Format::Jsonl | Format::Tsv | Format::Name => {
-                let rows = slice::from_ref(&status);
-                let columns = KEYS.split(' ').map(|key| Column::text("", key));
-                let columns: Vec<_> = columns.collect();
-                render(read.layout, &columns, rows, &status)
-            }
+    let layout = args.read.layout;
+    watch(layout.output, args.interval, || {
+        let status = client::status(&args.read.admin)?;
+        let text = if layout.output.is_table() {
+            page(&status)
+        } else {
+            render_one(layout, &COLUMNS, &status)
         };
         Ok((text, Exit::Done))
     })
 }
 
-fn page(status: &Json) -> String {
-    let shown = |key| match &status[key] {
-        value if value.is_null() => "unknown".to_owned(),
-        _ => readable(status, key),
+fn page(status: &Status) -> String {
+    let ready = if status.ready {
+        "yes"
+    } else if status.leaving {
+        "no, it has left the cluster"
+    } else {
+        "no"
     };
-    let ready = match (status.holds("ready"), status.holds("leaving")) {
-        (true, _) => "yes",
-        (false, false) => "no",
-        (false, true) => "no, it has left the cluster",
-    };
-    let saves = plural(status.number("roster_saves"), "save");
-    let roster = format!("{saves}, {} failed", shown("roster_failures"));
+    let roster = format!(
+        "{}, {} failed",
+        plural(status.roster_saves, "save"),
+        status.roster_failures
+    );
+
     let lines = [
-        ("node", shown("node")),
-        ("cluster", shown("cluster")),
-        ("version", shown("version")),
-        ("address", shown("quic_addr")),
-        ("pid", shown("pid")),
-        ("uptime", shown("uptime_seconds")),
+        ("node", status.node.to_string()),
+        ("cluster", status.cluster.to_string()),
+        ("version", status.version.clone()),
+        ("address", or_unknown(status.quic_addr)),
+        ("pid", status.pid.to_string()),
+        ("uptime", status.uptime_seconds.to_string()),
         ("ready", ready.to_owned()),
-        ("members", by_word(&status["members"])),
-        ("connections", by_word(&status["connections"])),
-        ("seeds", seeds_in_words(&seeds(status))),
-        ("health score", shown("health_score") + " (0 is healthy)"),
-        ("strain", shown("strain_seconds") + " late"),
-        ("threads", shown("threads")),
-        ("open files", shown("open_fds")),
-        ("memory", shown("rss_bytes")),
+        ("members", in_words(status.members.by_name())),
+        ("connections", in_words(status.connections.by_name())),
+        ("seeds", seeds_in_words(&status.seeds)),
+        (
+            "health score",
+            format!("{} (0 is healthy)", status.health_score),
+        ),
+        ("sched. lag", status.scheduling_lag.to_string()),
+        ("threads", status.threads.to_string()),
+        ("open files", or_unknown(status.open_fds)),
+        ("memory", or_unknown(status.rss_bytes.map(bytes))),
         ("roster", roster),
         ("certificate", certificate(status)),
-        ("refused", counts(&status["refused"])),
-        ("lost", counts(&status["lost"])),
-        ("events", counts(&status["events"])),
+        ("refused", counts(&status.refused)),
+        ("dropped", counts(&status.dropped)),
+        ("events", counts(&status.events)),
     ];
-    let lines = lines.map(|(name, value)| format!("{name:<14}{}\n", clean(&value)));
-    lines.concat()
+    lines
+        .map(|(name, value)| format!("{name:<14}{}\n", clean(&value)))
+        .concat()
+}
+
+fn or_unknown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
 }
 
 /// Returns the counts with their names, such as `2 alive, 0 suspect`.
-fn by_word(counts: &Json) -> String {
-    let counts = counts.fields().iter();
-    let counts = counts.map(|(word, count)| format!("{count} {word}"));
-    counts.collect::<Vec<_>>().join(", ")
+fn in_words(counts: Vec<(&str, u64)>) -> String {
+    let words = counts
+        .into_iter()
+        .map(|(name, count)| format!("{count} {}", name.replace('_', " ")));
+    join(words, ", ")
 }
 
-/// Returns the seeds from the status of a node. A seed is the address of another node.
-pub(crate) fn seeds(status: &Json) -> Vec<SeedInfo> {
-    status["seeds"].to().unwrap_or_default()
+/// Returns all counts that are not zero, sorted by name.
+pub(super) fn counts(counters: &impl Counters) -> String {
+    let mut counts = counters.by_name();
+    counts.retain(|(_, count)| *count > 0);
+    if counts.is_empty() {
+        return "none".to_owned();
+    }
+    counts.sort_unstable();
+    in_words(counts)
 }
 
 /// Returns a text with the number of connected seeds. For each seed that the node could not reach, the text also
@@ -90,77 +129,65 @@ fn seeds_in_words(seeds: &[SeedInfo]) -> String {
     if seeds.is_empty() {
         return "none".to_owned();
     }
-    let connected = seeds.iter().filter(|seed| seed.connected).count();
-    let mut told = vec![format!("{connected} of {} connected", seeds.len())];
-    told.extend(seeds.iter().filter_map(|seed| {
-        let why = seed.trouble()?;
-        let times = plural(seed.failures, "time");
-        Some(format!("{} failed {times}: {why}", seed.seed))
-    }));
-    told.join("; ")
-}
 
-/// Returns the time until the certificate of the node expires.
-pub(crate) fn certificate_remaining(status: &Json) -> Duration {
-    let seconds = status["certificate_remaining_seconds"].as_f64();
-    Duration::try_from_secs_f64(seconds.unwrap_or_default()).unwrap_or_default()
+    let connected = seeds.iter().filter(|seed| seed.connected).count();
+    let mut text = format!("{connected} of {} connected", seeds.len());
+    for seed in seeds {
+        if let Some(why) = seed.trouble() {
+            text += &format!(
+                "; {} failed {}: {why}",
+                seed.seed,
+                plural(seed.failures, "time")
+            );
+        }
+    }
+    text
 }
 
 /// Returns a text with the day on which the certificate expires. If the certificate expires soon or has expired, the
 /// text also tells the user to renew the certificate.
-fn certificate(status: &Json) -> String {
-    let day = status.text("certificate_ends").split('T').next();
-    let Some(day) = day.filter(|day| !day.is_empty()) else {
-        return "unknown".to_owned();
-    };
-    let left = certificate_remaining(status);
-    match status.holds("certificate_renewal_due") {
-        _ if left.is_zero() => format!("ENDED on {day}: renew it"),
-        true => format!("ends on {day}, in {}: renew it", duration(left)),
-        false => format!("ends on {day}, in {}", duration(left)),
-    }
-}
+fn certificate(status: &Status) -> String {
+    let day = status
+        .certificate_expires
+        .split('T')
+        .next()
+        .unwrap_or_default();
+    let remaining = status.certificate_remaining_seconds;
 
-/// Returns all counts that are not zero, sorted by name.
-pub(super) fn counts(counts: &Json) -> String {
-    let counts = counts.fields().iter();
-    let counts = counts.map(|(name, count)| (name.replace('_', " "), count.as_u64()));
-    let mut named: Vec<_> = counts.filter(|(_, count)| *count != Some(0)).collect();
-    if named.is_empty() {
-        return "none".to_owned();
+    if remaining.0.is_zero() {
+        format!("EXPIRED on {day}: renew it")
+    } else if status.certificate_renewal_due {
+        format!("expires on {day}, in {remaining}: renew it")
+    } else {
+        format!("expires on {day}, in {remaining}")
     }
-    named.sort();
-    let named = named.iter();
-    let named = named.map(|(name, count)| format!("{} {name}", count.unwrap_or_default()));
-    named.collect::<Vec<_>>().join(", ")
 }
 
 /// Writes the status to the log, in a single line.
-pub(crate) fn log(status: &Json) {
-    let (members, connections) = (&status["members"], &status["connections"]);
+pub(crate) fn log(status: &Status) {
     log::info!(
         target: "node",
-        node = status.text("node"),
-        cluster = status.text("cluster"),
-        uptime = readable(status, "uptime_seconds").as_str(),
-        ready = status.holds("ready"),
-        alive = members.number("alive"),
-        suspect = members.number("suspect"),
-        dead = members.number("dead"),
-        left = members.number("left"),
-        established = connections.number("established"),
-        handshaking = connections.number("handshaking"),
-        draining = connections.number("draining"),
-        down = connections.number("down"),
-        health_score = status.number("health_score"),
-        threads = status.number("threads"),
-        open_fds = status["open_fds"].as_u64(),
-        rss_bytes = status["rss_bytes"].as_u64(),
-        roster_saves = status.number("roster_saves"),
-        roster_failures = status.number("roster_failures"),
-        refused = counts(&status["refused"]).as_str(),
-        lost = counts(&status["lost"]).as_str(),
-        events = counts(&status["events"]).as_str();
+        node = status.node.as_str(),
+        cluster = status.cluster.as_str(),
+        uptime:% = status.uptime_seconds,
+        ready = status.ready,
+        alive = status.members.alive,
+        suspect = status.members.suspect,
+        dead = status.members.dead,
+        left = status.members.left,
+        established = status.connections.established,
+        handshaking = status.connections.handshaking,
+        draining = status.connections.draining,
+        down = status.connections.down,
+        health_score = status.health_score,
+        threads = status.threads,
+        open_fds = status.open_fds,
+        rss_bytes = status.rss_bytes,
+        roster_saves = status.roster_saves,
+        roster_failures = status.roster_failures,
+        refused = counts(&status.refused).as_str(),
+        lost = counts(&status.dropped).as_str(),
+        events = counts(&status.events).as_str();
         "status"
     );
 }
@@ -173,24 +200,24 @@ mod tests {
 
     #[test]
     fn of_many_counts_only_those_that_are_something_are_shown() {
-        // A node that runs an older release may omit counts.
-        assert_eq!(counts(&Json::default()), "none");
-        assert_eq!(counts(&Json::of(&json!({"quic": 0}))), "none");
+        // An older node may omit counts.
+        let refused = |counts| serde_json::from_value::<nodosum::RefusedCounts>(counts).unwrap();
+        assert_eq!(counts(&refused(json!({"quic": 0}))), "none");
         let some = json!({"unproven_records": 1, "quic": 0, "gossip": 3});
-        assert_eq!(counts(&Json::of(&some)), "3 gossip, 1 unproven records");
+        assert_eq!(counts(&refused(some)), "3 gossip, 1 unproven records");
     }
 
     #[test]
     fn of_seeds_those_are_named_that_lead_nowhere() {
-        let told = |status: Value| seeds_in_words(&seeds(&Json::of(&status)));
-        assert_eq!(told(json!({})), "none");
+        let told = |seeds: Value| seeds_in_words(&serde_json::from_value::<Vec<_>>(seeds).unwrap());
+        assert_eq!(told(json!([])), "none");
         let seeds = json!([
             {"seed": "a:1", "node": "n1", "connected": true, "failures": 0, "last_error": "an old one"},
             {"seed": "b:1", "node": null, "connected": false, "failures": 2, "last_error": "no answer"},
             {"seed": "c:1", "node": null, "connected": false, "failures": 0, "last_error": null},
         ]);
         assert_eq!(
-            told(json!({ "seeds": seeds })),
+            told(seeds),
             "1 of 3 connected; b:1 failed 2 times: no answer"
         );
     }

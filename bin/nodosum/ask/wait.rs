@@ -3,9 +3,8 @@
 use std::{thread, time::Duration};
 
 use crate::{
-    admin::{Client, Command},
+    admin::{Client, Command, Reply, client, unexpected},
     args::{Admin, Conditions, Wait},
-    ask::leases::Voters,
     print::{Deadline, Exit, Failure, clean},
 };
 
@@ -36,13 +35,20 @@ fn is_temporary(failure: &Failure) -> bool {
 
 fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result<(), Failure> {
     let command = Command::Wait(conditions.clone());
-    let reply = Client::ask(admin, command, &[], Some(deadline.remaining()))?.object()?;
+    let mut client = Client::ask(admin, command, &[], Some(deadline.remaining()))?;
+    let Reply::Done {
+        voting: has_checked,
+    } = client.reply()?
+    else {
+        return Err(unexpected());
+    };
 
     // A node of an earlier version ignores this condition. But it lists the voters with their problems.
     if conditions.voting
-        && !reply.holds("voting")
-        && let Some(voters) = Voters::ask(admin)?
-        && let Some(problem) = voters.own_problem()
+        && !has_checked
+        && let Some(leases) = client::leases_if_configured(admin)?
+        && let Some(own) = leases.voters.iter().find(|voter| voter.node == leases.node)
+        && let Some(problem) = &own.problem
     {
         let message = format!("timed out: not voting: {}", clean(problem));
         return Err(Failure::new(Exit::Unmet, message));

@@ -3,13 +3,17 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use nodosum::unversioned::json::Json;
+use nodosum::program::json;
+use serde::Serialize;
 
 use crate::{
     args::{Config, ConfigFormat, ConfigShow},
     local::tls,
-    print::{Exit, Failure, print},
-    serve::{config_file, configure, lists, settings},
+    print::{Exit, Failure, join, print},
+    serve::{
+        config_file, configure, lists,
+        settings::{self, Setting},
+    },
 };
 
 pub(crate) fn run(args: &Config) -> Result<Exit, Failure> {
@@ -30,39 +34,53 @@ fn init(out: Option<&Path>) -> Result<Exit, Failure> {
 }
 
 fn check(file: &Path) -> Result<Exit, Failure> {
-    let wrong = |why| Failure {
-        exit: Exit::Configuration,
-        ..why
-    };
-    let run = settings::load_file(Some(file)).map_err(wrong)?.run;
-    let (_, wrong) = lists::seeds_of(&run).map_err(Failure::configuration)?;
-    let wrong = wrong.into_iter();
-    let wrong = wrong.map(|seed| format!("{seed:?} is not HOST:PORT"));
-    let wrong: Vec<_> = wrong.collect();
-    if !wrong.is_empty() {
-        return Err(Failure::configuration(wrong.join(", ")));
+    let run = settings::load_file(Some(file))
+        .map_err(|failure| Failure {
+            exit: Exit::Configuration,
+            ..failure
+        })?
+        .run;
+
+    let invalid = lists::seeds_of(&run)
+        .map_err(Failure::configuration)?
+        .invalid;
+    if !invalid.is_empty() {
+        let mistakes = invalid
+            .iter()
+            .map(|seed| format!("{seed:?} is not HOST:PORT"));
+        return Err(Failure::configuration(join(mistakes, ", ")));
     }
     configure::check_settings(&run)?;
+
     let whose = match run.tls_dir.as_deref() {
         // The file does not name a certificate. This is no error, because the user can pass `--tls-dir` to
         // `nodosum run`.
-        None => "a node needs a certificate besides, tls_dir".to_owned(),
+        None => "a node also needs a certificate (tls_dir)".to_owned(),
         dir => {
             let identity = configure::load_identity(dir)?;
-            let checked = identity.check(Timestamp::now().into());
-            checked.map_err(|error| configure::start_failure(error.into()))?;
+            identity
+                .check(Timestamp::now().into())
+                .map_err(|error| configure::start_failure(error.into()))?;
             format!("node {} of cluster {}", identity.node(), identity.cluster())
         }
     };
     print(&format!("{} is good: {whose}\n", file.display()))
 }
 
+#[derive(Serialize)]
+struct Shown<'a> {
+    schema: u32,
+    settings: &'a [Setting],
+}
+
 fn show(args: &ConfigShow) -> Result<Exit, Failure> {
     let settings = settings::load()?;
-    let object = Json::object().with("schema", 1);
-    let object = object.with("settings", Json::of(&settings.rows));
+
     print(&match args.output {
         ConfigFormat::Toml => config_file::to_toml(&settings.rows, args.origin),
-        ConfigFormat::Json => format!("{object}\n"),
+        ConfigFormat::Json => json::line(&Shown {
+            schema: json::SCHEMA,
+            settings: &settings.rows,
+        }),
     })
 }

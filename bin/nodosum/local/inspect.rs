@@ -4,9 +4,10 @@ use std::{fs::File, path::Path, time::Duration};
 
 use jiff::Timestamp;
 use nodosum::{
-    Fingerprint,
-    unversioned::{json::Json, text_file, trust},
+    ClusterName, Fingerprint, NodeId,
+    program::{fingerprint, json, pem, split_name, text_file},
 };
+use serde::Serialize;
 use x509_parser::{
     certificate::X509Certificate,
     extensions::GeneralName,
@@ -19,39 +20,70 @@ use x509_parser::{
 };
 
 use crate::{
-    args::DemoFormat,
-    print::{Exit, Failure, clean, duration, plural, print},
+    args::TextOrJson,
+    print::{Exit, Failure, clean, duration, join, plural, print},
 };
 
 /// The maximum size of a PEM file in bytes. This size is enough for hundreds of certificates.
 const MAX_PEM_BYTES: u64 = 1024 * 1024;
 
-pub(crate) fn run(path: &Path, output: DemoFormat) -> Result<Exit, Failure> {
-    let node = path.join("node.pem");
-    let file = match path.is_dir() {
-        true if node.exists() => node,
-        // The directory of a certificate authority has no `node.pem`.
-        true => path.join("ca.pem"),
-        false => path.to_owned(),
+#[derive(Serialize)]
+struct Inspection {
+    schema: u32,
+    file: String,
+    certificates: Vec<Certificate>,
+}
+
+#[derive(Debug, Serialize)]
+struct Certificate {
+    subject: String,
+    /// `None` if the certificate does not belong to a node, like `cluster`.
+    node: Option<NodeId>,
+    cluster: Option<ClusterName>,
+    names: Vec<String>,
+    issuer: String,
+    not_before: String,
+    not_after: String,
+    /// Negative if the certificate has expired.
+    remaining_seconds: i64,
+    valid_now: bool,
+    ca: bool,
+    /// The domains in which a CA can issue certificates, such as `prod.nodosum`.
+    permitted_names: Vec<String>,
+    key_type: String,
+    fingerprint_sha256: String,
+}
+
+pub(crate) fn run(path: &Path, output: TextOrJson) -> Result<Exit, Failure> {
+    let file = if !path.is_dir() {
+        path.to_owned()
+    } else if path.join("node.pem").exists() {
+        path.join("node.pem")
+    } else {
+        // The directory of a CA has no `node.pem`.
+        path.join("ca.pem")
     };
+
     let shown = file.display();
-    let text = File::open(&file).and_then(|file| text_file::read_bytes(file, MAX_PEM_BYTES));
-    let text =
-        text.map_err(|error| Failure::configuration(format!("cannot read {shown}: {error}")))?;
-    let certificates = trust::pem::normalize(&text)
+    let text = File::open(&file)
+        .and_then(|file| text_file::read_bytes(file, MAX_PEM_BYTES))
+        .map_err(|error| Failure::configuration(format!("cannot read {shown}: {error}")))?;
+    let certificates = pem::normalize(&text)
         .and_then(|text| certificates(&text, Timestamp::now()))
         .map_err(|why| Failure::configuration(format!("{shown}: {why}")))?;
-    let pages = certificates.iter().map(page);
-    let object = Json::object().with("schema", 1);
-    let object = object.with("file", shown.to_string());
+
     print(&match output {
-        DemoFormat::Text => pages.collect::<Vec<_>>().join("\n"),
-        DemoFormat::Json => format!("{}\n", object.with_all("certificates", certificates)),
+        TextOrJson::Text => join(certificates.iter().map(page), "\n"),
+        TextOrJson::Json => json::line(&Inspection {
+            schema: json::SCHEMA,
+            file: shown.to_string(),
+            certificates,
+        }),
     })
 }
 
-/// Returns a JSON description of each certificate in a PEM file. Skips all other sections, such as keys.
-fn certificates(text: &str, now: Timestamp) -> Result<Vec<Json>, String> {
+/// Returns a description of each certificate in a PEM file. Skips all other sections, such as keys.
+fn certificates(text: &str, now: Timestamp) -> Result<Vec<Certificate>, String> {
     let mut views = Vec::new();
     let mut others = Vec::new();
     for section in Pem::iter_from_buffer(text.as_bytes()) {
@@ -60,58 +92,68 @@ fn certificates(text: &str, now: Timestamp) -> Result<Vec<Json>, String> {
             others.push(section.label);
             continue;
         }
-        let certificate = section.parse_x509();
-        let certificate = certificate.map_err(|error| format!("not a certificate: {error}"))?;
+        let certificate = section
+            .parse_x509()
+            .map_err(|error| format!("not a certificate: {error}"))?;
         views.push(describe(&certificate, &section.contents, now)?);
     }
+
+    if !views.is_empty() {
+        return Ok(views);
+    }
     match others.first() {
-        _ if !views.is_empty() => Ok(views),
         Some(label) => Err(format!("has no certificate, but: {}", clean(label))),
         None => Err("has no certificate in PEM".to_owned()),
     }
 }
 
-/// Returns the JSON object that `tls inspect -o json` prints for a certificate.
-///
-/// - `node` and `cluster` are null if the certificate does not belong to a node.
-/// - `remaining_seconds` is negative if the certificate has already expired.
-/// - `permitted_names` are the domains in which a certificate authority can issue certificates, such as `prod.nodosum`.
-fn describe(certificate: &X509Certificate<'_>, der: &[u8], now: Timestamp) -> Result<Json, String> {
-    let time = |time: ASN1Time| {
-        let time = Timestamp::from_second(time.timestamp());
-        time.map_err(|error| format!("time of validity: {error}"))
-    };
-    let validity = certificate.validity();
-    let (not_before, not_after) = (time(validity.not_before)?, time(validity.not_after)?);
-    let names = certificate.subject_alternative_name();
-    let names = names.map_err(|error| format!("alternative names: {error}"))?;
-    let names = names.iter().flat_map(|names| &names.value.general_names);
-    let names: Vec<_> = names.map(general_name).collect();
-    let permitted = certificate.name_constraints();
-    let permitted = permitted.map_err(|error| format!("name constraints: {error}"))?;
-    let permitted = permitted.and_then(|names| names.value.permitted_subtrees.as_ref());
-    let permitted = permitted.into_iter().flatten();
-    let permitted = permitted.map(|tree| general_name(&tree.base));
+fn describe(
+    certificate: &X509Certificate<'_>,
+    der: &[u8],
+    now: Timestamp,
+) -> Result<Certificate, String> {
+    let not_before = timestamp(certificate.validity().not_before)?;
+    let not_after = timestamp(certificate.validity().not_after)?;
+
+    let names: Vec<_> = certificate
+        .subject_alternative_name()
+        .map_err(|error| format!("alternative names: {error}"))?
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .map(general_name)
+        .collect();
+    let permitted_names = certificate
+        .name_constraints()
+        .map_err(|error| format!("name constraints: {error}"))?
+        .and_then(|names| names.value.permitted_subtrees.as_ref())
+        .into_iter()
+        .flatten()
+        .map(|tree| general_name(&tree.base))
+        .collect();
     let (node, cluster) = match names.as_slice() {
-        [name] if !certificate.is_ca() => trust::split_name(name.as_bytes()).unzip(),
+        [name] if !certificate.is_ca() => split_name(name.as_bytes()).unzip(),
         _ => (None, None),
     };
-    let remaining = not_after.as_second() - now.as_second();
-    let fingerprint = Fingerprint(trust::fingerprint(der));
-    Ok(Json::object()
-        .with("subject", certificate.subject().to_string())
-        .with("node", node.as_ref())
-        .with("cluster", cluster.map(|cluster| cluster.to_string()))
-        .with_all("names", names)
-        .with("issuer", certificate.issuer().to_string())
-        .with("not_before", not_before.to_string())
-        .with("not_after", not_after.to_string())
-        .with("remaining_seconds", Json::of(&remaining))
-        .with("valid_now", (not_before..=not_after).contains(&now))
-        .with("ca", certificate.is_ca())
-        .with_all("permitted_names", permitted)
-        .with("key_type", key_type(certificate.public_key()))
-        .with("fingerprint_sha256", fingerprint.to_string()))
+
+    Ok(Certificate {
+        subject: certificate.subject().to_string(),
+        node,
+        cluster,
+        names,
+        issuer: certificate.issuer().to_string(),
+        not_before: not_before.to_string(),
+        not_after: not_after.to_string(),
+        remaining_seconds: not_after.as_second() - now.as_second(),
+        valid_now: (not_before..=not_after).contains(&now),
+        ca: certificate.is_ca(),
+        permitted_names,
+        key_type: key_type(certificate.public_key()),
+        fingerprint_sha256: Fingerprint(fingerprint(der)).to_string(),
+    })
+}
+
+fn timestamp(time: ASN1Time) -> Result<Timestamp, String> {
+    Timestamp::from_second(time.timestamp()).map_err(|error| format!("time of validity: {error}"))
 }
 
 fn general_name(name: &GeneralName<'_>) -> String {
@@ -123,48 +165,65 @@ fn general_name(name: &GeneralName<'_>) -> String {
 
 fn key_type(key: &SubjectPublicKeyInfo<'_>) -> String {
     let algorithm = &key.algorithm.algorithm;
-    let parameters = key.algorithm.parameters.as_ref();
-    let curve = parameters.and_then(|curve| curve.as_oid().ok());
+    if *algorithm == OID_SIG_ED25519 {
+        return "Ed25519".to_owned();
+    }
+    if *algorithm == OID_PKCS1_RSAENCRYPTION {
+        return "RSA".to_owned();
+    }
+    if *algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY {
+        return algorithm.to_string();
+    }
+
+    let curve = key
+        .algorithm
+        .parameters
+        .as_ref()
+        .and_then(|curve| curve.as_oid().ok());
     match curve {
-        _ if *algorithm == OID_SIG_ED25519 => "Ed25519".to_owned(),
-        _ if *algorithm == OID_PKCS1_RSAENCRYPTION => "RSA".to_owned(),
-        _ if *algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY => algorithm.to_string(),
         Some(curve) if curve == OID_EC_P256 => "ECDSA P-256".to_owned(),
         Some(curve) => format!("ECDSA {curve}"),
         None => "ECDSA".to_owned(),
     }
 }
 
-fn page(view: &Json) -> String {
-    let remaining = view["remaining_seconds"].to().unwrap_or_default();
-    let validity = match (view.holds("valid_now"), remaining) {
-        (true, left) => format!("{} left", lasting(left)),
-        (false, gone) if gone < 0 => format!("expired {} ago", lasting(-gone)),
-        (false, _) => "not valid yet".to_owned(),
+fn page(view: &Certificate) -> String {
+    let validity = if view.valid_now {
+        format!("{} left", lasting(view.remaining_seconds))
+    } else if view.remaining_seconds < 0 {
+        format!("expired {} ago", lasting(-view.remaining_seconds))
+    } else {
+        "not valid yet".to_owned()
     };
-    let not_after = format!("{} ({validity})", view.text("not_after"));
-    let (kind, label, names) = match view.holds("ca") {
-        true => ("authority", "may issue for", view.names("permitted_names")),
-        false => ("leaf", "names", view.names("names")),
+    let not_after = format!("{} ({validity})", view.not_after);
+
+    let (kind, label, names) = if view.ca {
+        ("CA", "may issue for", &view.permitted_names)
+    } else {
+        ("leaf", "names", &view.names)
     };
-    let names = if names.is_empty() { "none" } else { &names };
+    let names = if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(", ")
+    };
+
     let lines = [
-        ("subject", view["subject"].as_str()),
-        ("node", view["node"].as_str()),
-        ("cluster", view["cluster"].as_str()),
+        ("subject", Some(view.subject.as_str())),
+        ("node", view.node.as_ref().map(NodeId::as_str)),
+        ("cluster", view.cluster.as_ref().map(ClusterName::as_str)),
         ("kind", Some(kind)),
-        (label, Some(names)),
-        ("issuer", view["issuer"].as_str()),
-        ("not before", view["not_before"].as_str()),
+        (label, Some(&names)),
+        ("issuer", Some(&view.issuer)),
+        ("not before", Some(&view.not_before)),
         ("not after", Some(&not_after)),
-        ("key", view["key_type"].as_str()),
-        ("sha-256", view["fingerprint_sha256"].as_str()),
+        ("key", Some(&view.key_type)),
+        ("sha-256", Some(&view.fingerprint_sha256)),
     ];
-    let known = lines.into_iter().filter_map(|(name, value)| {
-        let value = clean(value?);
-        Some(format!("{name:<15}{value}\n"))
-    });
-    known.collect()
+    lines
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name:<15}{}\n", clean(value?))))
+        .collect()
 }
 
 /// Formats a duration. If the duration is one day or longer, the text contains only whole days. People plan the
@@ -178,7 +237,7 @@ fn lasting(seconds: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use nodosum::{ClusterName, ca::Authority};
+    use nodosum::ca::CertificateAuthority;
 
     use super::*;
 
@@ -189,7 +248,7 @@ mod tests {
     #[test]
     fn an_authority_and_its_leaf_are_described_as_what_they_are() {
         let cluster: ClusterName = "prod".parse().unwrap();
-        let authority = Authority::new(&cluster, day(100)).unwrap();
+        let authority = CertificateAuthority::new(&cluster, day(100)).unwrap();
         let issued = authority.issue(&"n1".parse().unwrap(), day(90)).unwrap();
         let both = format!(
             "{}{}{}",
@@ -201,16 +260,15 @@ mod tests {
         let [leaf, ca] = views.as_slice() else {
             panic!("{views:?}")
         };
-        assert_eq!((leaf.text("node"), leaf.text("cluster")), ("n1", "prod"));
-        assert_eq!(leaf.names("names"), "n1.prod.nodosum");
-        assert!(leaf.holds("valid_now") && !leaf.holds("ca"));
-        assert!(leaf.number("remaining_seconds") > 89 * 86_400);
-        assert_eq!(
-            (leaf.text("key_type"), leaf.text("fingerprint_sha256").len()),
-            ("ECDSA P-256", 64)
-        );
-        assert!(ca.holds("ca") && ca["node"].is_null());
-        assert_eq!(ca.names("permitted_names"), "prod.nodosum");
+        assert_eq!(leaf.node, "n1".parse().ok());
+        assert_eq!(leaf.cluster, Some(cluster));
+        assert_eq!(leaf.names, ["n1.prod.nodosum"]);
+        assert!(leaf.valid_now && !leaf.ca);
+        assert!(leaf.remaining_seconds > 89 * 86_400);
+        assert_eq!(leaf.key_type, "ECDSA P-256");
+        assert_eq!(leaf.fingerprint_sha256.len(), 64);
+        assert!(ca.ca && ca.node.is_none());
+        assert_eq!(ca.permitted_names, ["prod.nodosum"]);
         assert!(page(leaf).contains("days left)"), "{}", page(leaf));
         assert!(
             page(ca).contains("may issue for  prod.nodosum"),
@@ -222,7 +280,9 @@ mod tests {
     #[test]
     fn a_file_without_a_certificate_says_what_it_has_instead() {
         let cluster: ClusterName = "prod".parse().unwrap();
-        let key = Authority::new(&cluster, day(1)).unwrap().key_pem();
+        let key = CertificateAuthority::new(&cluster, day(1))
+            .unwrap()
+            .key_pem();
         assert_eq!(
             certificates(&key, Timestamp::now()).unwrap_err(),
             "has no certificate, but: PRIVATE KEY"
@@ -238,10 +298,12 @@ mod tests {
     #[test]
     fn an_expired_certificate_says_since_when() {
         let cluster: ClusterName = "prod".parse().unwrap();
-        let pem = Authority::new(&cluster, day(10)).unwrap().certificate_pem();
+        let pem = CertificateAuthority::new(&cluster, day(10))
+            .unwrap()
+            .certificate_pem();
         let later = Timestamp::now() + jiff::SignedDuration::from_hours(24 * 13);
         let views = certificates(&pem, later).unwrap();
-        assert!(!views[0].holds("valid_now"));
+        assert!(!views[0].valid_now);
         assert!(
             page(&views[0]).contains("(expired 3 days ago)"),
             "{}",

@@ -10,6 +10,9 @@ use crate::{
     print::{Exit, Failure, cannot, note, print},
 };
 
+const EXIT_CODES: &str = "Data goes to standard output, everything else to standard error. Exit codes: 0 done, 1 failed, \
+    2 usage, 3 node unreachable, 4 condition not met or nothing matched, 5 bad configuration or missing prerequisite.";
+
 pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut args::command(), "nodosum", &mut script);
@@ -20,9 +23,11 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 /// which `--help` does not show.
 fn documented() -> clap::Command {
     let command = args::command();
-    let example = command.get_after_help().map(ToString::to_string);
-    let example = example.unwrap_or_default();
-    command.after_help(format!("{example}\n\n{}", args::help("exit codes")))
+    let example = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    command.after_help(format!("{example}\n\n{EXIT_CODES}"))
 }
 
 /// Prints the manual page of `nodosum`. With `--out`, this function writes one page for each command to a directory
@@ -35,6 +40,7 @@ pub(crate) fn man(out: Option<&Path>) -> Result<Exit, Failure> {
         manual.render(&mut page).map_err(failed)?;
         return print(&page);
     };
+
     fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(documented(), dir))
         .map_err(failed)?;

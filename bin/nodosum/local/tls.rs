@@ -14,8 +14,8 @@ use std::{
 
 use nodosum::{
     NodeId,
-    ca::{Authority, CaError},
-    trust::{identity::read_file, pem},
+    ca::{CaError, CertificateAuthority},
+    program::{pem, read_file},
 };
 
 use crate::{
@@ -33,9 +33,13 @@ pub(crate) fn run(args: &Tls) -> Result<Exit, Failure> {
 }
 
 fn create_authority(args: &CaCreate) -> Result<Exit, Failure> {
-    let authority = Authority::new(&args.cluster, args.valid_for).map_err(ca_failure)?;
-    let (key, certificate) = (authority.key_pem(), authority.certificate_pem());
-    write_new(&args.out, &[("ca.key", key), ("ca.pem", certificate)])?;
+    let authority = CertificateAuthority::new(&args.cluster, args.valid_for).map_err(ca_failure)?;
+    let files = [
+        ("ca.key", authority.key_pem()),
+        ("ca.pem", authority.certificate_pem()),
+    ];
+    write_new(&args.out, &files)?;
+
     let out = clean(&args.out.display().to_string());
     print(&format!("{out}/ca.pem\n{out}/ca.key\n"))?;
     let next = format!("nodosum tls cert create --ca {out} --node n1 --out n1");
@@ -47,9 +51,10 @@ fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
     let authority = load_authority(&args.ca)?;
     let certified = authority.cluster();
     if let Some(asked) = args.cluster.as_ref().filter(|asked| *asked != certified) {
-        let why = format!("--cluster is {asked}, but the authority serves {certified}");
+        let why = format!("--cluster is {asked}, but the CA is for {certified}");
         return Err(Failure::configuration(why));
     }
+
     write_identity(&authority, &args.node, args.valid_for, &args.out)?;
     let out = clean(&args.out.display().to_string());
     print(&format!("{out}/ca.pem\n{out}/node.pem\n{out}/node.key\n"))?;
@@ -59,13 +64,13 @@ fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn load_authority(dir: &Path) -> Result<Authority, Failure> {
+fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure> {
     let key_path = dir.join("ca.key");
     let certificate_path = dir.join("ca.pem");
     let key = read_pem(&key_path, true)?;
     let certificate = read_pem(&certificate_path, false)?;
 
-    Authority::from_pem(&certificate, &key).map_err(|error| {
+    CertificateAuthority::from_pem(&certificate, &key).map_err(|error| {
         let path = match error {
             CaError::Malformed { what: "key", .. } => &key_path,
             CaError::Malformed { .. } => &certificate_path,
@@ -85,7 +90,7 @@ fn read_pem(path: &Path, is_key: bool) -> Result<String, Failure> {
 /// Issues a certificate for `node`. Writes the certificate, its key and the certificate of the authority to the
 /// directory `dir`. `nodosum run --tls-dir` reads these files.
 pub(crate) fn write_identity(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     node: &NodeId,
     valid_for: Duration,
     dir: &Path,
@@ -112,12 +117,19 @@ fn ca_failure(error: CaError) -> Failure {
 /// Writes new files. If one of the files already exists, this function returns an error and writes no file. Only the
 /// owner can read the key files.
 fn write_new(dir: &Path, files: &[(&str, String)]) -> Result<(), Failure> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(unwritable(dir))?;
-    let mut paths = files.iter().map(|(name, _)| dir.join(name));
-    if let Some(path) = paths.find(|path| path.exists()) {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(unwritable(dir))?;
+    if let Some(path) = files
+        .iter()
+        .map(|(name, _)| dir.join(name))
+        .find(|path| path.exists())
+    {
         return Err(unwritable(&path)(ErrorKind::AlreadyExists.into()));
     }
+
     for (name, text) in files {
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         write(&dir.join(name), mode, text)?;
@@ -149,6 +161,9 @@ pub(crate) fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
 
 /// Creates a file that does not exist yet.
 pub(crate) fn create(path: &Path, mode: u32) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(mode).open(path)
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)
 }

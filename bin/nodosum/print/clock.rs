@@ -2,21 +2,16 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "commands wait in real time, and certificates end by the wall clock"
+    reason = "commands wait in real time, and certificates expire by the wall clock"
 )]
 
 use std::{
-    io,
     ops::{Add, Sub},
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
     time::{Duration, Instant, SystemTime},
 };
 
 use jiff::Timestamp;
-use rustix::time::{
-    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
-    timerfd_create, timerfd_settime,
-};
+
 use serde::{Deserialize, Serialize};
 
 pub(crate) fn now() -> Instant {
@@ -24,7 +19,7 @@ pub(crate) fn now() -> Instant {
 }
 
 pub(crate) fn uptime() -> Uptime {
-    Uptime(Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default())
+    Uptime(nodosum::program::uptime())
 }
 
 /// Returns the time from now until `then`. Returns zero if `then` is in the past.
@@ -35,7 +30,8 @@ pub(crate) fn until(then: SystemTime) -> Duration {
 /// Returns a function that formats an `Instant` as a date and time in UTC, such as `1970-01-01T00:02:00.000Z`. That
 /// function always gives the same text for the same instant, even if the wall clock changes between two calls.
 pub(crate) fn dates() -> impl Fn(Instant) -> String {
-    let (now, today) = (Instant::now(), Timestamp::now());
+    let now = Instant::now();
+    let today = Timestamp::now();
     move |at| {
         let ago = now.saturating_duration_since(at);
         let ahead = at.saturating_duration_since(now);
@@ -49,7 +45,7 @@ pub(crate) struct Deadline(Instant);
 
 impl Deadline {
     pub(crate) fn after(timeout: Duration) -> Self {
-        // This sum never overflows, because all time-outs in the program have a maximum.
+        // This sum never overflows, because all timeouts in the program have a maximum.
         Self(now() + timeout)
     }
 
@@ -99,35 +95,6 @@ impl From<Duration> for Uptime {
 impl From<Uptime> for Duration {
     fn from(uptime: Uptime) -> Self {
         uptime.0
-    }
-}
-
-/// A file descriptor that becomes readable at an [`Uptime`]. The timeout of `poll` would not do, because it stands
-/// still while the host is suspended.
-pub(crate) struct Alarm(OwnedFd);
-
-impl Alarm {
-    pub(crate) fn new() -> io::Result<Self> {
-        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
-        Ok(Self(timer))
-    }
-
-    /// Sets the alarm. This replaces an earlier one, even if that has gone off.
-    pub(crate) fn set(&self, at: Uptime) -> io::Result<()> {
-        // Zero would switch the timer off.
-        let at = at.0.max(Duration::from_nanos(1));
-        let once = Itimerspec {
-            it_interval: Timespec::default(),
-            it_value: Timespec::try_from(at).map_err(io::Error::other)?,
-        };
-        timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &once)?;
-        Ok(())
-    }
-}
-
-impl AsFd for Alarm {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
     }
 }
 

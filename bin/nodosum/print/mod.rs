@@ -1,12 +1,18 @@
 //! Modules for the output of the commands: text, colours, times, exit codes and the terminal.
 
 pub(crate) mod clock;
-pub(crate) mod exit;
-pub(crate) mod output;
+mod exit;
+mod output;
+mod paint;
+mod table;
 pub(crate) mod terminal;
+
+pub(crate) use nodosum::program::{bytes, clean, duration, plural};
 
 pub(crate) use self::{
     clock::{Deadline, until},
     exit::{Exit, Failure, cannot},
-    output::*,
+    output::{is_terminal, note, print, watch, write},
+    paint::{Paint, set_colour},
+    table::{Cell, Column, Format, Layout, align, cell, join, render, render_one, table},
 };

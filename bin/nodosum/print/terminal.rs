@@ -4,7 +4,7 @@
 //! alternate screen, which covers the earlier output. Dropping the [`Screen`] restores the old state.
 //!
 //! After a panic, the program first restores the terminal and then prints the panic message. Otherwise, the message
-//! would disappear together with the alternate screen. The signals TERM, INT and HUP have the same effect as the key
+//! would disappear together with the alternate screen. The signals SIGTERM, SIGINT and SIGHUP have the same effect as the key
 //! Ctrl-C.
 
 use std::{
@@ -39,7 +39,7 @@ pub(crate) enum Key {
     Enter,
     Escape,
     Backspace,
-    /// Ctrl-C, or one of the signals TERM, INT and HUP.
+    /// Ctrl-C, or one of the signals SIGTERM, SIGINT and SIGHUP.
     Interrupt,
 }
 
@@ -55,15 +55,18 @@ impl Screen {
         for signal in [SIGTERM, SIGINT, SIGHUP] {
             signal_hook::flag::register(signal, Arc::clone(&ended))?;
         }
+
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         raw.make_raw();
         *BEFORE.lock() = Some(before);
+
         let hook = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             restore();
             hook(panic);
         }));
+
         let screen = Self { ended };
         tcsetattr(io::stdin(), OptionalActions::Flush, &raw)?;
         write(ENTER)?;
@@ -72,26 +75,30 @@ impl Screen {
 
     /// Returns the number of rows in the terminal. If the size is unknown, this function returns 24.
     pub(crate) fn rows() -> usize {
-        let size = tcgetwinsize(io::stdout()).ok();
-        let rows = size.map_or(0, |size| size.ws_row.into());
-        if rows > 0 { rows } else { 24 }
+        match tcgetwinsize(io::stdout()) {
+            Ok(size) if size.ws_row > 0 => size.ws_row.into(),
+            Ok(_) | Err(_) => 24,
+        }
     }
 
     /// Replaces the content of the screen with `lines`. Writes the new lines over the old lines, because the screen
     /// would flicker if this function cleared it first.
     pub(crate) fn draw(&self, lines: &[String]) -> Result<(), Failure> {
-        let lines = lines.iter().take(Self::rows());
-        let lines: Vec<_> = lines.map(|line| format!("{line}\x1b[0m\x1b[K")).collect();
+        let lines: Vec<_> = lines
+            .iter()
+            .take(Self::rows())
+            .map(|line| format!("{line}\x1b[0m\x1b[K"))
+            .collect();
         write(&format!("\x1b[H{}\x1b[J", lines.join("\r\n"))).map_err(Failure::output)
     }
 
-    /// Waits up to `patience` for input, and returns the pressed keys. Fast typing or pasting can give several at once.
-    pub(crate) fn keys(&self, patience: Duration) -> Result<Vec<Key>, Failure> {
-        let limit = Timespec::try_from(patience).ok();
+    /// Waits up to `timeout` for input, and returns the pressed keys. Fast typing or pasting can give several at once.
+    pub(crate) fn keys(&self, timeout: Duration) -> Result<Vec<Key>, Failure> {
+        let limit = Timespec::try_from(timeout).ok();
         let stdin = io::stdin();
         let mut fds = [PollFd::new(&stdin, PollFlags::IN)];
         match poll(&mut fds, limit.as_ref()) {
-            // `poll` returns `INTR` if a signal has arrived. If the signal was TERM, INT or HUP, its handler has set
+            // `poll` returns `INTR` if a signal has arrived. If the signal was SIGTERM, SIGINT or SIGHUP, its handler has set
             // `ended`.
             Ok(0) | Err(Errno::INTR) if self.ended.load(Relaxed) => Ok(vec![Key::Interrupt]),
             Ok(0) | Err(Errno::INTR) => Ok(Vec::new()),
@@ -145,7 +152,8 @@ fn key(character: char) -> Option<Key> {
         '\r' | '\n' => Some(Key::Enter),
         '\u{8}' | '\u{7f}' => Some(Key::Backspace),
         '\u{fffd}' => None,
-        character => (!character.is_control()).then_some(Key::Character(character)),
+        character if character.is_control() => None,
+        character => Some(Key::Character(character)),
     }
 }
 

@@ -7,11 +7,11 @@ use std::{fmt::Write as _, fs::File, io, path::Path};
 
 use clap::Arg;
 use log::Level;
-use nodosum::unversioned::text_file;
+use nodosum::program::text_file;
 use toml::de::{DeTable, DeValue};
 
 use crate::{
-    args::{help, variable},
+    args::{Run, variable},
     print::{Failure, clean, note},
     serve::{
         logging::between_lines,
@@ -45,28 +45,37 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Setting>, Failure> {
         Failure::configuration(format!("cannot read {}: {error}", path.display()))
             .hint("'nodosum config init' writes one to begin with")
     })?;
+
     let shown = path.display();
     let mut entries = parse(&text).map_err(|mistakes| {
-        let lines = mistakes.iter();
-        let lines = lines.map(|(line, what)| format!("{shown}:{line}: {}", clean(what)));
+        let lines = mistakes
+            .iter()
+            .map(|(line, what)| format!("{shown}:{line}: {}", clean(what)));
         Failure::configuration(lines.collect::<Vec<_>>().join("\nerror: "))
             .hint("'nodosum config init' prints every key with its meaning")
     })?;
-    let flags = flags();
-    let has_table = text.lines().any(|line| line.trim().starts_with("[tags]"));
+
     for entry in &mut entries {
         entry.origin = format!("{shown}:{}", entry.origin);
-        let tags = entry.values.iter().filter(|_| entry.key == "tags");
-        for tag in tags.filter_map(|tag| tag.split('=').next()) {
-            if has_table && flags.iter().any(|arg| arg.get_id() == tag) {
-                let at = &entry.origin;
-                let hint =
-                    format!("hint: {tag} below {at} is a tag; settings belong above [tags]\n");
-                note(between_lines(Level::Warn, &hint).trim_end());
-            }
-        }
+    }
+    if text.lines().any(|line| line.trim().starts_with("[tags]"))
+        && let Some(tags) = entries.iter().find(|entry| entry.key == "tags")
+    {
+        warn_of_settings_among(tags);
     }
     Ok(entries)
+}
+
+/// A setting that somebody appends to a file with a `[tags]` table becomes a tag.
+fn warn_of_settings_among(tags: &Setting) {
+    let flags = flags();
+    for tag in tags.values.iter().filter_map(|tag| tag.split('=').next()) {
+        if flags.iter().any(|arg| arg.get_id() == tag) {
+            let at = &tags.origin;
+            let hint = format!("hint: {tag} below {at} is a tag; settings belong above [tags]\n");
+            note(between_lines(Level::Warn, &hint).trim_end());
+        }
+    }
 }
 
 /// The line number and the description of a mistake.
@@ -81,13 +90,19 @@ fn parse(text: &str) -> Result<Vec<Setting>, Vec<Mistake>> {
     };
     let table = DeTable::parse(text).map_err(|error| {
         let line = line_at(error.span().unwrap_or_default().start);
-        let mended = text.lines().nth(line - 1).and_then(with_quotes);
-        vec![(line, mended.unwrap_or_else(|| error.message().to_owned()))]
+        let corrected = text.lines().nth(line - 1).and_then(with_quotes);
+        vec![(
+            line,
+            corrected.unwrap_or_else(|| error.message().to_owned()),
+        )]
     })?;
+
     let flags = flags();
     let mut rows: Vec<_> = table.get_ref().iter().collect();
     rows.sort_by_key(|(name, _)| name.span().start);
-    let (mut entries, mut mistakes) = (Vec::new(), Vec::new());
+
+    let mut entries = Vec::new();
+    let mut mistakes = Vec::new();
     for (name, value) in rows {
         let line = line_at(name.span().start);
         match entry(name.get_ref(), value.get_ref(), line, &flags) {
@@ -98,10 +113,11 @@ fn parse(text: &str) -> Result<Vec<Setting>, Vec<Mistake>> {
             break;
         }
     }
-    match mistakes[..] {
-        [] => Ok(entries),
-        _ => Err(mistakes),
+
+    if !mistakes.is_empty() {
+        return Err(mistakes);
     }
+    Ok(entries)
 }
 
 /// Checks whether the only mistake in `line` is a value without quotes, as in `node = n1`. If so, returns an error
@@ -112,29 +128,35 @@ fn with_quotes(line: &str) -> Option<String> {
     if value.starts_with('{') || (value.starts_with('[') && !value.ends_with(']')) {
         return None;
     }
+
     let quoted = |text: &str| match text.trim() {
         text if text.starts_with(['"', '\'']) => text.to_owned(),
         text => toml_text(text.trim_matches(['“', '”', '„', '‘', '’', '«', '»'])),
     };
-    let list = value.strip_prefix('[');
-    let mended = match list.and_then(|list| list.strip_suffix(']')) {
+    let corrected = match value
+        .strip_prefix('[')
+        .and_then(|list| list.strip_suffix(']'))
+    {
         Some(list) => {
             let values: Vec<_> = list.split(',').map(quoted).collect();
             format!("[{}]", values.join(", "))
         }
         None => quoted(value),
     };
+
     // Suggests the correction only if quotes fix the line: the value must be invalid TOML without them, and valid with
     // them.
     let is_toml = |value: &str| DeTable::parse(&format!("value = {value}")).is_ok();
-    let is_unquoted = !value.is_empty() && !is_toml(value) && is_toml(&mended);
-    is_unquoted.then(|| format!("text needs quotes like these: {} = {mended}", key.trim()))
+    let is_unquoted = !value.is_empty() && !is_toml(value) && is_toml(&corrected);
+    is_unquoted.then(|| format!("text needs quotes like these: {} = {corrected}", key.trim()))
 }
 
 /// Checks one key of the file and its value. If there is a mistake, this function returns a description of the mistake.
 fn entry(name: &str, value: &DeValue<'_>, line: usize, flags: &[Arg]) -> Result<Setting, String> {
-    let arg = flags.iter().find(|arg| arg.get_id() == name);
-    let arg = arg.ok_or_else(|| unknown(name, flags))?;
+    let arg = flags
+        .iter()
+        .find(|arg| arg.get_id() == name)
+        .ok_or_else(|| unknown(name, flags))?;
     let values = values(value, is_many(arg), name == "tags")
         .and_then(|values| check_values(arg, values))
         .map_err(|why| format!("{name}: {why}"))?;
@@ -142,8 +164,9 @@ fn entry(name: &str, value: &DeValue<'_>, line: usize, flags: &[Arg]) -> Result<
 }
 
 fn unknown(name: &str, flags: &[Arg]) -> String {
-    let keys = flags.iter().map(|arg| arg.get_id().as_str());
-    let nearest = keys
+    let nearest = flags
+        .iter()
+        .map(|arg| arg.get_id().as_str())
         .map(|key| (strsim::jaro_winkler(name, key), key))
         .filter(|(likeness, _)| *likeness >= ALIKE)
         .max_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -184,15 +207,20 @@ fn one(value: &DeValue<'_>) -> Result<String, String> {
 /// Returns the text of a configuration file that contains the settings in `rows`. If `origin` is true, each line has a
 /// comment that shows where the value comes from.
 pub(crate) fn to_toml(rows: &[Setting], origin: bool) -> String {
-    let (mut lines, mut tags) = (String::new(), String::new());
+    let mut lines = String::new();
+    let mut tags = String::new();
     for row in rows.iter().filter(|row| row.origin != "unset") {
-        let from = origin.then(|| format!("  # {}", clean(&row.origin)));
-        let from = from.unwrap_or_default();
+        let from = if origin {
+            format!("  # {}", clean(&row.origin))
+        } else {
+            String::new()
+        };
         if row.key != "tags" {
             let value = toml_value(&row.values, row.many);
             let _ = writeln!(lines, "{} = {value}{from}", row.key);
             continue;
         }
+
         // The table `[tags]` must be at the end of the file. In TOML, all keys below a table header belong to that
         // table.
         tags = format!("\n[tags]{from}\n");
@@ -206,9 +234,10 @@ pub(crate) fn to_toml(rows: &[Setting], origin: bool) -> String {
 
 fn toml_value(values: &[String], many: bool) -> String {
     let values: Vec<_> = values.iter().map(|value| toml_text(value)).collect();
-    match many {
-        true => format!("[{}]", values.join(", ")),
-        false => values.concat(),
+    if many {
+        format!("[{}]", values.join(", "))
+    } else {
+        values.concat()
     }
 }
 
@@ -229,35 +258,38 @@ fn toml_text(text: &str) -> String {
     escaped
 }
 
+const TEMPLATE_HEAD: &str = "\
+# Configuration of a nodosum node: nodosum run --config THIS-FILE
+#
+# Flags override environment variables (NODOSUM_BIND and so on), which override this file.
+# Durations are text with a unit, such as \"250ms\" or \"7d\". Paths are relative to the working directory.
+# SIGHUP reloads the certificates, the deny-list, seeds, tags and log. Other changes need a restart.
+# 'nodosum config check FILE' validates it, 'nodosum config show --origin' prints the effective settings.
+";
+
+/// The example is an inline table. With a `[tags]` header, every key that the user appends to the file would become a
+/// tag.
+const TEMPLATE_TAGS: &str = "
+# Labels of this node (NODOSUM_TAG, separated by commas)
+#tags = { zone = \"a\" }
+";
+
 /// Returns the text of a new configuration file. The text explains each key and shows its default value or an example.
 /// All keys are commented out.
 pub(crate) fn template() -> String {
-    let mut out = help("head of a configuration file").to_owned() + "\n";
+    let mut out = TEMPLATE_HEAD.to_owned();
     for arg in flags().iter().filter(|arg| arg.get_id() != "tags") {
         let key = arg.get_id().as_str();
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let variable = variable(arg.get_long().unwrap_or_default());
-        let (help, value) = match arg.get_default_values().first() {
-            // Removes the default value from the help text, because the next line of the file shows the default value.
-            Some(default) => (
-                help.split(" [default: ").next().unwrap_or_default(),
-                default.to_string_lossy().into_owned(),
-            ),
-            None => (&*help, example(key).to_owned()),
+        let value = match arg.get_default_values().first() {
+            Some(default) => default.to_string_lossy().into_owned(),
+            None => Run::example(key).unwrap_or_default().to_owned(),
         };
         let value = toml_value(&[value], is_many(arg));
         let _ = write!(out, "\n# {help} ({variable})\n#{key} = {value}\n");
     }
-    // The example for `tags` in `help.txt` is an inline table: `tags = { zone = "a" }`. With a
-    // `[tags]` header, every key that the user appends to the file would become a tag.
-    out + "\n" + help("tags in a configuration file") + "\n"
-}
-
-/// Returns an example value for a key that has no default value.
-fn example(key: &str) -> &'static str {
-    let mut examples = help("examples of settings").lines();
-    let example = examples.find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
-    example.unwrap_or_default()
+    out + TEMPLATE_TAGS
 }
 
 #[cfg(test)]
@@ -298,14 +330,14 @@ mod tests {
 
     #[test]
     fn text_without_quotes_is_answered_with_the_line_as_it_should_be() {
-        for (line, mended) in [
+        for (line, corrected) in [
             ("node = n1", "node = \"n1\""),
             ("bind = 127.0.0.1:7946 # QUIC", "bind = \"127.0.0.1:7946\""),
             ("log = info,quiche=warn", "log = \"info,quiche=warn\""),
             ("seeds = [a:1, \"b:2\"]", "seeds = [\"a:1\", \"b:2\"]"),
             ("node = “n1”", "node = \"n1\""),
         ] {
-            let told = format!("2: text needs quotes like these: {mended}");
+            let told = format!("2: text needs quotes like these: {corrected}");
             assert_eq!(mistakes(&format!("workers = 1\n{line}\n")), [told]);
         }
         for other in [
@@ -341,7 +373,7 @@ mod tests {
     fn whatever_is_in_the_file_it_is_read_or_refused_with_a_line_of_it() {
         let text = "bind = \"127.0.0.1:5\"\nseeds = [\"a:1\", \"b:2\"]\nworkers = 3\n\
                     [tags]\nzone = \"a\\u00e4\"\n";
-        let mut rng = nodosum::unversioned::Rng::new(7);
+        let mut rng = nodosum::program::Rng::new(7);
         let (mut read, mut refused) = (0, 0);
         for _ in 0..500 {
             let mut bytes = text.as_bytes().to_vec();

@@ -3,9 +3,7 @@
 use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr, path::Path};
 
 use jiff::Timestamp;
-use nodosum::{
-    Builder, ClusterName, Identity, IdentityError, Node, NodeId, StartError, unversioned::is_here,
-};
+use nodosum::{Builder, Identity, IdentityError, Node, NodeId, StartError, program::is_here};
 use rustix::process::geteuid;
 
 use crate::{
@@ -15,11 +13,11 @@ use crate::{
     values::check_tags,
 };
 
-pub(crate) const NEW_CERTIFICATE: &str = "make one by 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
-                                          ('nodosum tls ca create' makes the authority), and put it there";
+pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
+                                          ('nodosum tls ca create' creates the CA), and put it there";
 
 /// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or key.
-pub(crate) fn cure(error: &IdentityError) -> &'static str {
+pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
     match error {
         IdentityError::Read { source, .. } if source.kind() == ErrorKind::NotFound => {
             NEW_CERTIFICATE
@@ -29,21 +27,21 @@ pub(crate) fn cure(error: &IdentityError) -> &'static str {
              the node's group alone read them (0640)"
         }
         IdentityError::Validity { .. } => {
-            "set the clock, or make a new one by 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
+            "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
         }
         IdentityError::Untrusted { .. } => {
-            "ca.pem needs the authority, and node.pem the intermediate certificates after its own; \
-             'nodosum tls inspect FILE' tells who issued what"
+            "ca.pem needs the CA, and node.pem the intermediate certificates after its own; \
+             'nodosum tls inspect FILE' shows the issuers"
         }
-        _ => "docs/OPERATING.md tells what it has to be, under 'Certificates of another authority'",
+        _ => "docs/OPERATING.md lists the requirements, under 'Certificates of another CA'",
     }
 }
 
 pub(crate) fn load_identity(dir: Option<&Path>) -> Result<Identity, Failure> {
     let missing = || Failure::configuration("a node needs a certificate: --tls-dir DIR");
     let dir = dir.ok_or_else(|| missing().hint(NEW_CERTIFICATE))?;
-    let identity = Identity::from_dir(dir);
-    identity.map_err(|error| Failure::configuration(&error).hint(cure(&error)))
+    Identity::from_dir(dir)
+        .map_err(|error| Failure::configuration(&error).hint(identity_hint(&error)))
 }
 
 /// Returns an error if two settings contradict each other. Also returns an error if the settings advertise an address
@@ -53,50 +51,72 @@ pub(crate) fn check_combination(args: &Run) -> Result<(), Failure> {
         let why = "there is no port after 65535 for gossip";
         return Err(Failure::configuration(why).hint("add --gossip-bind IP:PORT"));
     }
-    let (bind, is_any) = (args.bind, |addr: SocketAddr| addr.ip().is_unspecified());
-    let is_shared = |gossip: SocketAddr| {
-        let is_same = gossip.ip() == bind.ip() || is_any(gossip) || is_any(bind);
-        is_same && gossip.is_ipv4() == bind.is_ipv4() && gossip.port() == bind.port()
-    };
-    if bind.port() != 0 && args.gossip_bind.is_some_and(is_shared) {
+
+    if args
+        .gossip_bind
+        .is_some_and(|gossip| overlap(args.bind, gossip))
+    {
         let why = "connections and gossip need different ports";
         return Err(Failure::configuration(why).hint("choose another --gossip-bind IP:PORT"));
     }
-    let advertised = args.advertise.as_ref().and_then(|it| it.parse().ok());
-    for (what, addr) in [("", advertised), ("gossip-", args.gossip_advertise)] {
-        if let Some(addr) = addr.filter(|addr| is_any(*addr)) {
+
+    let advertised: Option<SocketAddr> = args.advertise.as_ref().and_then(|addr| addr.parse().ok());
+    for (flag, addr) in [
+        ("--advertise", advertised),
+        ("--gossip-advertise", args.gossip_advertise),
+    ] {
+        if let Some(addr) = addr
+            && addr.ip().is_unspecified()
+        {
             let why = format!("other nodes cannot reach this one at {addr}");
             return Err(Failure::configuration(why).hint(format!(
-                "leave out --{what}advertise, and the node finds its address, or name one that they reach"
+                "leave out {flag}, and the node finds its address, or name one that they can reach"
             )));
         }
     }
     check_tags(&args.tags)
 }
 
-/// Checks the addresses of a node. Returns a problem and its fix, or `None` if there is no problem.
+/// Returns true if two sockets cannot be bound to `a` and `b` at the same time.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    if a.port() == 0 || a.port() != b.port() || a.is_ipv4() != b.is_ipv4() {
+        return false;
+    }
+    a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified()
+}
+
+/// Why other nodes cannot reach a node, and how to fix that.
+#[derive(Debug)]
+pub(crate) struct WrongAddress {
+    pub(crate) problem: String,
+    pub(crate) hint: &'static str,
+}
+
+/// Checks the addresses of a node.
 ///
 /// - `bind`, the address that the node is bound to, must belong to this host.
-/// - `told`, the advertised addresses, must not be loopback addresses if a node in `others` is on
-///   another host.
+/// - `advertised` must have no loopback address if a node in `others` is on another host.
 pub(crate) fn wrong_address(
     bind: SocketAddr,
-    told: [SocketAddr; 2],
+    advertised: &[SocketAddr],
     others: impl IntoIterator<Item = SocketAddr>,
-) -> Option<(String, &'static str)> {
+) -> Option<WrongAddress> {
     let ip = bind.ip();
     if !is_here(ip) {
-        let why = format!("no interface of this host has the address {ip} now");
-        let mend = "bring the address back, or choose another --bind IP:PORT";
-        return Some((why, mend));
+        return Some(WrongAddress {
+            problem: format!("no interface of this host has the address {ip} now"),
+            hint: "bring the address back, or choose another --bind IP:PORT",
+        });
     }
-    let told = told.into_iter().find(|addr| addr.ip().is_loopback())?;
+
+    let loopback = advertised.iter().find(|addr| addr.ip().is_loopback())?;
     let other = others.into_iter().find(|other| !is_here(other.ip()))?;
-    let why = format!(
-        "others, such as the one at {other}, cannot reach this node at {told}, as it tells them"
-    );
-    let mend = "add --bind IP:PORT with an address of this host that they reach";
-    Some((why, mend))
+    Some(WrongAddress {
+        problem: format!(
+            "others, such as the one at {other}, cannot reach this node at {loopback}, which it advertises"
+        ),
+        hint: "add --bind IP:PORT with an address of this host that they can reach",
+    })
 }
 
 /// Checks all settings without starting a node. The check includes the list of denied certificates and the names in the
@@ -109,19 +129,11 @@ pub(crate) fn check_settings(args: &Run) -> Result<(), Failure> {
     let identity = args.tls_dir.as_deref().map(Identity::from_dir);
     match identity {
         Some(Ok(identity)) if identity.check(Timestamp::now().into()).is_ok() => {
-            let (seeds, _) = seeds_of(args).map_err(Failure::configuration)?;
+            let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
             let builder = configure(Node::builder(identity), args, &seeds)?;
             builder.check().map_err(start_failure)
         }
         _ => denied_of(args).map(drop).map_err(Failure::configuration),
-    }
-}
-
-/// Passes `value` to the builder by calling `set`. If `value` is `None`, the builder stays unchanged.
-fn with<T>(builder: Builder, value: Option<T>, set: impl Fn(Builder, T) -> Builder) -> Builder {
-    match value {
-        Some(value) => set(builder, value),
-        None => builder,
     }
 }
 
@@ -137,27 +149,43 @@ pub(crate) fn configure(
         .workers(args.workers.into())
         .max_connections(args.max_connections.into())
         .profile(args.profile);
-    builder = with(builder, args.http, Builder::http);
-    builder = with(builder, args.state_dir.as_ref(), Builder::state_dir);
-    builder = with(builder, args.gossip_bind, Builder::gossip_bind);
-    builder = with(builder, args.gossip_advertise, Builder::gossip_advertise);
-    let node = args.node.as_ref().map(NodeId::as_str);
-    builder = with(builder, node, Builder::expect_node);
-    let cluster = args.cluster.as_ref().map(ClusterName::as_str);
-    builder = with(builder, cluster, Builder::expect_cluster);
-    builder = with(builder, args.lease_time, Builder::lease_time);
+
+    if let Some(addr) = args.http {
+        builder = builder.http(addr);
+    }
+    if let Some(dir) = &args.state_dir {
+        builder = builder.state_dir(dir);
+    }
+    if let Some(addr) = args.gossip_bind {
+        builder = builder.gossip_bind(addr);
+    }
+    if let Some(addr) = args.gossip_advertise {
+        builder = builder.gossip_advertise(addr);
+    }
+    if let Some(node) = &args.node {
+        builder = builder.expect_node(node.as_str());
+    }
+    if let Some(cluster) = &args.cluster {
+        builder = builder.expect_cluster(cluster.as_str());
+    }
+    if let Some(time) = args.lease_time {
+        builder = builder.lease_time(time);
+    }
+
     if let Some(place) = &args.advertise {
         builder = match place.parse() {
             Ok(addr) => builder.advertise(addr),
             Err(_) => builder.advertise_name(place),
         };
     }
+
     for name in &args.http_names {
         builder = builder.http_name(name);
     }
     for (key, value) in &args.tags {
         builder = builder.tag(key, value);
     }
+
     let voters = args.voters.iter().map(NodeId::as_str);
     Ok(builder.voters(voters).seeds(args.seeds.iter().chain(seeds)))
 }
@@ -284,8 +312,8 @@ mod tests {
         let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
         let (loopback, elsewhere) = (addr("127.0.0.1:7946"), addr("192.0.2.1:7946"));
         let mend = |bind, told, other| {
-            let wrong = wrong_address(bind, [told; 2], [loopback, other]);
-            wrong.map_or("", |(_, mend)| mend)
+            let wrong = wrong_address(bind, &[told], [loopback, other]);
+            wrong.map_or("", |wrong| wrong.hint)
         };
         assert_eq!(mend(loopback, loopback, addr("127.0.0.2:7946")), "");
         assert!(mend(loopback, loopback, elsewhere).starts_with("add --bind"));
@@ -298,12 +326,12 @@ mod tests {
     fn only_a_certificate_that_is_missing_has_to_be_made() {
         let hint = |kind: ErrorKind| {
             let path = "node.key".to_owned();
-            cure(&IdentityError::Read {
+            identity_hint(&IdentityError::Read {
                 path,
                 source: kind.into(),
             })
         };
-        assert!(hint(ErrorKind::NotFound).starts_with("make one"));
+        assert!(hint(ErrorKind::NotFound).starts_with("create one"));
         assert!(hint(ErrorKind::PermissionDenied).starts_with("give the files"));
     }
 

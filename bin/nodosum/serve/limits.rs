@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use nodosum::{transport::Offload, unversioned::group};
+use nodosum::program::{Offload, group};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,9 @@ fn throttled_percent(stat: &str) -> Option<u64> {
 }
 
 fn counter(stat: &str, name: &str) -> Option<u64> {
-    let mut counters = stat.lines().filter_map(|line| line.split_once(' '));
-    let (_, count) = counters.find(|(key, _)| *key == name)?;
+    let (_, count) = stat
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .find(|(key, _)| *key == name)?;
     count.parse().ok()
 }

@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, fs::File, io, path::Path};
 
 use nodosum::{
     Fingerprint,
-    unversioned::{check_seed, text_file},
+    program::{check_seed, text_file},
 };
 
 use crate::{args::Run, values::seed};
@@ -25,15 +25,21 @@ const MAX_SEEDS_BYTES: u64 = 64 * 1024;
 /// line has a comment.
 const MAX_DENIED_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Reads the seeds from the settings and from the seeds file. Returns two sets: the valid seeds and the invalid seeds.
-pub(crate) fn seeds_of(run: &Run) -> Result<(BTreeSet<String>, BTreeSet<String>), String> {
+pub(crate) struct Seeds {
+    pub(crate) valid: BTreeSet<String>,
+    pub(crate) invalid: BTreeSet<String>,
+}
+
+/// Reads the seeds from the settings and from the seeds file.
+pub(crate) fn seeds_of(run: &Run) -> Result<Seeds, String> {
     let mut seeds = match &run.seeds_file {
         Some(path) => read_seeds(path)?,
         None => BTreeSet::new(),
     };
     seeds.extend(run.seeds.iter().cloned());
-    let is_good = |seed: &String| check_seed(seed).is_ok();
-    Ok(seeds.into_iter().partition(is_good))
+
+    let (valid, invalid) = seeds.into_iter().partition(|seed| check_seed(seed).is_ok());
+    Ok(Seeds { valid, invalid })
 }
 
 /// Returns all seeds in the file, including the invalid seeds.

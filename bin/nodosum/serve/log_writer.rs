@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::unversioned::spawn_for_app;
+use nodosum::program::spawn_for_app;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::print::{Deadline, note};
@@ -29,9 +29,12 @@ pub(crate) static LINES: LazyLock<Lines> = LazyLock::new(Lines::default);
 /// line. If `is_split` is true, [`write_by_mark`] sends each line to standard output or standard error, depending on
 /// its level.
 pub(crate) fn start(is_split: bool, report: impl Fn(u64) -> String + Send + 'static) {
-    let write = move |text: &[u8]| match is_split {
-        true => write_by_mark(text, io::stdout(), io::stderr()),
-        false => io::stderr().write_all(text),
+    let write = move |text: &[u8]| {
+        if is_split {
+            write_by_mark(text, io::stdout(), io::stderr())
+        } else {
+            io::stderr().write_all(text)
+        }
     };
     if let Err(error) = spawn_for_app("nd-log", move || LINES.write_by(write, report)) {
         note(&format!("no log: cannot start a thread: {error}"));
@@ -84,6 +87,7 @@ impl Lines {
             while waiting.text.is_empty() {
                 self.changed.wait(&mut waiting);
             }
+
             waiting.is_writing = true;
             let mut text = mem::take(&mut waiting.text);
             let lost = mem::take(&mut waiting.lost);
@@ -94,6 +98,7 @@ impl Lines {
                 }
                 write(&text)
             });
+
             if written.is_err() {
                 let ends = text[..length].iter().filter(|it| **it == b'\n').count();
                 waiting.lost += lost + ends as u64;
@@ -103,9 +108,9 @@ impl Lines {
         }
     }
 
-    /// Waits until `nd-log` has written all lines, but not longer than `patience`.
-    pub(crate) fn flush(&self, patience: Duration) {
-        let deadline = Deadline::after(patience);
+    /// Waits until `nd-log` has written all lines, but not longer than `timeout`.
+    pub(crate) fn flush(&self, timeout: Duration) {
+        let deadline = Deadline::after(timeout);
         let mut waiting = self.waiting.lock();
         while (waiting.is_writing || !waiting.text.is_empty()) && !deadline.is_over() {
             self.changed.wait_for(&mut waiting, deadline.remaining());

@@ -4,7 +4,7 @@
 //! `ts`, `level`, `target` and `msg`. The object also has one key for each field. Fields can contain text from other
 //! nodes. Therefore the text format escapes all characters that control the terminal or hide text.
 //!
-//! The filter can change while the process is running. [`set_other`] overrides the configured filter, often for a
+//! The filter can change while the process is running. [`set_override`] overrides the configured filter, often for a
 //! limited time. No timer ends the override. Instead, the first log record after the time limit restores the configured
 //! filter.
 //!
@@ -29,43 +29,26 @@ use log::{
     Level, LevelFilter, Log, Metadata, Record,
     kv::{Error, Key, Value, VisitSource},
 };
-use nodosum::unversioned::json::Json;
+use nodosum::{NodeId, program::json::SCHEMA};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::fstat;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
 
 use crate::{
-    args,
-    print::{Paint, clean, clock},
+    args::{self, LogFormat},
+    print::{Paint, clean, clock, join},
     serve::log_writer::{self, LINES},
+    values::LOG_TARGETS,
 };
-
-/// The format of log lines.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum LogFormat {
-    /// For people
-    #[default]
-    Text,
-    /// One JSON object per line
-    Json,
-    /// Like json, but levels below WARN go to standard output, so container engines do not treat them as errors
-    Container,
-}
-
-/// The default log filter. `quiche` is the QUIC library that nodosum uses. `quiche` logs individual packets at INFO, so
-/// the default filter accepts only its warnings and errors.
-pub(crate) const DEFAULT_FILTER: &str = "info,quiche=warn";
-
-/// The targets of nodosum's own log records. A target names the part of the program that wrote the record. In a filter,
-/// `nodosum` stands for all of them.
-const OWN_TARGETS: &str = "swim, mesh, transport, reactor, node, lease, admin, http";
 
 /// The maximum time that a panicking thread waits for `nd-log` to write the panic message. The thread must wait,
 /// because the panic can end the process. The time is short, because other threads can be waiting for the panicking
 /// thread.
-const PANIC_PATIENCE: Duration = Duration::from_millis(100);
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// When the process ends, it waits at most this long for the log writer to write the last lines.
-const LAST_PATIENCE: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static LOG: OnceLock<ProcessLog> = OnceLock::new();
 
@@ -76,12 +59,17 @@ struct ProcessLog {
 }
 
 struct Filters {
-    base: String,
-    /// A filter that overrides the configured filter `base`, and the time when the override ends
-    /// (`None`: never). [`set_other`] sets this field.
-    other: Option<(String, Option<Instant>)>,
-    /// The parsed filter that applies now: `other` if it is set, otherwise `base`.
-    in_force: Logger,
+    configured: String,
+    temporary: Option<Override>,
+    /// The parsed filter that applies now.
+    active: Logger,
+}
+
+/// A filter that takes the place of the configured one.
+struct Override {
+    filter: String,
+    /// `None` if it never expires.
+    until: Option<Instant>,
 }
 
 /// Installs the logger with the configured log filter. Only the first call in a process has an
@@ -91,13 +79,13 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
         format,
         paint: Paint::stderr(),
         filters: Mutex::new(Filters {
-            base: filter.to_owned(),
-            other: None,
-            in_force: parse(filter),
+            configured: filter.to_owned(),
+            temporary: None,
+            active: parse(filter),
         }),
     });
     if log::set_logger(log).is_ok() {
-        log::set_max_level(log.filters.lock().in_force.filter());
+        log::set_max_level(log.filters.lock().active.filter());
         panic::set_hook(Box::new(|info| log.write_panic(info)));
         let is_split = format == LogFormat::Container;
         log_writer::start(is_split, |lost| log.lost_lines(lost));
@@ -108,12 +96,17 @@ pub(crate) fn init(format: LogFormat, filter: &str) {
 /// `NODOSUM_LOG_FORMAT` decide the format. Other commands ignore that variable and always use text, because their error
 /// messages are meant for people.
 pub(crate) fn format() -> LogFormat {
-    let early = || {
-        let variable = env::var(args::variable("log-format")).unwrap_or_default();
-        args::early("--log-format").or_else(|| LogFormat::from_str(&variable, false).ok())
-    };
-    let known = LOG.get().map(|log| log.format);
-    (known.or_else(|| args::is_run().then(early)?)).unwrap_or_default()
+    if let Some(log) = LOG.get() {
+        return log.format;
+    }
+    if !args::is_run() {
+        return LogFormat::Text;
+    }
+
+    let variable = env::var(args::variable("log-format")).unwrap_or_default();
+    args::early("--log-format")
+        .or_else(|| LogFormat::from_str(&variable, false).ok())
+        .unwrap_or_default()
 }
 
 /// Parses a log filter. If the filter sets no level for a target, that target still logs warnings and errors. So a
@@ -123,64 +116,35 @@ fn parse(filter: &str) -> Logger {
     let directives = directives.split(',').map(|directive| {
         let level = directive.trim().strip_prefix("nodosum");
         match level.filter(|level| level.is_empty() || level.trim_start().starts_with('=')) {
-            Some(level) => OWN_TARGETS.replace(',', &format!("{level},")) + level,
+            Some(level) => LOG_TARGETS.replace(',', &format!("{level},")) + level,
             None => directive.to_owned(),
         }
     });
     let filter = directives.collect::<Vec<_>>().join(",") + rest;
-    let mut builder = env_logger::Builder::new();
-    builder.filter_level(LevelFilter::Warn);
-    builder.parse_filters(&filter).build()
+
+    env_logger::Builder::new()
+        .filter_level(LevelFilter::Warn)
+        .parse_filters(&filter)
+        .build()
 }
 
 /// Returns the log filter from the environment variable `RUST_LOG`. Returns `None` if the variable is missing or empty.
 pub(crate) fn from_env() -> Option<String> {
-    let filter = env::var("RUST_LOG").ok();
-    filter.filter(|filter| !filter.is_empty())
+    env::var("RUST_LOG")
+        .ok()
+        .filter(|filter| !filter.is_empty())
 }
 
-/// Checks a log filter from the command line, and returns it if it is valid. Returns an error if the syntax is wrong or
-/// a target is unknown.
-pub(crate) fn check_filter(filter: &str) -> Result<String, String> {
-    if filter.split(',').all(|part| part.trim().is_empty()) {
-        return Err("an empty filter; 'off' logs nothing".to_owned());
-    }
-    let parsed = env_filter::Builder::new().try_parse(filter).map(|_| ());
-    parsed.map_err(|error| error.to_string())?;
-    // A filter can have two parts with a slash between them. The first part contains levels and targets. The second
-    // part selects records by their message.
-    let directives = filter.split('/').next().unwrap_or_default().split(',');
-    let mut targets = directives.filter_map(|directive| match directive.trim().split_once('=') {
-        Some((target, _)) => Some(target.trim()),
-        // A directive without `=` is a level such as `info`, or a target such as `mesh`. A target without a level
-        // selects all levels.
-        None => Some(directive.trim()).filter(|word| word.parse::<LevelFilter>().is_err()),
-    });
-    match targets.find(|target| !is_target(target)) {
-        Some(unknown) => Err(format!(
-            "nothing is logged under {unknown:?}; targets are nodosum (all of its own: {OWN_TARGETS}) and quiche"
-        )),
-        None => Ok(filter.to_owned()),
-    }
-}
-
-/// Returns true if `name`, a target in a filter, matches at least one known log target. Filters match by prefix, so
-/// `me` matches `mesh`.
-fn is_target(name: &str) -> bool {
-    let mut targets = OWN_TARGETS.split(", ").chain(["nodosum", "quiche"]);
-    name.starts_with("quiche::") || targets.any(|target| target.starts_with(name))
-}
-
-/// Replaces the configured filter after a reload of the settings. An override from [`set_other`] stays in force.
-pub(crate) fn set_base(filter: &str) {
-    change(|filters| filter.clone_into(&mut filters.base));
+/// Replaces the configured filter after a reload of the settings. An override from [`set_override`] stays in force.
+pub(crate) fn set_configured(filter: &str) {
+    change(|filters| filter.clone_into(&mut filters.configured));
 }
 
 /// Uses `filter` instead of the filter of the configuration, until `duration` is over, or until the next call. If
 /// `filter` is `None`, the process uses the filter of the configuration again.
-pub(crate) fn set_other(filter: Option<String>, duration: Option<Duration>) {
+pub(crate) fn set_override(filter: Option<String>, duration: Option<Duration>) {
     let until = duration.and_then(|duration| clock::now().checked_add(duration));
-    change(|filters| filters.other = filter.map(|filter| (filter, until)));
+    change(|filters| filters.temporary = filter.map(|filter| Override { filter, until }));
 }
 
 fn change(change: impl FnOnce(&mut Filters)) {
@@ -189,45 +153,58 @@ fn change(change: impl FnOnce(&mut Filters)) {
     }
 }
 
-/// Adds three keys to `object`, for the output of `nodosum log`. Returns `None` if the process has not called [`init`].
-///
-/// - `filter` is the current filter.
-/// - `configured` is the filter of the configuration.
-/// - `until` is the time at which the process uses `configured` again. It is null if the current filter has no time
-///   limit.
-pub(crate) fn in_force(object: Json) -> Option<Json> {
+/// The answer to `nodosum log`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LogFilter {
+    pub(crate) schema: u32,
+    pub(crate) node: NodeId,
+    pub(crate) filter: String,
+    pub(crate) configured: String,
+    /// When the process returns to `configured`. `None` if `filter` has no time limit.
+    pub(crate) until: Option<String>,
+}
+
+/// Returns the log filter of this process, which runs `node`. Returns `None` if the process has not called [`init`].
+pub(crate) fn filter_of(node: &NodeId) -> Option<LogFilter> {
     let filters = LOG.get()?.filters();
-    let until = filters.other.as_ref().and_then(|(_, until)| *until);
-    let object = object.with("filter", filters.text());
-    let object = object.with("configured", &*filters.base);
-    Some(object.with("until", until.map(clock::dates())))
+    Some(LogFilter {
+        schema: SCHEMA,
+        node: node.clone(),
+        filter: filters.text().to_owned(),
+        configured: filters.configured.clone(),
+        until: filters.until().map(clock::dates()),
+    })
 }
 
 impl Filters {
     fn change(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
-        self.in_force = parse(self.text());
-        // Keeps the `log` crate's maximum level at least as verbose as the configured filter `base`. Otherwise, a
+        self.active = parse(self.text());
+        // Keeps the `log` crate's maximum level at least as verbose as the configured filter. Otherwise, a
         // temporary filter `off` would never expire: the logger checks the expiry only when it gets a record.
-        let base = parse(&self.base).filter();
-        log::set_max_level(base.max(self.in_force.filter()));
+        let configured = parse(&self.configured).filter();
+        log::set_max_level(configured.max(self.active.filter()));
     }
 
     /// Returns the current filter.
     fn text(&self) -> &str {
-        let other = self.other.as_ref();
-        other.map_or(&self.base, |(text, _)| text)
+        match &self.temporary {
+            Some(temporary) => &temporary.filter,
+            None => &self.configured,
+        }
+    }
+
+    fn until(&self) -> Option<Instant> {
+        self.temporary.as_ref()?.until
     }
 }
 
 impl ProcessLog {
-    /// Returns the current log filters. First removes `other`, the filter that overrides the configured
-    /// one, if it has expired.
+    /// Returns the current log filters. First removes the override if it has expired.
     fn filters(&self) -> MutexGuard<'_, Filters> {
         let mut filters = self.filters.lock();
-        let until = filters.other.as_ref().and_then(|(_, until)| *until);
-        if until.is_some_and(|until| until <= clock::now()) {
-            filters.change(|filters| filters.other = None);
+        if filters.until().is_some_and(|until| until <= clock::now()) {
+            filters.change(|filters| filters.temporary = None);
         }
         filters
     }
@@ -253,7 +230,7 @@ impl ProcessLog {
         let name = thread.name().unwrap_or("<unnamed>");
         let told = format!("\nthread '{name}' {info}\n{trace}\n");
         LINES.add(between_lines(Level::Error, &told).as_bytes());
-        LINES.flush(PANIC_PATIENCE);
+        LINES.flush(PANIC_FLUSH_TIMEOUT);
     }
 
     /// Returns the log line that reports the number of lost lines. The current filter does not affect this line.
@@ -274,7 +251,8 @@ pub(crate) fn between_lines(level: Level, text: &str) -> String {
     }
     let mut record = Record::builder();
     record.level(level).target("node");
-    let (now, text) = (Timestamp::now(), text.trim());
+    let now = Timestamp::now();
+    let text = text.trim();
     let line = json(now, &record.args(format_args!("{text}")).build()) + "\n";
     marked(level, line)
 }
@@ -282,9 +260,10 @@ pub(crate) fn between_lines(level: Level, text: &str) -> String {
 /// If systemd's journal reads standard error, puts a mark for `level` before each line, such as `<4>` for a warning.
 fn marked(level: Level, lines: String) -> String {
     static IS_READ_BY_JOURNAL: LazyLock<bool> = LazyLock::new(is_read_by_journal);
-    match *IS_READ_BY_JOURNAL {
-        true => with_marks(level, &lines),
-        false => lines,
+    if *IS_READ_BY_JOURNAL {
+        with_marks(level, &lines)
+    } else {
+        lines
     }
 }
 
@@ -295,8 +274,10 @@ fn with_marks(level: Level, lines: &str) -> String {
         Level::Info => "<6>",
         Level::Debug | Level::Trace => "<7>",
     };
-    let lines = lines.split_inclusive('\n');
-    lines.flat_map(|line| [mark, line]).collect()
+    lines
+        .split_inclusive('\n')
+        .flat_map(|line| [mark, line])
+        .collect()
 }
 
 /// Returns true if standard error goes to systemd's journal. systemd puts the device and inode numbers of the journal's
@@ -304,24 +285,23 @@ fn with_marks(level: Level, lines: &str) -> String {
 /// compares the two numbers with those of standard error.
 fn is_read_by_journal() -> bool {
     let stream = env::var("JOURNAL_STREAM").unwrap_or_default();
-    let found = fstat(io::stderr());
-    found.is_ok_and(|found| stream == format!("{}:{}", found.st_dev, found.st_ino))
+    fstat(io::stderr()).is_ok_and(|found| stream == format!("{}:{}", found.st_dev, found.st_ino))
 }
 
 impl Log for ProcessLog {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.filters().in_force.enabled(metadata)
+        self.filters().active.enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
-        if self.filters().in_force.matches(record) {
+        if self.filters().active.matches(record) {
             LINES.add(self.line(record).as_bytes());
         }
     }
 
-    /// Waits until the log writer has written all lines, but not longer than `LAST_PATIENCE`.
+    /// Waits until the log writer has written all lines, but not longer than `FLUSH_TIMEOUT`.
     fn flush(&self) {
-        LINES.flush(LAST_PATIENCE);
+        LINES.flush(FLUSH_TIMEOUT);
     }
 }
 
@@ -351,20 +331,26 @@ fn is_plain(text: &str) -> bool {
 }
 
 fn json(now: Timestamp, record: &Record<'_>) -> String {
-    let mut line = Json::object()
-        .with("ts", format!("{now:.3}"))
-        .with("level", record.level().as_str())
-        .with("target", record.target())
-        .with("msg", record.args().to_string());
+    let mut pairs: Vec<(String, Json)> = vec![
+        ("ts".into(), format!("{now:.3}").into()),
+        ("level".into(), record.level().as_str().into()),
+        ("target".into(), record.target().into()),
+        ("msg".into(), record.args().to_string().into()),
+    ];
     for (mut key, value) in fields(record) {
         // If the line already has this key, such as `level`, the field gets the prefix `field_`. With a duplicate key,
         // most JSON parsers would lose one of the two values.
-        if !line[&*key].is_null() {
+        if pairs.iter().any(|(taken, _)| *taken == key) {
             key.insert_str(0, "field_");
         }
-        line = line.with(&key, value);
+        pairs.push((key, value));
     }
-    line.to_string()
+
+    // A map of `serde_json` would sort the keys.
+    let pairs = pairs
+        .into_iter()
+        .map(|(key, value)| format!("{}:{value}", Json::String(key)));
+    format!("{{{}}}", join(pairs, ","))
 }
 
 fn fields(record: &Record<'_>) -> Vec<(String, Json)> {
@@ -385,10 +371,11 @@ impl<'kvs> VisitSource<'kvs> for Fields {
 
 /// Converts a value to JSON. Numbers and booleans keep their type. All other values become text.
 fn typed(value: &Value<'_>) -> Json {
-    let truth = value.to_bool().map(Json::from);
-    truth
+    value
+        .to_bool()
+        .map(Json::from)
         .or_else(|| value.to_u64().map(Json::from))
-        .or_else(|| value.to_i64().map(|number| Json::Leaf(number.into())))
+        .or_else(|| value.to_i64().map(Json::from))
         .or_else(|| value.to_f64().map(Json::from))
         .unwrap_or_else(|| value.to_string().into())
 }
@@ -511,35 +498,6 @@ mod tests {
         let (first, panic) = told.split_once('\n').unwrap();
         assert!(first.starts_with("<6>"), "{told}");
         assert!(panic.lines().all(|line| line.starts_with("<3>")), "{told}");
-    }
-
-    #[test]
-    fn a_filter_is_judged_before_it_is_taken() {
-        for good in [
-            "info",
-            "swim=debug,info",
-            "off",
-            "mesh=trace",
-            "http",
-            " swim = debug , quiche::recovery=trace,",
-            "info/n2=",
-            "nodosum=debug",
-            "nodosum",
-            DEFAULT_FILTER,
-        ] {
-            assert_eq!(check_filter(good).as_deref(), Ok(good));
-        }
-        for bad in [
-            "",
-            " , ",
-            "swim=loud",
-            "a=b=c",
-            "inof",
-            "swym=debug",
-            "info,node2",
-        ] {
-            assert!(check_filter(bad).is_err(), "{bad:?}");
-        }
     }
 
     #[test]

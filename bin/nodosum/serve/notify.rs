@@ -10,17 +10,16 @@
 
 use std::{
     env,
-    os::{
-        linux::net::SocketAddrExt as _,
-        unix::{
-            ffi::OsStrExt as _,
-            net::{SocketAddr, UnixDatagram},
-        },
+    os::unix::{
+        ffi::OsStrExt as _,
+        net::{SocketAddr, UnixDatagram},
     },
     time::Duration,
 };
 
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::sys;
 
 pub(crate) struct Notify {
     /// `None` if systemd does not expect reports.
@@ -33,15 +32,12 @@ pub(crate) struct Notify {
 impl Notify {
     pub(crate) fn from_env() -> Self {
         let socket = env::var_os("NOTIFY_SOCKET").and_then(|name| connect(name.as_bytes()));
-        let pid = env::var("WATCHDOG_PID").ok();
-        let is_ours = pid.is_none_or(|pid| pid == std::process::id().to_string());
-        let micros = env::var("WATCHDOG_USEC").ok().filter(|_| is_ours);
-        let micros = micros.and_then(|text| text.parse().ok());
-        let micros = micros.filter(|micros| *micros > 0 && socket.is_some());
-        Self {
-            socket,
-            watchdog: micros.map(|micros| Duration::from_micros(micros) / 3),
-        }
+        let watchdog = if socket.is_some() {
+            watchdog_timeout().map(|timeout| timeout / 3)
+        } else {
+            None
+        };
+        Self { socket, watchdog }
     }
 
     /// Reports that the node has started to reload its settings. systemd requires the current time in this report.
@@ -66,9 +62,21 @@ impl Notify {
         let Some((socket, addr)) = &self.socket else {
             return true;
         };
-        let sent = socket.send_to_addr(text.as_bytes(), addr);
-        sent.inspect_err(|error| log::debug!(target: "node", error:%; "systemd was not told"))
+        socket
+            .send_to_addr(text.as_bytes(), addr)
+            .inspect_err(|error| log::debug!(target: "node", error:%; "cannot notify systemd"))
             .is_ok()
+    }
+}
+
+/// Returns the time after which systemd kills this process if it is silent.
+fn watchdog_timeout() -> Option<Duration> {
+    if env::var("WATCHDOG_PID").is_ok_and(|pid| pid != std::process::id().to_string()) {
+        return None;
+    }
+    match env::var("WATCHDOG_USEC").ok()?.parse().ok()? {
+        0 => None,
+        micros => Some(Duration::from_micros(micros)),
     }
 }
 
@@ -76,7 +84,7 @@ impl Notify {
 /// path of a socket file, or `@` followed by a name in the abstract namespace of Linux.
 fn connect(name: &[u8]) -> Option<(UnixDatagram, SocketAddr)> {
     let addr = match name.split_first()? {
-        (b'@', name) => SocketAddr::from_abstract_name(name),
+        (b'@', name) => sys::abstract_address(name),
         _ => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(name)),
     };
     let socket = UnixDatagram::unbound().ok()?;
@@ -103,7 +111,7 @@ mod tests {
         let path = env::temp_dir().join(format!("nd-notify-{}", std::process::id()));
         let by_path = UnixDatagram::bind(&path).unwrap();
         let name = format!("nd-notify-{}", std::process::id());
-        let addr = SocketAddr::from_abstract_name(&name).unwrap();
+        let addr = sys::abstract_address(name.as_bytes()).unwrap();
         let by_name = UnixDatagram::bind_addr(&addr).unwrap();
         let told = [
             (path.as_os_str().as_bytes().to_vec(), by_path),

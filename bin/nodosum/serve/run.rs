@@ -16,15 +16,14 @@
 //! [`upkeep`](crate::serve::upkeep). When the user stops the command, the node leaves the cluster and shuts down. If
 //! the node stops by itself, the command fails.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
 use crossbeam_channel::{after, select};
 use jiff::Timestamp;
 use nodosum::{
-    App, Builder, Node, NotReady, Ready, RegisterError, StartError,
-    unversioned::json::{self, Json},
+    App, Builder, Node, NodeId, NotReady, Ready, RegisterError, StartError, program::json,
 };
-use rustix::process::{DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setrlimit};
+use serde::Serialize;
 use signal_hook::consts::signal::SIGHUP;
 
 use crate::{
@@ -45,6 +44,7 @@ use crate::{
         upkeep::Upkeep,
         watch::Watches,
     },
+    sys,
 };
 
 /// The name of the built-in application. This application answers each request with the bytes of that request.
@@ -65,24 +65,33 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     let signals = Signals::take_over().map_err(cannot("handle signals"))?;
     raise_descriptor_limit();
     keep_memory_private();
+
     check_combination(args)?;
     let watches = Watches::new(args);
     let identity = load_identity(args.tls_dir.as_deref())?;
     // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not start if the file is
     // unreadable, or if a seed in the settings is invalid.
-    let (seeds, _) = seeds_of(args).map_err(Failure::configuration)?;
+    let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
     let builder = configure(Node::builder(identity.clone()), args, &seeds)?;
     // The default socket path contains the node's name. So a second node with the same name fails here, before it can
     // disturb the cluster.
     let socket = bind(&place(args.admin.path.as_deref(), identity.node())?)?;
     settings::publish(&settings);
+
     let (node, _echo) = start_with_echo(builder, start_failure)?;
     node.own_process();
     let leave_timeout = args.leave_timeout;
-    let served = serve(&node, args, socket);
-    let server = served.inspect_err(|_| drop(node.shutdown(leave_timeout)))?;
+    let server = match serve(&node, args, socket) {
+        Ok(server) => server,
+        Err(failure) => {
+            node.shutdown(leave_timeout);
+            return Err(failure);
+        }
+    };
+
     let mut upkeep = Upkeep::new(settings, seeds, watches, Notify::from_env());
-    let exit = wait_for_the_end(&node, &signals, &mut upkeep);
+    let exit = run_until_stopped(&node, &signals, &mut upkeep);
+
     upkeep.notify.send("STOPPING=1");
     if exit == Exit::Done {
         let report = node.shutdown(leave_timeout);
@@ -91,7 +100,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
         }
         if !report.threads_stuck.is_empty() {
             let stuck = report.threads_stuck.join(", ");
-            log::warn!(target: "node", threads = stuck.as_str(); "threads did not end in time");
+            log::warn!(target: "node", threads = stuck.as_str(); "threads did not exit in time");
         }
     }
     server.stop();
@@ -109,9 +118,8 @@ fn serve(node: &Node, args: &Run, socket: Bound) -> Result<Server, Failure> {
         server.stop();
         return Err(failure);
     }
-    log::info!(
-        target: "node",
-        node:% = node.id(),
+
+    log::info!( target: "node", node:% = node.id(),
         cluster:% = node.cluster(),
         quic:% = node.quic_addr(),
         gossip:% = node.gossip_addr(),
@@ -121,17 +129,30 @@ fn serve(node: &Node, args: &Run, socket: Bound) -> Result<Server, Failure> {
     Ok(server)
 }
 
+/// The content of the file that `--ports-file` names.
+#[derive(Serialize)]
+struct Ports<'a> {
+    schema: u32,
+    node: &'a NodeId,
+    pid: u32,
+    quic: SocketAddr,
+    gossip: SocketAddr,
+    http: Option<SocketAddr>,
+    admin: String,
+}
+
 /// Writes the addresses of the node to the file that the user names with `--ports-file`.
 fn write_ports(path: &Path, node: &Node, admin: &Path) -> Result<(), Failure> {
-    let ports = Json::object()
-        .with("schema", 1)
-        .with("node", node.id())
-        .with("pid", std::process::id())
-        .with("quic", node.quic_addr())
-        .with("gossip", node.gossip_addr())
-        .with("http", node.http_addr())
-        .with("admin", admin.display().to_string());
-    write_atomically(path, format!("{ports}\n").as_bytes()).map_err(|error| {
+    let ports = Ports {
+        schema: json::SCHEMA,
+        node: node.id(),
+        pid: std::process::id(),
+        quic: node.quic_addr(),
+        gossip: node.gossip_addr(),
+        http: node.http_addr(),
+        admin: admin.display().to_string(),
+    };
+    write_atomically(path, json::line(&ports).as_bytes()).map_err(|error| {
         let path = path.display();
         Failure::configuration(format!("cannot write the ports file {path}: {error}"))
     })
@@ -148,11 +169,11 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     written
 }
 
-/// Calls [`Upkeep::turn`] regularly, until a TERM or INT signal arrives or the node stops. Also handles HUP and USR1
+/// Calls [`Upkeep::tick`] regularly, until a SIGTERM or SIGINT signal arrives or the node stops. Also handles SIGHUP and SIGUSR1
 /// signals.
-fn wait_for_the_end(node: &Node, signals: &Signals, upkeep: &mut Upkeep) -> Exit {
-    while !has_ended(node) {
-        upkeep.turn(node);
+fn run_until_stopped(node: &Node, signals: &Signals, upkeep: &mut Upkeep) -> Exit {
+    while !has_stopped(node) {
+        upkeep.tick(node);
         select! {
             recv(signals.stop) -> number => {
                 log::info!(target: "node", signal = number.unwrap_or_default(); "stopping");
@@ -166,20 +187,19 @@ fn wait_for_the_end(node: &Node, signals: &Signals, upkeep: &mut Upkeep) -> Exit
             recv(after(upkeep.pause())) -> _ => {}
         }
     }
-    log::error!(target: "node", node:% = node.id(); "the node ended by itself");
+    log::error!(target: "node", node:% = node.id(); "the node stopped unexpectedly");
     Exit::Failed
 }
 
 /// Returns true if the node has stopped, by itself or because somebody has stopped it.
-pub(crate) fn has_ended(node: &Node) -> bool {
+pub(crate) fn has_stopped(node: &Node) -> bool {
     let started = node.wait_ready(Ready::Started, Duration::ZERO);
     matches!(started, Err(NotReady::Failed(_) | NotReady::Stopped))
 }
 
-/// Forbids core dumps of this process, because its memory contains keys. `RLIMIT_CORE` is not enough, because the
-/// kernel ignores that limit if it pipes core dumps to a program.
+/// Forbids core dumps of this process, because its memory contains keys.
 fn keep_memory_private() {
-    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+    if let Err(error) = sys::forbid_core_dumps() {
         log::debug!(target: "node", error:%; "a core dump would contain keys");
     }
 }
@@ -187,10 +207,8 @@ fn keep_memory_private() {
 /// Raises the soft limit of file descriptors to the hard limit. A node needs a few descriptors for each peer. So the
 /// usual soft limit of 1,024 is too low for a large cluster.
 pub(crate) fn raise_descriptor_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        log::debug!(target: "node", error:%; "cannot raise the descriptor limit");
+    if let Err(error) = sys::raise_open_files_limit() {
+        log::debug!(target: "node", error:%; "cannot raise the limit of open files");
     }
 }
 
@@ -207,22 +225,24 @@ pub(crate) fn start_with_echo(
     // Registers the application before the node starts. In a large cluster, the node's signed record lists its
     // applications. A later registration would need a second record, which would have to reach all members.
     let app = builder.register(ECHO).map_err(failed)?;
-    let register = || {
-        app.on_request(ECHO_WORKERS, |request| Ok(request.payload.clone()))?;
-        app.on_message(1, |message| {
-            log::debug!(
-                target: "node",
-                app = ECHO, peer:% = message.from, bytes = message.payload.len();
-                "message received"
-            );
-        })
-    };
-    register().map_err(failed)?;
-    let node = builder.start().map_err(refused)?;
-    let nanos = || Timestamp::now().as_nanosecond();
-    node.on_query(ECHO, |query| Some(query.payload.clone()))
-        .and_then(|()| node.on_query(CLOCK, move |_| Some(nanos().to_string().into())))
+    app.on_request(ECHO_WORKERS, |request| Ok(request.payload.clone()))
         .map_err(failed)?;
+    app.on_message(1, |message| {
+        log::debug!(
+            target: "node",
+            app = ECHO, peer:% = message.from, bytes = message.payload.len();
+            "message received"
+        );
+    })
+    .map_err(failed)?;
+
+    let node = builder.start().map_err(refused)?;
+    node.on_query(ECHO, |query| Some(query.payload.clone()))
+        .map_err(failed)?;
+    node.on_query(CLOCK, |_| {
+        Some(Timestamp::now().as_nanosecond().to_string().into())
+    })
+    .map_err(failed)?;
     Ok((node, app))
 }
 
@@ -231,7 +251,10 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn the_memory_of_a_node_is_never_dumped() {
+        use rustix::process::DumpableBehavior;
+
         keep_memory_private();
         let behaviour = rustix::process::dumpable_behavior();
         assert_eq!(behaviour, Ok(DumpableBehavior::NotDumpable));

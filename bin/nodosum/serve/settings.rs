@@ -22,6 +22,7 @@
 use std::{
     env,
     ffi::OsString,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -29,14 +30,14 @@ use clap::{
     Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, builder::ValueParser,
     parser::ValueSource,
 };
-use nodosum::unversioned::json::Json;
+
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     args::{self, Run, variable},
     print::Failure,
-    serve::{config_file, logging},
+    serve::{config_file, limits::Limits, logging},
 };
 
 /// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as text. The rows have
@@ -51,11 +52,14 @@ impl Settings {
     /// Returns the log filter. Uses the first of these places that contains a filter: `--log`, `NODOSUM_LOG`,
     /// `RUST_LOG`, the configuration file, the default value.
     pub(crate) fn log_filter(&self) -> String {
-        let row = self.rows.iter().find(|row| row.key == "log");
-        let is_given =
-            row.is_some_and(|row| matches!(row.origin.as_str(), "--log" | "NODOSUM_LOG"));
-        let from_env = logging::from_env().filter(|_| !is_given);
-        from_env.unwrap_or_else(|| self.run.log.clone())
+        let is_given = self
+            .rows
+            .iter()
+            .any(|row| row.key == "log" && matches!(row.origin.as_str(), "--log" | "NODOSUM_LOG"));
+        if !is_given && let Some(filter) = logging::from_env() {
+            return filter;
+        }
+        self.run.log.clone()
     }
 
     /// Restores the rows that `is_kept` selects by key to their values in `before`. Returns the keys of
@@ -104,27 +108,23 @@ pub(crate) fn load() -> Result<Settings, Failure> {
 
 /// Loads the settings that `nodosum run` would use. `file`, if given, is the value of `--config`.
 pub(crate) fn load_file(file: Option<&Path>) -> Result<Settings, Failure> {
-    let config = file.map(|file| ["--config".into(), file.into()]);
-    let line = ["nodosum".into(), "run".into()].into_iter();
-    resolve(line.chain(config.into_iter().flatten()).collect())
+    let mut line = vec!["nodosum".into(), "run".into()];
+    if let Some(file) = file {
+        line.extend(["--config".into(), file.into()]);
+    }
+    resolve(line)
 }
 
 fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
-    let refused = |error: clap::Error| Failure::configuration(reason(&error));
-    let read = |command: Command| {
-        let mut matches = command.try_get_matches_from(&line).map_err(refused)?;
-        while let Some((_, inner)) = matches.remove_subcommand() {
-            matches = inner;
-        }
-        Ok::<_, Failure>(matches)
-    };
-    let matches = read(args::command())?;
-    let file = matches.try_get_one::<PathBuf>("config");
-    let file = file.map_err(|_| Failure::usage("this command has no settings"))?;
+    let matches = parse(args::command(), &line)?;
+    let file = matches
+        .try_get_one::<PathBuf>("config")
+        .map_err(|_| Failure::usage("this command has no settings"))?;
     let mut entries = match file {
         Some(file) => config_file::read(file)?,
         None => Vec::new(),
     };
+
     let flags = flags();
     for arg in &flags {
         // A flag on the command line overrides its environment variables. They are not even read, so an
@@ -133,52 +133,85 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
             read_variables(arg, &mut entries)?;
         }
     }
-    let matches = read(with_defaults(args::command(), &entries))?;
-    let run = Run::from_arg_matches(&matches).map_err(refused)?;
-    let rows = flags.iter().map(|arg| setting(arg, &matches, &entries));
-    let rows = rows.collect();
+
+    let matches = parse(with_defaults(args::command(), &entries), &line)?;
+    let run =
+        Run::from_arg_matches(&matches).map_err(|error| Failure::configuration(reason(&error)))?;
+    let rows = flags
+        .iter()
+        .map(|arg| setting(arg, &matches, &entries))
+        .collect();
     Ok(Settings { run, rows })
+}
+
+/// Returns the flags of the innermost subcommand in `line`.
+fn parse(command: Command, line: &[OsString]) -> Result<ArgMatches, Failure> {
+    let mut matches = command
+        .try_get_matches_from(line)
+        .map_err(|error| Failure::configuration(reason(&error)))?;
+    while let Some((_, inner)) = matches.remove_subcommand() {
+        matches = inner;
+    }
+    Ok(matches)
 }
 
 /// Makes the values in `entries` the defaults of their flags, in all subcommands. Use the result only to parse `run`
 /// and `config show`, because other subcommands have unrelated flags of the same name.
 fn with_defaults(command: Command, entries: &[Setting]) -> Command {
-    let with_default = |arg: Arg| match entries.iter().find(|entry| arg.get_id() == &*entry.key) {
-        // For a value from the environment, `entry.origin` is the name of the variable. A path is read from
-        // that variable again, because `entry.values` holds only a lossy UTF-8 copy.
-        Some(entry) => match env::var_os(&entry.origin).filter(|_| is_path(&arg)) {
-            Some(exact) => arg.default_value(exact),
-            None => arg.default_values(entry.values.clone()),
-        },
-        None => arg,
+    command
+        .mut_args(|arg| with_default(arg, entries))
+        .mut_subcommands(|command| with_defaults(command, entries))
+}
+
+fn with_default(arg: Arg, entries: &[Setting]) -> Arg {
+    let Some(entry) = entries.iter().find(|entry| arg.get_id() == &*entry.key) else {
+        return arg;
     };
-    let below = |command| with_defaults(command, entries);
-    command.mut_args(with_default).mut_subcommands(below)
+
+    // For a value from the environment, `entry.origin` is the name of the variable. A path is read from
+    // that variable again, because `entry.values` holds only a lossy UTF-8 copy.
+    if is_path(&arg)
+        && let Some(exact) = env::var_os(&entry.origin)
+    {
+        return arg.default_value(exact);
+    }
+    arg.default_values(entry.values.clone())
 }
 
 /// Reads the environment variables of a setting into `entries`. The normal variable, such as `NODOSUM_BIND`, replaces
 /// the entry from the configuration file. The variable with `DEFAULT`, such as `NODOSUM_DEFAULT_BIND`, counts only if
 /// neither the normal variable nor the file has a value.
 fn read_variables(arg: &Arg, entries: &mut Vec<Setting>) -> Result<(), Failure> {
-    let (key, long) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
-    let given = |name: String| {
-        let text = env::var_os(&name)?.to_string_lossy().into_owned();
-        (!text.trim().is_empty()).then_some((name, text))
-    };
-    let is_in_file = entries.iter().any(|entry| entry.key == key);
-    let packaged = given(variable(&format!("default-{long}"))).filter(|_| !is_in_file);
-    let Some((origin, text)) = given(variable(long)).or(packaged) else {
+    let key = arg.get_id().as_str();
+    let long = arg.get_long().unwrap_or_default();
+
+    let mut names = vec![variable(long)];
+    if !entries.iter().any(|entry| entry.key == key) {
+        names.push(variable(&format!("default-{long}")));
+    }
+    let Some((text, origin)) = names
+        .into_iter()
+        .find_map(|name| Some((non_blank_variable(&name)?, name)))
+    else {
         return Ok(());
     };
-    let values = match is_many(arg) {
-        true => pieces(&text, key == "tags"),
-        false => vec![text],
+
+    let values = if is_many(arg) {
+        pieces(&text, key == "tags")
+    } else {
+        vec![text]
     };
     let values = check_values(arg, values)
         .map_err(|why| Failure::usage(format!("{why}\nThe value is that of {origin}.")))?;
     entries.retain(|entry| entry.key != key);
     entries.push(Setting::new(arg, origin, values));
     Ok(())
+}
+
+fn non_blank_variable(name: &str) -> Option<String> {
+    env::var_os(name)
+        .map(|text| text.to_string_lossy().into_owned())
+        .filter(|text| !text.trim().is_empty())
 }
 
 /// Splits a list at commas, spaces and line breaks. The value of a tag can contain these characters too. In a list of
@@ -192,9 +225,13 @@ fn pieces(text: &str, are_tags: bool) -> Vec<String> {
             _ => pieces.push(piece.to_owned()),
         }
     }
-    let trimmed = pieces.iter().map(|piece| piece.trim_matches(is_between));
-    let pieces = trimmed.filter(|piece| !piece.is_empty());
-    pieces.map(ToOwned::to_owned).collect()
+
+    pieces
+        .iter()
+        .map(|piece| piece.trim_matches(is_between))
+        .filter(|piece| !piece.is_empty())
+        .map(ToOwned::to_owned)
+        .collect()
 }
 
 fn setting(arg: &Arg, matches: &ArgMatches, entries: &[Setting]) -> Setting {
@@ -222,11 +259,13 @@ pub(crate) fn is_many(arg: &Arg) -> bool {
 /// Returns the flags of all settings, in the order of the help text. The id of a flag is also its key in the
 /// configuration file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`, which accepts several values.
 pub(crate) fn flags() -> Vec<Arg> {
-    let command = args::command();
-    let run = command.find_subcommand("run").into_iter();
-    let is_setting = |arg: &&Arg| !matches!(arg.get_id().as_str(), "config" | "color" | "help");
-    let flags = run.flat_map(Command::get_arguments).filter(is_setting);
-    flags.cloned().collect()
+    args::command()
+        .find_subcommand("run")
+        .expect("run is a command")
+        .get_arguments()
+        .filter(|arg| !matches!(arg.get_id().as_str(), "config" | "color" | "help"))
+        .cloned()
+        .collect()
 }
 
 /// Returns `values` if they are valid for the flag `arg`. Otherwise, this function returns an error message.
@@ -270,15 +309,31 @@ pub(crate) fn publish_reload_errors(errors: Vec<String>) {
     *RELOAD_ERRORS.lock() = errors;
 }
 
-/// Returns the settings of the running node, the limits that the system sets for it, and the files that it has refused.
-pub(crate) fn in_use() -> Json {
-    let settings = Json::of(&*IN_USE.lock());
-    let limits = Json::of(&super::limits::Limits::of_this_process());
-    let reload_errors = Json::of(&*RELOAD_ERRORS.lock());
-    Json::object()
-        .with("settings", settings)
-        .with("limits", limits)
-        .with("reload_errors", reload_errors)
+/// What a running node reports about its settings.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct InUse {
+    pub(crate) settings: Vec<Setting>,
+    /// The limits that the system sets for the node. An older node reports none.
+    pub(crate) limits: Option<Limits>,
+    /// Why the node has refused changed files.
+    #[serde(default)]
+    pub(crate) reload_errors: Vec<String>,
+}
+
+impl InUse {
+    pub(crate) fn bind(&self) -> Option<SocketAddr> {
+        let bind = self.settings.iter().find(|row| row.key == "bind")?;
+        bind.values.first()?.parse().ok()
+    }
+}
+
+pub(crate) fn in_use() -> InUse {
+    let limits = Some(Limits::of_this_process());
+    InUse {
+        settings: IN_USE.lock().clone(),
+        limits,
+        reload_errors: RELOAD_ERRORS.lock().clone(),
+    }
 }
 
 #[cfg(test)]

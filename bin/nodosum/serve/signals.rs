@@ -1,26 +1,20 @@
 //! Handles the signals of a process that runs nodes.
 //!
-//! The thread `nd-signals` receives all signals. When the first TERM or INT signal arrives, `nd-signals` informs the
-//! main thread. The main thread then shuts down the nodes. When a second TERM or INT signal arrives, `nd-signals` ends
+//! The thread `nd-signals` receives all signals. When the first SIGTERM or SIGINT signal arrives, `nd-signals` informs the
+//! main thread. The main thread then shuts down the nodes. When a second SIGTERM or SIGINT signal arrives, `nd-signals` ends
 //! the process immediately. So the user can end the process even if the main thread hangs.
 //!
-//! HUP has two meanings. From a person, it means "reload the settings". From the system, it means that the terminal has
+//! SIGHUP has two meanings. From a person, it means "reload the settings". From the system, it means that the terminal has
 //! closed, and the node then stops like other programs. The node assumes a closed terminal if it had a controlling
 //! terminal at its start and has none now. A node that was started with `nohup` does not stop in that case.
 //!
-//! `nd-signals` forwards HUP and USR1 to the main thread through a channel. If four signals are already waiting there,
+//! `nd-signals` forwards SIGHUP and SIGUSR1 to the main thread through a channel. If four signals are already waiting there,
 //! it drops further ones. They would probably only request the same work again.
 
-use std::{
-    fs::{self, File},
-    io,
-    os::unix::net::UnixStream,
-    thread,
-    time::Duration,
-};
+use std::{fs::File, io, os::unix::net::UnixStream, thread, time::Duration};
 
 use crossbeam_channel::{Receiver, bounded};
-use nodosum::unversioned::spawn_for_app;
+use nodosum::program::spawn_for_app;
 use rustix::event::{PollFd, PollFlags, poll};
 use signal_hook::{
     consts::signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1},
@@ -28,7 +22,9 @@ use signal_hook::{
     low_level,
 };
 
-/// The maximum number of HUP and USR1 signals that wait for the main thread.
+use crate::sys;
+
+/// The maximum number of SIGHUP and SIGUSR1 signals that wait for the main thread.
 const WAITING: usize = 4;
 
 /// The thread `nd-signals` pauses this long after each `poll`, so that it does not spin if every `poll` fails.
@@ -36,10 +32,10 @@ const REST: Duration = Duration::from_millis(10);
 
 /// The channels on which the main thread receives signals.
 pub(crate) struct Signals {
-    /// Receives the number of the first signal that ends the node: 15 for TERM, 2 for INT, or 1 for the HUP of a closed
+    /// Receives the number of the first signal that ends the node: 15 for SIGTERM, 2 for SIGINT, or 1 for the SIGHUP of a closed
     /// terminal.
     pub(crate) stop: Receiver<u8>,
-    /// Receives HUP and USR1. On HUP, the node reloads its settings. On USR1, it writes its status to the log.
+    /// Receives SIGHUP and SIGUSR1. On SIGHUP, the node reloads its settings. On SIGUSR1, it writes its status to the log.
     pub(crate) asks: Receiver<i32>,
 }
 
@@ -48,14 +44,16 @@ impl Signals {
     pub(crate) fn take_over() -> io::Result<Self> {
         let (read, write) = UnixStream::pair()?;
         let signals = [SIGTERM, SIGINT, SIGHUP, SIGUSR1];
-        // Checks for `nohup` first. `nohup` sets HUP to "ignore", and the handler that the next statement installs
+        // Checks for `nohup` first. `nohup` sets SIGHUP to "ignore", and the handler that the next statement installs
         // overwrites that setting.
-        let is_hangup_ignored = is_hangup_ignored();
+        let is_hangup_ignored = sys::is_hangup_ignored();
         let mut incoming = SignalDelivery::with_pipe(read, write, SignalOnly, signals)?;
+
         let (stop_sender, stop) = bounded(1);
         let (ask_sender, asks) = bounded(WAITING);
-        let has_terminal = || File::open("/dev/tty").is_ok();
+
         let ends_with_terminal = has_terminal() && !is_hangup_ignored;
+
         let body = move || {
             let mut stopping = false;
             loop {
@@ -81,11 +79,6 @@ impl Signals {
     }
 }
 
-/// Returns true if this process ignores HUP, as it does under `nohup`. The line `SigIgn` of `/proc/self/status` is the
-/// mask of ignored signals, and its lowest bit stands for HUP; see `proc(5)`.
-fn is_hangup_ignored() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & 1 == 1)
+fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
 }

@@ -6,7 +6,7 @@
 //! - Warn if the certificate expires soon.
 //! - Report the state of the node to systemd.
 //!
-//! When a HUP signal arrives, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
+//! When a SIGHUP signal arrives, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
 //! filter. The upkeep reads the certificates and the deny-list again even if no setting has changed. If one part is
 //! invalid, the node keeps the old version of that part, and the log contains the reason. The upkeep reloads the other
 //! parts nevertheless.
@@ -27,7 +27,7 @@ use crate::{
     print::{clock, duration, plural, until},
     serve::{
         configure::{check_combination, wrong_address},
-        lists::{denied_of, seeds_of},
+        lists::{Seeds, denied_of, seeds_of},
         logging,
         notify::Notify,
         settings::{self, Settings},
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// The maximum time between two calls of [`Upkeep::turn`], which updates the status that
+/// The maximum time between two calls of [`Upkeep::tick`], which updates the status that
 /// `systemctl status` shows. It is short, because people check that status right after a start.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -65,7 +65,7 @@ const RELOADED: [&str; 6] = [
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
 /// The state for the periodic tasks of `nodosum run`, such as loading a renewed certificate. The main thread calls
-/// [`turn`](Self::turn) in a loop, and waits at most [`pause`](Self::pause) between two calls.
+/// [`tick`](Self::tick) in a loop, and waits at most [`pause`](Self::pause) between two calls.
 pub(crate) struct Upkeep {
     settings: Settings,
     /// The seeds that the node uses now. They come from the settings and from the seeds file.
@@ -102,26 +102,26 @@ impl Upkeep {
         }
     }
 
-    /// Returns the time until the next call of [`turn`](Self::turn). This is [`TICK`], or less if the watchdog of
+    /// Returns the time until the next call of [`tick`](Self::tick). This is [`TICK`], or less if the watchdog of
     /// systemd needs more frequent reports.
     pub(crate) fn pause(&self) -> Duration {
         self.notify.watchdog.unwrap_or(TICK).min(TICK)
     }
 
     /// Does the regular work once.
-    pub(crate) fn turn(&mut self, node: &Node) {
+    pub(crate) fn tick(&mut self, node: &Node) {
         if self.settings.run.seeds_file.is_some() {
-            self.take_seeds(node);
+            self.update_seeds(node);
         }
-        self.take_certificate(node);
-        self.take_deny_list(node);
+        self.update_certificate(node);
+        self.update_deny_list(node);
         self.publish_reload_errors();
 
         let now = clock::now();
         if self.expiry_at <= now {
             self.expiry_at = now + warn_of_expiry(node);
         }
-        self.tell_status(node);
+        self.report_status(node);
         // `explain` only serves to test whether the reactor answers. If the reactor hangs, the call times out.
         // systemd then gets no watchdog report and kills the process.
         if self.notify.watchdog.is_some()
@@ -131,7 +131,7 @@ impl Upkeep {
         }
     }
 
-    fn tell_status(&mut self, node: &Node) {
+    fn report_status(&mut self, node: &Node) {
         let status = node.status();
         let members = plural(status.members.alive, "member");
         let peers = plural(status.connections.established, "peer");
@@ -139,29 +139,36 @@ impl Upkeep {
         let text = format!("{members} alive, {peers} connected{joining}");
         if text != self.status && self.notify.status(&text) {
             self.status = text;
-            self.judge_address(node);
+            self.check_address(node);
         }
     }
 
     /// Warns if other nodes cannot reach the addresses that this node advertises. Runs only when the
     /// status text for systemd changes. That is enough, because the text counts members and peers, and
     /// these counts change with reachability.
-    fn judge_address(&mut self, node: &Node) {
+    fn check_address(&mut self, node: &Node) {
         let run = &self.settings.run;
-        let seeds = run.seeds.iter().chain(&self.seeds);
-        let seeds = seeds.filter_map(|seed| seed.parse().ok());
+        let seeds = run
+            .seeds
+            .iter()
+            .chain(&self.seeds)
+            .filter_map(|seed| seed.parse().ok());
         let members = node.members().into_iter().map(|member| member.quic_addr);
-        let told = [node.quic_addr(), node.gossip_addr()];
-        let wrong = wrong_address(run.bind, told, seeds.chain(members));
-        let mend = wrong.as_ref().map(|(_, mend)| *mend);
-        if let Some((why, mend)) = wrong.filter(|_| mend != self.wrong_address) {
-            log::warn!(target: "node", error = why.as_str(), mend; "others cannot reach this node");
+        let advertised = [node.quic_addr(), node.gossip_addr()];
+
+        let Some(wrong) = wrong_address(run.bind, &advertised, seeds.chain(members)) else {
+            self.wrong_address = None;
+            return;
+        };
+        if self.wrong_address != Some(wrong.hint) {
+            log::warn!(target: "node", error = wrong.problem.as_str(), hint = wrong.hint;
+                "others cannot reach this node");
+            self.wrong_address = Some(wrong.hint);
         }
-        self.wrong_address = mend;
     }
 
     /// Loads the certificates if their files have changed.
-    fn take_certificate(&mut self, node: &Node) {
+    fn update_certificate(&mut self, node: &Node) {
         let stamps = Stamps::of_certificates(&self.settings.run);
         if !self.watches.certificates.is_due(&stamps) {
             return;
@@ -177,7 +184,7 @@ impl Upkeep {
     }
 
     /// Loads the deny-list if its file has changed.
-    fn take_deny_list(&mut self, node: &Node) {
+    fn update_deny_list(&mut self, node: &Node) {
         let stamps = Stamps::of_deny_list(&self.settings.run);
         if !self.watches.deny_list.is_due(&stamps) {
             return;
@@ -202,48 +209,55 @@ impl Upkeep {
     }
 
     /// Reads the seeds from the settings and from the seeds file. Passes the changes to the node.
-    fn take_seeds(&mut self, node: &Node) {
+    fn update_seeds(&mut self, node: &Node) {
         let wrong = self.change_seeds(node).err().map(|why| why.to_string());
-        if let Some(why) = wrong.as_ref().filter(|_| wrong != self.wrong_seeds) {
+        if wrong != self.wrong_seeds
+            && let Some(why) = &wrong
+        {
             log::error!(target: "node", error = why.as_str(); "not all seeds are used");
         }
         self.wrong_seeds = wrong;
     }
 
     fn change_seeds(&mut self, node: &Node) -> Outcome {
-        let (good, wrong) = seeds_of(&self.settings.run)?;
-        let added: Vec<_> = good.difference(&self.seeds).cloned().collect();
-        let removed: Vec<_> = self.seeds.difference(&good).cloned().collect();
-        if !(added.is_empty() && removed.is_empty()) {
-            let (more, fewer) = (added.join(","), removed.join(","));
+        let Seeds { valid, invalid } = seeds_of(&self.settings.run)?;
+        let added: Vec<_> = valid.difference(&self.seeds).cloned().collect();
+        let removed: Vec<_> = self.seeds.difference(&valid).cloned().collect();
+
+        if !added.is_empty() || !removed.is_empty() {
+            let more = added.join(",");
+            let fewer = removed.join(",");
             node.edit_seeds(added, removed)?;
             log::info!(target: "node", added = more.as_str(), removed = fewer.as_str();
                 "seeds changed");
-            self.seeds = good;
+            self.seeds = valid;
         }
-        if wrong.is_empty() {
+
+        if invalid.is_empty() {
             return Ok(());
         }
-        Err(format!("one HOST:PORT a line, not {wrong:?}").into())
+        Err(format!("one HOST:PORT a line, not {invalid:?}").into())
     }
 
-    /// Reloads the settings after a HUP signal, and reports the reload to systemd.
+    /// Reloads the settings after a SIGHUP signal, and reports the reload to systemd.
     pub(crate) fn reload(&mut self, node: &Node) {
         self.notify.reloading();
-        // Clears the stored status, so that the next call of `turn` sends the status to systemd again. That message
+        // Clears the stored status, so that the next call of `tick` sends the status to systemd again. That message
         // also tells systemd that the node is ready after the reload.
         self.status.clear();
-        let loaded = settings::load();
-        let loaded = loaded.and_then(|new| check_combination(&new.run).map(|()| new));
+
+        let loaded = settings::load().and_then(|new| check_combination(&new.run).map(|()| new));
         let is_loaded = loaded.is_ok();
         let mut new = loaded.unwrap_or_else(|failure| {
             log::error!(target: "node", error = failure.message.as_str();
-                "configuration not reloaded; the one before stays");
+                "configuration not reloaded; the previous one stays");
             // Continues with the old settings. The certificates and the deny-list are separate files, so the code below
             // still reloads them.
             self.settings.clone()
         });
-        let (before, after) = (&self.settings.run, &new.run);
+
+        let before = &self.settings.run;
+        let after = &new.run;
         let mut kept = Vec::new();
         // Reloads the certificates first, because the new deny-list can contain the old certificate of this node. In
         // the other order, the node would log an error about its own certificate.
@@ -265,7 +279,8 @@ impl Upkeep {
                 kept.push(key);
             }
         }
-        // Makes the next call of `turn` check the expiry date of the new certificate.
+
+        // Makes the next call of `tick` check the expiry date of the new certificate.
         self.expiry_at = clock::now();
         if kept.contains(&"tags") {
             // The node has refused the new tags, so the settings keep the old ones. Otherwise, the next reload would
@@ -273,18 +288,21 @@ impl Upkeep {
             new.run.tags.clone_from(&self.settings.run.tags);
         }
         new.keep(&self.settings, |key| kept.contains(&key));
-        logging::set_base(&new.log_filter());
+        logging::set_configured(&new.log_filter());
+
         let restart = new.keep(&self.settings, |key| !RELOADED.contains(&key));
         if !restart.is_empty() {
             log::warn!(target: "node", keys = restart.join(",").as_str();
-                "changed settings that only a restart takes over");
+                "changed settings need a restart");
         }
-        // The sockets stay bound until a restart, so `judge_address` must go on judging their address.
+        // The sockets stay bound until a restart, so `check_address` must keep checking their address.
         new.run.bind = self.settings.run.bind;
+
         settings::publish(&new);
         self.settings = new;
         self.wrong_seeds = None;
-        self.take_seeds(node);
+        self.update_seeds(node);
+
         let is_whole = is_loaded && kept.is_empty() && self.wrong_seeds.is_none();
         let extent = if is_whole { "" } else { " in part" };
         log::info!(target: "node", node:% = node.id(); "reloaded{extent}");
@@ -294,25 +312,29 @@ impl Upkeep {
 fn reload_tags(node: &Node, before: &Run, after: &Run) -> Outcome {
     let before: BTreeMap<_, _> = before.tags.iter().cloned().collect();
     let mut set: BTreeMap<_, _> = after.tags.iter().cloned().collect();
-    let gone = before.keys().filter(|key| !set.contains_key(*key));
-    let gone: BTreeSet<String> = gone.cloned().collect();
+    let gone: BTreeSet<String> = before
+        .keys()
+        .filter(|key| !set.contains_key(*key))
+        .cloned()
+        .collect();
     set.retain(|key, value| before.get(key) != Some(value));
-    if !(set.is_empty() && gone.is_empty()) {
+
+    if !set.is_empty() || !gone.is_empty() {
         let tags = node.edit_tags(set, gone)?;
         log::info!(target: "node", tags = tags.len(); "tags changed");
     }
     Ok(())
 }
 
-const CERTIFICATES_KEPT: &str = "certificates not reloaded; those before stay in use";
-const DENY_LIST_KEPT: &str = "deny-list before stays";
+const CERTIFICATES_KEPT: &str = "certificates not reloaded; the previous ones stay in use";
+const DENY_LIST_KEPT: &str = "deny-list not reloaded; the previous one stays in use";
 
 fn reload_certificates(node: &Node, settings: &Run) -> Outcome {
     if let Some(dir) = settings.tls_dir.as_deref() {
         let identity = Identity::from_dir(dir)?;
-        let ends = duration(until(identity.not_after()));
+        let remaining = duration(until(identity.not_after()));
         node.renew_identity(identity)?;
-        log::info!(target: "node", remaining = ends.as_str(); "certificates reloaded");
+        log::info!(target: "node", remaining = remaining.as_str(); "certificates reloaded");
     }
     Ok(())
 }
@@ -331,19 +353,22 @@ fn reload_denied(node: &Node, settings: &Run) -> Outcome {
 /// check.
 fn warn_of_expiry(node: &Node) -> Duration {
     let status = node.status();
-    let remaining = until(status.certificate_ends);
+    let remaining = until(status.certificate_expires());
     if remaining.is_zero() {
         log::error!(target: "node", node:% = node.id();
-            "the certificate has ended: no new connection will come up until it is renewed");
+            "the certificate has expired: no new connection is possible until it is renewed");
         return EXPIRED_INTERVAL;
     }
     if until(status.renewal_due()).is_zero() {
         let left = duration(remaining);
-        log::warn!(target: "node", remaining = left.as_str(); "the certificate ends soon");
+        log::warn!(target: "node", remaining = left.as_str(); "the certificate expires soon");
     }
-    let begins = status.certificate_begins;
-    let life = status.certificate_ends.duration_since(begins);
-    let interval = life.unwrap_or_default() / EXPIRY_CHECKS;
+
+    let validity = status
+        .certificate_expires()
+        .duration_since(status.certificate_valid_from())
+        .unwrap_or_default();
+    let interval = validity / EXPIRY_CHECKS;
     interval.max(MIN_EXPIRY_INTERVAL).min(remaining)
 }
 
@@ -354,14 +379,14 @@ mod tests {
         os::{linux::net::SocketAddrExt as _, unix::net},
     };
 
-    use nodosum::ca::Authority;
+    use nodosum::ca::CertificateAuthority;
 
     use super::*;
 
     fn start() -> Node {
         let (cluster, name) = ("test".parse().unwrap(), "n1".parse().unwrap());
         let hour = Duration::from_secs(3_600);
-        let authority = Authority::new(&cluster, hour).unwrap();
+        let authority = CertificateAuthority::new(&cluster, hour).unwrap();
         let identity = authority.identity(&name, hour).unwrap();
         Node::builder(identity).start().unwrap()
     }
@@ -377,7 +402,7 @@ mod tests {
         let mut upkeep = Upkeep::new(settings, BTreeSet::new(), watches, notify);
         let node = start();
         upkeep.reload(&node);
-        upkeep.turn(&node);
+        upkeep.tick(&node);
         let mut buffer = [0; 64];
         let mut heard = || {
             let length = systemd.recv(&mut buffer).unwrap();
@@ -401,10 +426,10 @@ mod tests {
         let mut upkeep = Upkeep::new(settings, BTreeSet::new(), watches, notify);
         let node = start();
         while upkeep.notify.status("") {}
-        upkeep.turn(&node);
+        upkeep.tick(&node);
         let mut buffer = [0; 64];
         while systemd.recv(&mut buffer).is_ok() {}
-        upkeep.turn(&node);
+        upkeep.tick(&node);
         let length = systemd.recv(&mut buffer).unwrap();
         let heard = String::from_utf8_lossy(&buffer[..length]);
         assert!(heard.starts_with("READY=1\nSTATUS=1 member"), "{heard}");
@@ -434,7 +459,7 @@ mod tests {
                 Some(text) => fs::write(&listed, text).unwrap(),
                 None => fs::remove_file(&listed).unwrap(),
             }
-            upkeep.take_seeds(&node);
+            upkeep.update_seeds(&node);
             let used: Vec<_> = upkeep.seeds.iter().cloned().collect();
             (
                 used.join(" "),
@@ -452,7 +477,7 @@ mod tests {
         assert_eq!(used, "10.0.0.1:5 a:1 b:2");
         assert!(wrong.starts_with("cannot read the seeds in "), "{wrong}");
         assert_eq!(look(Some("a:1")), is("a:1", ""));
-        // A node that has left the cluster refuses the new seed `e:5`. `take_seeds` must report this error each time.
+        // A node that has left the cluster refuses the new seed `e:5`. `update_seeds` must report this error each time.
         // If the first call stored the refused seed, the second call would find no new seed and report no error.
         node.leave(Duration::ZERO).unwrap();
         for _ in 0..2 {

@@ -50,7 +50,7 @@ fn wait_for_grant(args: &Lock) -> Result<Grant, Failure> {
     let mut client = Client::ask(&args.admin, command, &[], Some(timeout(args)))?;
 
     let (fence, reporting) = loop {
-        match client.typed_reply()? {
+        match client.reply_as()? {
             LockReply::Waiting { reason } => {
                 // Scripts and cron jobs would take the note for an error.
                 if io::stderr().is_terminal() {

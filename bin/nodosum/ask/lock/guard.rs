@@ -5,6 +5,7 @@ use std::{io, os::fd::AsFd as _};
 use rustix::process::setsid;
 
 use super::{
+    alarm::Alarm,
     cannot_supervise,
     children::Children,
     expiry::Phase,
@@ -12,7 +13,7 @@ use super::{
     renewals::Renewals,
     signals::Signals,
 };
-use crate::print::{Exit, Failure, clock::Alarm};
+use crate::print::{Exit, Failure};
 
 /// Why the guard stops watching.
 enum End {

@@ -19,6 +19,7 @@
 //! lasts until the last of them has exited.
 
 mod acquire;
+mod alarm;
 mod children;
 mod expiry;
 mod guard;

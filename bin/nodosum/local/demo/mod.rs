@@ -30,21 +30,20 @@ use std::{
 };
 
 use nodosum::{
-    App, ClusterName, EventKind, Identity, MemberInfo, MemberStatus, Node, NodeId, NotReady,
-    Profile, Ready, Side,
-    ca::Authority,
-    unversioned::json::{self, Json},
+    App, ClusterName, EventKind, Identity, MemberStatus, Node, NodeId, NotReady, Profile, Ready,
+    Side,
+    ca::CertificateAuthority,
+    program::json::{self, Seconds},
 };
 use parking_lot::Mutex;
-use serde_json::json;
 
-use self::report::Report;
+use self::report::{Formed, Outcome, Report, Requests, Step};
 use crate::{
     admin::{server::Server, socket::bind},
     args,
     ask::members::COLUMNS,
     local::tls::write_identity,
-    print::{Deadline, Exit, Failure, Layout, cannot, clock, duration, is_terminal, render},
+    print::{Deadline, Exit, Failure, Layout, cannot, clock, duration, is_terminal, table},
     serve::{logging, run, signals::Signals},
 };
 
@@ -84,27 +83,31 @@ const PAYLOAD: &[u8] = b"which of us is still here?";
 
 pub(crate) fn run(args: &args::Demo) -> Result<Exit, Failure> {
     let filter = logging::from_env().unwrap_or_else(|| LOG_FILTER.to_owned());
-    logging::init(logging::LogFormat::Text, &filter);
+    logging::init(args::LogFormat::Text, &filter);
     let signals = Signals::take_over().map_err(cannot("handle signals"))?;
     run::raise_descriptor_limit();
+
     let dir = env::temp_dir().join(format!("nodosum-demo-{}", process::id()));
     // `create` returns an error if the directory already exists. The demo must not use such a directory, because it
     // could belong to another user.
-    let made = fs::DirBuilder::new().mode(0o700).create(&dir);
-    made.map_err(|error| {
-        Failure::configuration(format!("cannot make {}: {error}", dir.display()))
-    })?;
+    fs::DirBuilder::new()
+        .mode(0o700)
+        .create(&dir)
+        .map_err(|error| {
+            Failure::configuration(format!("cannot create {}: {error}", dir.display()))
+        })?;
+
     let mut demo = Demo {
         report: Report::new(args.output),
         signals,
         total: usize::from(args.nodes),
         members: Vec::new(),
         server: None,
-        requests: 0,
-        failed_requests: 0,
+        requests: Requests::default(),
     };
     let budget = args.budget.map(Deadline::after);
     let guard = (!args.keep).then(|| KeyDir(dir.clone()));
+
     let outcome = demo.run_steps(&dir, budget);
     // Stops all nodes, even if a step has failed.
     let ended = demo.shut_down();
@@ -132,8 +135,7 @@ struct Demo {
     /// The running nodes.
     members: Vec<Member>,
     server: Option<Server>,
-    requests: u64,
-    failed_requests: u64,
+    requests: Requests,
 }
 
 struct Member {
@@ -149,12 +151,12 @@ impl Demo {
         self.make_certificates(dir)?;
         let started = self.start_all(dir)?;
         self.form(started)?;
-        self.request_everywhere("requests")?;
+        self.request_everywhere(Step::Requests)?;
         if let Some(last) = self.members.pop() {
             let node = self.kill(last)?;
             self.restart(&node, dir)?;
         }
-        self.request_everywhere("requests_again")?;
+        self.request_everywhere(Step::RequestsAgain)?;
         if budget.is_some() || is_terminal() {
             self.serve(&dir.join(SOCKET), budget)?;
         }
@@ -163,17 +165,17 @@ impl Demo {
 
     fn make_certificates(&mut self, dir: &Path) -> Result<(), Failure> {
         self.report
-            .heading("making a throw-away authority and a certificate for each node")?;
+            .heading("creating a temporary CA and a certificate for each node")?;
         let cluster = ClusterName::new("demo").map_err(Failure::failed)?;
-        let authority = Authority::new(&cluster, VALID_FOR).map_err(Failure::failed)?;
+        let authority = CertificateAuthority::new(&cluster, VALID_FOR).map_err(Failure::failed)?;
         for number in 1..=self.total {
             let id = NodeId::new(&format!("n{number}")).map_err(Failure::failed)?;
             write_identity(&authority, &id, VALID_FOR, &dir.join(id.as_str()))?;
         }
+
         let dir = dir.display().to_string();
         let text = format!("{} certificates in {dir}", self.total);
-        let detail = json!({ "dir": dir });
-        self.report.done("certificates", &text, detail)
+        self.report.done(Step::Certificates { dir: &dir }, &text)
     }
 
     /// Starts all nodes. Returns the time at which the first one started.
@@ -183,25 +185,29 @@ impl Demo {
         let deadline = Deadline::after(FORMING_TIMEOUT);
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         for number in 1..=self.total {
-            self.start(&dir.join(format!("n{number}")), [any; 2])?;
+            self.start(&dir.join(format!("n{number}")), any, any)?;
         }
         for member in &self.members {
             self.wait_until(&member.node, Ready::Started, deadline)?;
         }
+
         let took = clock::now() - started;
         self.open_admin(&dir.join(SOCKET));
         let text = format!("{} nodes, all ready after {}", self.total, duration(took));
-        let detail = json!({ "ready_seconds": took.as_secs_f64() });
-        self.report.done("started", &text, detail)?;
+        self.report.done(
+            Step::Started {
+                ready_seconds: Seconds(took),
+            },
+            &text,
+        )?;
         Ok(started)
     }
 
-    /// Starts the node whose certificate is in `dir`. `addrs` are its addresses for connections and for gossip. The
-    /// first node of the demo is the seed of all later nodes.
-    fn start(&mut self, dir: &Path, addrs: [SocketAddr; 2]) -> Result<(), Failure> {
+    /// Starts the node whose certificate is in `dir`. The first node of the demo is the seed of all later nodes.
+    fn start(&mut self, dir: &Path, quic: SocketAddr, gossip: SocketAddr) -> Result<(), Failure> {
         let builder = Node::builder(Identity::from_dir(dir).map_err(Failure::failed)?)
-            .bind(addrs[0])
-            .gossip_bind(addrs[1])
+            .bind(quic)
+            .gossip_bind(gossip)
             .profile(Profile::Local);
         let builder = match self.members.first() {
             Some(first) => builder.seeds([first.node.quic_addr().to_string()]),
@@ -231,27 +237,41 @@ impl Demo {
         self.report.heading("forming the cluster")?;
         self.wait_for_full_mesh()?;
         let took = clock::now() - started;
+
         let node = &self.members[0].node;
         let view = json::members(node.id(), node.cluster(), &node.members());
-        let table = render(Layout::default(), &COLUMNS, view.list("members"), &view);
-        let rows: Vec<Json> = self.members.iter().map(|it| seen_by(&it.node)).collect();
-        let (all, others, after) = (self.total, self.total - 1, duration(took));
         let text = format!(
-            "every node sees {all} members and is connected to {others}, {after} after the start\n{table}"
+            "every node sees {} members and is connected to {}, {} after the start\n{}",
+            self.total,
+            self.total - 1,
+            duration(took),
+            table(Layout::default(), &COLUMNS, &view.members),
         );
-        let detail = json!({ "formation_seconds": took.as_secs_f64(), "members": rows });
-        self.report.done("formed", &text, detail)
+        let step = Step::Formed {
+            formation_seconds: Seconds(took),
+            members: self
+                .members
+                .iter()
+                .map(|member| seen_by(&member.node))
+                .collect(),
+        };
+        self.report.done(step, &text)
     }
 
-    fn request_everywhere(&mut self, step: &'static str) -> Result<(), Failure> {
+    fn request_everywhere(&mut self, step: fn(Requests) -> Step<'static>) -> Result<(), Failure> {
         self.report
             .heading("requests between every pair, in both directions")?;
         let begun = clock::now();
         let requests = self.request_all()?;
         let took = duration(clock::now() - begun);
         let text = format!("{requests} of {requests} answered in {took}");
-        let detail = json!({ "requests": requests, "failed_requests": 0 });
-        self.report.done(step, &text, detail)
+        self.report.done(
+            step(Requests {
+                sent: requests,
+                failed: 0,
+            }),
+            &text,
+        )
     }
 
     /// Sends one request from every running node to every other running node. Returns the number of requests.
@@ -269,9 +289,11 @@ impl Demo {
     fn request_round(&mut self, round: usize) -> Result<(), Failure> {
         let mut outcome = Ok(());
         for (from, to) in pairing(self.members.len(), round) {
-            self.requests += 1;
+            self.requests.sent += 1;
             let answered = request(&self.members[from].echo, self.members[to].node.id());
-            self.failed_requests += u64::from(answered.is_err());
+            if answered.is_err() {
+                self.requests.failed += 1;
+            }
             outcome = outcome.and(answered);
         }
         outcome
@@ -284,50 +306,62 @@ impl Demo {
         self.report.heading(&heading)?;
         let took = self.abort(&victim.node)?;
         let requests = self.request_all()?;
-        let mut text = format!("dead in the eyes of all others after {}", duration(took));
+
+        let mut text = format!("declared dead by all others after {}", duration(took));
         if requests > 0 {
             text += &format!("; among them, {requests} of {requests} requests answered");
         }
-        let detail = json!({ "node": id.as_str(), "detection_seconds": took.as_secs_f64() });
-        self.report.done("dead", &text, detail)?;
+        self.report.done(
+            Step::Dead {
+                node: &id,
+                detection_seconds: Seconds(took),
+            },
+            &text,
+        )?;
         Ok(victim.node)
     }
 
     /// Stops a node suddenly. Returns the time until all other nodes consider it dead.
     fn abort(&self, node: &Node) -> Result<Duration, Failure> {
-        let (victim, killed) = (node.id(), clock::now());
+        let victim = node.id();
+        let killed = clock::now();
         let events = self.members[0].node.events();
         node.abort();
-        let (text, detail) = (
-            format!("{victim} is gone"),
-            json!({ "node": victim.as_str() }),
-        );
-        self.report.event("killed", &text, detail)?;
+        self.report
+            .event(Step::Killed { node: victim }, &format!("{victim} is gone"))?;
+
         let deadline = Deadline::after(DETECTION_TIMEOUT);
-        let is_dead = |it: &MemberInfo| it.node == *victim && it.status == MemberStatus::Dead;
-        let is_unaware = |it: &&Member| !it.node.members().iter().any(is_dead);
-        while let Some(survivor) = self.members.iter().find(is_unaware) {
+        while let Some(survivor) = self
+            .members
+            .iter()
+            .find(|member| !considers_dead(&member.node, victim))
+        {
             self.check_interrupt()?;
             if deadline.is_over() {
-                let (by, after) = (survivor.node.id(), duration(DETECTION_TIMEOUT));
+                let by = survivor.node.id();
+                let after = duration(DETECTION_TIMEOUT);
                 return Err(Failure::failed(format!(
-                    "{victim} is not dead for {by} after {after}"
+                    "{by} has not declared {victim} dead after {after}"
                 )));
             }
+
             let ControlFlow::Continue(event) = events.next_within(SLICE) else {
-                return Err(Failure::failed("a node ended by itself"));
+                return Err(Failure::failed("a node stopped unexpectedly"));
             };
             if let Some(event) = event
                 && let EventKind::MemberSuspect { node, reason } = event.kind
                 && node == *victim
             {
-                let (by, after) = (self.members[0].node.id(), clock::now() - killed);
+                let by = self.members[0].node.id();
+                let after = clock::now() - killed;
                 let text = format!("{by} suspects it after {}", duration(after));
-                let detail = json!({
-                    "node": victim.as_str(), "by": by.as_str(), "reason": reason,
-                    "after_seconds": after.as_secs_f64(),
-                });
-                self.report.event("suspected", &text, detail)?;
+                let step = Step::Suspected {
+                    node: victim,
+                    by,
+                    reason: &reason,
+                    after_seconds: Seconds(after),
+                };
+                self.report.event(step, &text)?;
             }
         }
         Ok(clock::now() - killed)
@@ -339,15 +373,24 @@ impl Demo {
         let heading = format!("starting {id} again, on the same ports");
         self.report.heading(&heading)?;
         let begun = clock::now();
-        let addrs = [stopped.quic_addr(), stopped.gossip_addr()];
-        self.start(&dir.join(id.as_str()), addrs)?;
-        let (text, detail) = (format!("{id} runs"), json!({ "node": id.as_str() }));
-        self.report.event("restarted", &text, detail)?;
+        self.start(
+            &dir.join(id.as_str()),
+            stopped.quic_addr(),
+            stopped.gossip_addr(),
+        )?;
+        self.report
+            .event(Step::Restarted { node: id }, &format!("{id} runs"))?;
+
         self.wait_for_full_mesh()?;
         let took = clock::now() - begun;
         let text = format!("connected everywhere again after {}", duration(took));
-        let detail = json!({ "node": id.as_str(), "rejoin_seconds": took.as_secs_f64() });
-        self.report.done("rejoined", &text, detail)
+        self.report.done(
+            Step::Rejoined {
+                node: id,
+                rejoin_seconds: Seconds(took),
+            },
+            &text,
+        )
     }
 
     /// Sends requests until the time `until`, or until the user presses Ctrl-C. `None` means no time limit.
@@ -356,26 +399,33 @@ impl Demo {
             self.report.look_around(socket, &self.members[0].node)?;
         }
         let begun = clock::now();
-        let (mut requests, mut outcome) = (0, Ok(()));
+        let mut requests = 0;
+        let mut outcome = Ok(());
+
         for round in 0.. {
             let remaining = until.map_or(ROUND_INTERVAL, Deadline::remaining);
             let pause = ROUND_INTERVAL.min(remaining);
             if pause.is_zero() || self.signals.stop.recv_timeout(pause).is_ok() {
                 break;
             }
+
             let answered = self.request_round(round);
             outcome = outcome.and(answered);
             requests += self.total;
-            let (so_far, failed) = (clock::now() - begun, self.failed_requests);
-            let so_far = duration(so_far);
+            let so_far = duration(clock::now() - begun);
+            let failed = self.requests.failed;
             let text = format!("serving for {so_far}: {requests} requests, {failed} failed");
             self.report.progress(&text)?;
         }
+
         self.report.progress("")?;
         let took = duration(clock::now() - begun);
         let text = format!("served {requests} requests in {took}");
-        let detail = json!({ "requests": requests, "failed_requests": self.failed_requests });
-        self.report.event("served", &text, detail)?;
+        let served = Requests {
+            sent: requests,
+            failed: self.requests.failed,
+        };
+        self.report.event(Step::Served(served), &text)?;
         outcome
     }
 
@@ -391,6 +441,7 @@ impl Demo {
                 });
             }
         });
+
         let stuck = stuck.into_inner();
         if let Some(server) = self.server.take() {
             server.stop();
@@ -399,28 +450,25 @@ impl Demo {
             return Ok(());
         }
         Err(Failure::failed(format!(
-            "threads did not end: {}",
+            "threads did not exit:  {}",
             stuck.join(", ")
         )))
     }
 
     fn finish(self, outcome: Result<(), Failure>) -> Result<Exit, Failure> {
-        let summary = Json::object()
-            .with("schema", 1)
-            .with("nodes", self.total)
-            .with("requests", self.requests)
-            .with("failed_requests", self.failed_requests);
-        let (summary, exit) = match outcome {
-            Ok(()) => (summary.with("result", "pass"), Exit::Done),
+        let (outcome, exit) = match &outcome {
+            Ok(()) => (Outcome::Pass, Exit::Done),
             // An empty message means that nobody reads the output any more, for example after `nodosum demo | head`. So
             // this function prints no result.
-            Err(failure) if failure.message.is_empty() => return Err(failure),
-            Err(failure) => {
-                let summary = summary.with("result", "fail");
-                (summary.with("why", failure.message), failure.exit)
-            }
+            Err(failure) if failure.message.is_empty() => return Err(failure.clone()),
+            Err(failure) => (
+                Outcome::Fail {
+                    why: &failure.message,
+                },
+                failure.exit,
+            ),
         };
-        self.report.close(summary)?;
+        self.report.close(self.total, self.requests, outcome)?;
         Ok(exit)
     }
 
@@ -448,7 +496,7 @@ impl Demo {
                 Ok(()) => return Ok(()),
                 Err(NotReady::Timeout { missing, .. }) if deadline.is_over() => {
                     let missing = missing.join("; ");
-                    let why = format!("{} has not got there: {missing}", node.id());
+                    let why = format!("{} is not ready: {missing}", node.id());
                     return Err(Failure::failed(why));
                 }
                 Err(NotReady::Timeout { .. }) => {}
@@ -462,7 +510,7 @@ impl Demo {
 fn request(from: &App, to: &NodeId) -> Result<(), Failure> {
     let why = match from.request(to, PAYLOAD, REQUEST_TIMEOUT) {
         Ok(answer) if answer == PAYLOAD => return Ok(()),
-        Ok(_) => "the answer is not what was asked".to_owned(),
+        Ok(_) => "the reply differs from the request".to_owned(),
         Err(error) => error.to_string(),
     };
     Err(Failure::failed(format!("request to {to}: {why}")))
@@ -475,18 +523,24 @@ fn pairing(total: usize, round: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..total).map(move |from| (from, (from + distance) % total))
 }
 
-/// Returns the addresses of a node, and how many members and connections it has. The JSON output of the demo contains
-/// this object.
-fn seen_by(node: &Node) -> Json {
+fn considers_dead(observer: &Node, member: &NodeId) -> bool {
+    observer
+        .members()
+        .iter()
+        .any(|it| it.node == *member && it.status == MemberStatus::Dead)
+}
+
+fn seen_by(node: &Node) -> Formed {
     let peers = node.peers();
     let by = |side| peers.iter().filter(|peer| peer.side == side).count();
-    Json::object()
-        .with("node", node.id())
-        .with("quic_addr", node.quic_addr())
-        .with("gossip_addr", node.gossip_addr())
-        .with("alive", node.status().members.alive)
-        .with("dialed", by(Side::Dialed))
-        .with("accepted", by(Side::Accepted))
+    Formed {
+        node: node.id().clone(),
+        quic_addr: node.quic_addr(),
+        gossip_addr: node.gossip_addr(),
+        alive: node.status().members.alive,
+        dialed: by(Side::Dialed),
+        accepted: by(Side::Accepted),
+    }
 }
 
 #[cfg(test)]

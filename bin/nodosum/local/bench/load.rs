@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{App, Node, NodeId, Profile, Ready, ca::Authority};
+use nodosum::{App, Node, NodeId, Profile, Ready, ca::CertificateAuthority};
 use rustix::{
     process::{Resource, Rlimit, getrlimit, setrlimit},
     time::{ClockId, clock_gettime},
@@ -125,8 +125,8 @@ pub(crate) fn measure(load: Load, tell: impl Fn(&str)) -> Result<Figures, String
     tell("measuring");
     phase.store(COUNTING, Relaxed);
     let from = Instant::now();
-    // The measured time has just begun, and the processor time must count from the same moment. So
-    // `Used::now` reads the processor time first. Only then does it read the counters of all
+    // The measured time has just begun, and the CPU time must count from the same moment. So
+    // `Used::now` reads the CPU time first. Only then does it read the counters of all
     // threads, because that takes longer.
     let begin = Used::now()?;
     thread::sleep(load.measured);
@@ -182,7 +182,7 @@ fn figures(
 }
 
 fn start(count: usize, workers: usize) -> Result<Vec<Node>, String> {
-    let authority = Authority::new(&name("bench")?, VALID_FOR).map_err(words)?;
+    let authority = CertificateAuthority::new(&name("bench")?, VALID_FOR).map_err(words)?;
     let mut nodes: Vec<Node> = Vec::new();
     for number in 1..=count {
         let identity = authority

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// A measured figure. The JSON output has the value in `unit`. The table shows the value multiplied
@@ -162,8 +163,9 @@ fn aligned(rows: &[Vec<String>]) -> String {
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = String::new();
     for row in rows {
-        let cells = row.iter().zip(&widths);
-        let line: Vec<String> = cells
+        let line: Vec<String> = row
+            .iter()
+            .zip(&widths)
             .map(|(cell, width)| format!("{cell:>width$}"))
             .collect();
         let _ = writeln!(out, "{}", line.join("  ").trim_end());
@@ -181,32 +183,51 @@ struct Figure {
     spread: Spread,
 }
 
-/// The keys that identify a figure.
-const NAMES: [&str; 5] = ["bench", "workload", "candidate", "peers", "metric"];
+/// One line of such a file. The line that describes the machine has none of these keys but `bench`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Line {
+    bench: String,
+    workload: String,
+    candidate: String,
+    peers: Option<u64>,
+    metric: String,
+    unit: String,
+    lower_is_better: bool,
+    median: Option<f64>,
+    min: Option<f64>,
+    max: Option<f64>,
+}
 
 /// Reads the figures from lines of JSON. It skips lines without a median, such as the description
 /// of the machine.
 fn figures(text: &str) -> Result<BTreeMap<Vec<String>, Figure>, String> {
     let mut out = BTreeMap::new();
     for (number, line) in text.lines().enumerate() {
-        let value: Value = serde_json::from_str(line)
+        let line: Line = serde_json::from_str(line)
             .map_err(|error| format!("line {} is no JSON object: {error}", number + 1))?;
-        let field = |key: &str| value.get(key).and_then(Value::as_f64);
-        let Some(((median, min), max)) = field("median").zip(field("min")).zip(field("max")) else {
+        let (Some(median), Some(min), Some(max)) = (line.median, line.min, line.max) else {
             continue;
         };
-        let shown = |key: &&str| match value.get(*key) {
-            None => String::new(),
-            Some(Value::String(text)) => text.clone(),
-            Some(Value::Number(number)) => format!("{number:>5}"),
-            Some(other) => other.to_string(),
-        };
+
+        // The padding makes the names sort by number.
+        let peers = line
+            .peers
+            .map(|peers| format!("{peers:>5}"))
+            .unwrap_or_default();
+        let name = vec![
+            line.bench,
+            line.workload,
+            line.candidate,
+            peers,
+            line.metric,
+        ];
         let figure = Figure {
-            unit: value["unit"].as_str().unwrap_or_default().to_owned(),
-            lower_is_better: value["lower_is_better"].as_bool().unwrap_or(false),
+            unit: line.unit,
+            lower_is_better: line.lower_is_better,
             spread: Spread { median, min, max },
         };
-        out.insert(NAMES.iter().map(shown).collect(), figure);
+        out.insert(name, figure);
     }
     Ok(out)
 }
@@ -214,7 +235,9 @@ fn figures(text: &str) -> Result<BTreeMap<Vec<String>, Figure>, String> {
 /// Compares two files of JSON lines and returns a table of ratios. It marks a change only if the
 /// ranges of the runs do not overlap, because a smaller change can be chance.
 pub(crate) fn compare(before: &str, after: &str) -> Result<String, String> {
-    let (before, after) = (figures(before)?, figures(after)?);
+    let before = figures(before)?;
+    let after = figures(after)?;
+
     let head = ["figure", "before", "after", "unit", "ratio", ""];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     let mut alone = 0;
@@ -242,6 +265,7 @@ pub(crate) fn compare(before: &str, after: &str) -> Result<String, String> {
             verdict(old, new).to_owned(),
         ]);
     }
+
     alone += after
         .keys()
         .filter(|name| !before.contains_key(*name))
@@ -249,6 +273,7 @@ pub(crate) fn compare(before: &str, after: &str) -> Result<String, String> {
     if rows.len() == 1 {
         return Err("the two files have no figure in common".to_owned());
     }
+
     let mut out = aligned(&rows);
     let _ = writeln!(
         out,
@@ -266,14 +291,12 @@ fn figure_digits(value: f64) -> String {
 }
 
 fn verdict(old: &Figure, new: &Figure) -> &'static str {
-    let (rose, fell) = (
-        new.spread.min > old.spread.max,
-        new.spread.max < old.spread.min,
-    );
-    match (rose, fell) {
-        (false, false) => "",
-        (true, _) if old.lower_is_better => "WORSE",
-        (_, true) if !old.lower_is_better => "WORSE",
-        _ => "better",
+    let rose = new.spread.min > old.spread.max;
+    let fell = new.spread.max < old.spread.min;
+    if !rose && !fell {
+        return "";
     }
+
+    let is_better = if old.lower_is_better { fell } else { rose };
+    if is_better { "better" } else { "WORSE" }
 }

@@ -11,22 +11,21 @@
 //! mode, the command ends if an update fails. On a terminal, only the first update must succeed. If a later update
 //! fails, the screen shows the error and the command tries again.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    thread,
-    time::Duration,
-};
+mod sample;
 
-use nodosum::unversioned::{cpu_time, json::Json};
+use std::{cmp::Ordering, thread, time::Duration};
+
+use clap::ValueEnum as _;
+use nodosum::ConnectionState;
 use regex::Regex;
 
+use self::sample::{Peer, Sample};
+use super::{events, status::counts};
 use crate::{
-    admin::{Command, call, client},
-    args::{Admin, Top, help},
-    ask::{Order, events, order, status::counts},
+    args::{Top, TopOrder},
     print::{
-        Column, Deadline, Exit, Failure, Layout, Paint, bytes, cannot, clean, duration,
-        is_terminal, print, readable, render, table,
+        self, Cell, Deadline, Exit, Failure, Layout, Paint, align, bytes, cannot, cell, clean,
+        duration, is_terminal, print, table,
         terminal::{Key, Screen},
     },
 };
@@ -38,120 +37,23 @@ const SLOWEST: Duration = Duration::from_secs(60);
 /// The maximum length of a filter that the user types, in characters.
 const MAX_FILTER: usize = 80;
 
-/// The connection state that `top` shows for a far member. The node connects to a far member only on demand.
-const FAR: &str = "on demand";
+const KEY_HELP: &str = "
+  q, Ctrl-C   quit
+  o           next order: peer, state, rtt, lost, in, out, up, idle
+  r           reverse the order
+  f, /        filter the peers by a regular expression; Enter keeps it, Escape drops it
+  p, space    pause and resume
+  e           the last events instead of the peers
+  + and -     faster and slower
+  ?           this help
 
-/// The values of `--sort`, each with the JSON key to sort by. A leading `-` puts the largest value
-/// first.
-pub(crate) const ORDERS: [Order; 8] = [
-    ("peer", "peer_name"),
-    ("state", "state"),
-    ("rtt", "-rtt_seconds"),
-    ("lost", "-lost_packets"),
-    ("in", "-in_rate"),
-    ("out", "-out_rate"),
-    ("up", "-up_seconds"),
-    ("idle", "-idle_seconds"),
-];
-
-/// The data that `top` fetches from the node for one screen update.
-struct Look {
-    /// The status of the node. The object also contains the processor time of the process.
-    status: Json,
-    /// The connections of the node. Each object also contains the name and the status of the peer, and the rates of the
-    /// traffic.
-    peers: Vec<Json>,
-    events: Vec<Json>,
-}
-
-fn look(admin: &Admin, with_events: bool, before: Option<&Look>) -> Result<Look, Failure> {
-    let status = call(admin, Command::Status)?;
-    let members = call(admin, Command::Members)?;
-    let conns = call(admin, Command::Conns)?;
-    Ok(Look {
-        status: with_cpu(status, before),
-        peers: peers(&members, &conns, before),
-        events: match with_events {
-            true => client::events(admin)?,
-            false => Vec::new(),
-        },
-    })
-}
-
-fn peers(members: &Json, conns: &Json, before: Option<&Look>) -> Vec<Json> {
-    let statuses = members.list("members").iter();
-    let statuses = statuses.map(|member| (member.text("node"), member.text("status")));
-    let statuses: BTreeMap<&str, &str> = statuses.collect();
-    let before = before.map_or(&[][..], |before| &before.peers);
-    let conns = conns.list("connections").iter();
-    let connected: BTreeSet<&str> = conns.clone().map(|conn| conn.text("peer")).collect();
-    let far = members.list("members").iter().filter(|member| {
-        let is_listed = connected.contains(member.text("node")) || member.holds("self");
-        !is_listed && member.text("status") != "left"
-    });
-    let far = far.map(|member| {
-        let status = member.text("status");
-        Json::object()
-            .with("peer_name", member.text("node"))
-            .with("member_status", status)
-            .with("state", if status == "dead" { "down" } else { FAR })
-    });
-    let peers = conns.map(|conn| {
-        let name = conn["peer"].as_str().unwrap_or("-");
-        with_rates(conn, before)
-            .with("peer_name", name)
-            .with("member_status", *statuses.get(name).unwrap_or(&"-"))
-    });
-    peers.chain(far).collect()
-}
-
-/// Returns `conn` with `in_rate` and `out_rate` added, in bytes per second. `before` holds the
-/// connections of the previous sample. The rates are null if this connection is not among them.
-///
-/// A rate is the growth of a byte counter, divided by the growth of `up_seconds`. The node updates
-/// these values only now and then. Until it does, the previous rates are kept.
-fn with_rates(conn: &Json, before: &[Json]) -> Json {
-    let keys = ["peer", "addr", "side"];
-    let is_same = |earlier: &&Json| keys.iter().all(|key| earlier[key] == conn[key]);
-    let earlier = before.iter().find(is_same);
-    let rate = |rate, bytes| growth(conn, earlier, [rate, bytes, "up_seconds"]);
-    conn.clone()
-        .with("in_rate", rate("in_rate", "received_bytes"))
-        .with("out_rate", rate("out_rate", "sent_bytes"))
-}
-
-/// Returns the increase per second of a counter between the samples `before` and `now`.
-///
-/// The array holds three JSON keys: `rate` for the previous result, `key` for the counter, and
-/// `clock` for the sample's time in seconds. If no time has passed, returns the previous result.
-fn growth(now: &Json, before: Option<&Json>, [rate, key, clock]: [&str; 3]) -> Option<f64> {
-    let before = before?;
-    let more = |key| Some(now[key].as_f64()? - before[key].as_f64()?);
-    match more(clock)? {
-        0.0 => before[rate].as_f64(),
-        passed => (passed > 0.0 && more(key)? >= 0.0).then_some(more(key)? / passed),
-    }
-}
-
-/// Returns `status` with two additional values: the processor time that the node has used since its start, and the
-/// share of one processor that it has used since `before`. The values are null if they are unknown.
-fn with_cpu(status: Json, before: Option<&Look>) -> Json {
-    let used = cpu_time(&status.number("pid").to_string());
-    let status = status.with("cpu_seconds", used);
-    let before = before.map(|before| &before.status);
-    let share = growth(
-        &status,
-        before,
-        ["cpu_share", "cpu_seconds", "uptime_seconds"],
-    );
-    status.with("cpu_share", share)
-}
+  LOST counts packets of the connection; IN and OUT are UDP bytes per second.
+  A health score above 0 means that this node itself is slow, so it gives others more time.";
 
 /// The settings of the screen. The user can change most of these settings by pressing keys.
 #[derive(Default)]
 struct View {
-    /// The index of the selected order in [`ORDERS`].
-    order: usize,
+    order: TopOrder,
     reverse: bool,
     filter: Option<Regex>,
     /// The text of the filter while the user is typing the filter. Otherwise `None`.
@@ -161,32 +63,33 @@ struct View {
     help: bool,
     delay: Duration,
     /// The error of the last update, if it failed.
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
 pub(crate) fn run(args: &Top) -> Result<Exit, Failure> {
     // A terminal with `TERM=dumb` does not understand control sequences.
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     let live = is_terminal() && !is_dumb && !args.batch;
-    let order = ORDERS.iter().position(|order| order.0 == args.sort);
     let view = View {
-        order: order.unwrap_or(0),
+        order: args.sort,
         filter: args.name.clone(),
         delay: args.delay.clamp(FASTEST, SLOWEST),
         ..View::default()
     };
-    let first = look(&args.admin, false, None)?;
-    match live {
-        true => watch(args, view, first),
-        false => batch(args, &view, first),
+
+    let first = Sample::take(&args.admin, false, None)?;
+    if live {
+        watch(args, view, first)
+    } else {
+        batch(args, &view, first)
     }
 }
 
-fn batch(args: &Top, view: &View, mut now: Look) -> Result<Exit, Failure> {
+fn batch(args: &Top, view: &View, mut now: Sample) -> Result<Exit, Failure> {
     // Rates and CPU usage need two samples. `now` is the first, so this waits before taking the second.
     thread::sleep(view.delay.min(Duration::from_secs(1)));
     for round in 1.. {
-        now = look(&args.admin, false, Some(&now))?;
+        now = Sample::take(&args.admin, false, Some(&now))?;
         print(&(page(view, &now, usize::MAX).join("\n") + "\n\n"))?;
         if args.rounds == Some(round) {
             break;
@@ -196,28 +99,40 @@ fn batch(args: &Top, view: &View, mut now: Look) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn watch(args: &Top, mut view: View, mut now: Look) -> Result<Exit, Failure> {
+fn watch(args: &Top, mut view: View, mut now: Sample) -> Result<Exit, Failure> {
     let screen = Screen::enter().map_err(cannot("use the terminal"))?;
-    let (mut round, mut deadline) = (1, Deadline::after(view.delay));
+    let mut round = 1;
+    let mut deadline = Deadline::after(view.delay);
+
     loop {
         screen.draw(&page(&view, &now, Screen::rows()))?;
         let keys = screen.keys(deadline.remaining())?;
         if keys.iter().any(|key| view.handle(*key)) {
             return Ok(Exit::Done);
         }
+
         let is_over = deadline.is_over();
         if is_over && args.rounds == Some(round) && !view.paused {
             return Ok(Exit::Done);
         }
-        // `look` fetches events only while the event list is shown. So a list that the user has just
+
+        // A sample has events only while the event list is shown. So a list that the user has just
         // opened is empty, and must be filled at once.
         let lacks_events = view.events && now.events.is_empty();
-        if lacks_events || is_over && !view.paused {
-            let next = look(&args.admin, view.events, Some(&now)).map(|next| now = next);
-            view.trouble = next.err().map(|failure| failure.message);
+        if lacks_events || (is_over && !view.paused) {
+            match Sample::take(&args.admin, view.events, Some(&now)) {
+                Ok(next) => {
+                    now = next;
+                    view.error = None;
+                }
+                Err(failure) => view.error = Some(failure.message),
+            }
         }
+
         if is_over {
-            round += u32::from(!view.paused);
+            if !view.paused {
+                round += 1;
+            }
             deadline = Deadline::after(view.delay);
         }
     }
@@ -238,14 +153,18 @@ impl View {
                         self.typing = None;
                     }
                 }
-                Key::Escape => (self.typing, self.filter) = (None, None),
+                Key::Escape => {
+                    self.typing = None;
+                    self.filter = None;
+                }
                 Key::Interrupt => return true,
             }
             return false;
         }
+
         match key {
             Key::Interrupt | Key::Character('q') => return true,
-            Key::Character('o') => self.order = (self.order + 1) % ORDERS.len(),
+            Key::Character('o') => self.order = self.order.next(),
             Key::Character('r') => self.reverse = !self.reverse,
             Key::Character('f' | '/') => self.typing = Some(String::new()),
             Key::Character('p' | ' ') => self.paused = !self.paused,
@@ -261,90 +180,119 @@ impl View {
 }
 
 /// Returns the rows of the peer table, in the selected order. With a filter, returns the peers
-/// whose names match. Without one, omits only the healthy far (on-demand) members.
+/// whose names match. Without one, omits only the healthy on-demand members.
 ///
-/// If the cluster has far members, suspect and dead peers come first.
-fn rows<'a>(view: &View, now: &'a Look) -> Vec<&'a Json> {
-    let filter = view.filter.as_ref();
-    let is_far = |row: &Json| row.text("state") == FAR;
-    let is_well = |row: &Json| !matches!(row.text("member_status"), "suspect" | "dead");
-    let matches = |row: &&Json| match filter {
-        Some(filter) => filter.is_match(row.text("peer_name")),
-        None => !is_far(row) || !is_well(row),
-    };
-    let mut rows: Vec<&Json> = now.peers.iter().filter(matches).collect();
-    rows.sort_by(|a, b| order(a, b, &[ORDERS[view.order].1, "peer_name"]));
+/// If the cluster has on-demand members, suspect and dead peers come first.
+fn rows<'a>(view: &View, now: &'a Sample) -> Vec<&'a Peer> {
+    let mut rows: Vec<&Peer> = now.peers.iter().collect();
+    match &view.filter {
+        Some(filter) => rows.retain(|row| filter.is_match(&row.name)),
+        None => rows.retain(|row| !row.is_on_demand() || !row.is_healthy()),
+    }
+
+    rows.sort_by(|a, b| compare(view.order, a, b).then_with(|| a.name.cmp(&b.name)));
     if view.reverse {
         rows.reverse();
     }
-    if now.peers.iter().any(is_far) {
-        rows.sort_by_key(|row| is_well(row));
+    if now.peers.iter().any(Peer::is_on_demand) {
+        rows.sort_by_key(|row| row.is_healthy());
     }
     rows
 }
 
+/// Numbers are sorted with the largest first.
+fn compare(order: TopOrder, a: &Peer, b: &Peer) -> Ordering {
+    let number: fn(&Peer) -> Option<f64> = match order {
+        TopOrder::Peer => return a.name.cmp(&b.name),
+        TopOrder::State => return a.state().cmp(b.state()),
+        TopOrder::Rtt => |peer| peer.get(|conn| Some(conn.rtt_seconds?.0.as_secs_f64())),
+        TopOrder::Lost => |peer| peer.get(|conn| Some(conn.lost_packets as f64)),
+        TopOrder::In => |peer| peer.in_rate,
+        TopOrder::Out => |peer| peer.out_rate,
+        TopOrder::Up => |peer| peer.get(|conn| Some(conn.up_seconds?.0.as_secs_f64())),
+        TopOrder::Idle => |peer| peer.get(|conn| Some(conn.idle_seconds?.0.as_secs_f64())),
+    };
+    number(b).partial_cmp(&number(a)).unwrap_or(Ordering::Equal)
+}
+
 /// Returns all lines for the screen. `height` is the number of lines that the terminal can show.
-fn page(view: &View, now: &Look, height: usize) -> Vec<String> {
+fn page(view: &View, now: &Sample, height: usize) -> Vec<String> {
     let rows = rows(view, now);
-    let mut lines = head(view, &now.status, &rows);
+    let mut lines = head(view, now, &rows);
     if view.help {
-        lines.extend(help("keys of top").lines().map(str::to_owned));
+        lines.extend(KEY_HELP.lines().map(str::to_owned));
         return lines;
     }
+
     let room = height.saturating_sub(lines.len() + 1);
-    let mut table = if view.events {
+    let mut body = if view.events {
         let last = &now.events[now.events.len().saturating_sub(room)..];
         // The first column numbers the events, which is of no use here.
-        let columns = &events::COLUMNS[1..];
-        let text = render(Layout::default(), columns, last, &Json::default());
+        let text = table(Layout::default(), &events::COLUMNS[1..], last);
         text.lines().map(str::to_owned).collect()
     } else {
         peer_lines(&rows, room)
     };
-    if let Some(titles) = table.first_mut() {
+    if let Some(titles) = body.first_mut() {
         *titles = Paint::stdout().bold(titles.trim_end());
     }
-    lines.append(&mut table);
+
+    lines.append(&mut body);
     lines
 }
 
-fn head(view: &View, status: &Json, rows: &[&Json]) -> Vec<String> {
+fn head(view: &View, now: &Sample, rows: &[&Peer]) -> Vec<String> {
     let paint = Paint::stdout();
-    let [ready, leaving] = ["ready", "leaving"].map(|key| status.holds(key));
-    let ready = match (&view.trouble, ready, leaving) {
-        (Some(_), ..) => paint.red("no answer"),
-        (None, true, _) => paint.state("ready"),
-        (None, false, false) => paint.yellow("not ready"),
-        (None, false, true) => paint.yellow("has left"),
-    };
-    let sum = |key| {
-        let known = rows.iter().filter_map(|row| row[key].as_f64());
-        known.reduce(|sum, rate| sum + rate)
+    let status = &now.status;
+
+    let ready = if view.error.is_some() {
+        paint.red("no answer")
+    } else if status.ready {
+        paint.state("ready")
+    } else if status.leaving {
+        paint.yellow("has left")
+    } else {
+        paint.yellow("not ready")
     };
     let first = format!(
-        "{} of {}  {ready}  up {}  version {}  certificate ends in {}",
-        paint.bold(&clean(status.text("node"))),
-        clean(status.text("cluster")),
-        readable(status, "uptime_seconds"),
-        clean(status.text("version")),
-        readable(status, "certificate_remaining_seconds"),
+        "{} of {}  {ready}  up {}  version {}  certificate expires in {}",
+        paint.bold(status.node.as_str()),
+        status.cluster,
+        status.uptime_seconds,
+        clean(&status.version),
+        status.certificate_remaining_seconds,
     );
-    let [members, connections] = ["members", "connections"].map(|key| clean(&counts(&status[key])));
-    let mut second = format!("members {members}   connections {connections}");
-    let score = status.number("health_score");
-    if score > 0 {
-        second.push_str(&paint.yellow(&format!("   health score {score}")));
+
+    let mut second = format!(
+        "members {}   connections {}",
+        counts(&status.members),
+        counts(&status.connections)
+    );
+    if status.health_score > 0 {
+        second += &paint.yellow(&format!("   health score {}", status.health_score));
     }
-    let cpu = status["cpu_share"].as_f64().map(|share| 100.0 * share);
+
+    let cpu = now.cpu_share.map(|share| format!("{:.0} %", 100.0 * share));
     let third = format!(
         "in {}  out {}  cpu {}  memory {}  threads {}  files {}",
-        rate(sum("in_rate")),
-        rate(sum("out_rate")),
-        cpu.map_or_else(|| "-".to_owned(), |percent| format!("{percent:.0} %")),
-        readable(status, "rss_bytes"),
-        status.number("threads"),
-        readable(status, "open_fds"),
+        rate(
+            rows.iter()
+                .filter_map(|row| row.in_rate)
+                .reduce(|a, b| a + b)
+        )
+        .readable(),
+        rate(
+            rows.iter()
+                .filter_map(|row| row.out_rate)
+                .reduce(|a, b| a + b)
+        )
+        .readable(),
+        Cell::optional(cpu).readable(),
+        Cell::optional(status.rss_bytes.map(bytes)).readable(),
+        status.threads,
+        Cell::optional(status.open_fds).readable(),
     );
+
     vec![first, second, third, last_head_line(view)]
 }
 
@@ -355,14 +303,18 @@ fn last_head_line(view: &View) -> String {
     if let Some(typing) = &view.typing {
         return paint.bold(&format!("filter: {}_", clean(typing)));
     }
-    if let Some(trouble) = &view.trouble {
-        return paint.red(&clean(trouble));
+    if let Some(error) = &view.error {
+        return paint.red(&clean(error));
     }
-    let filter = view.filter.as_ref().map(Regex::as_str);
-    let filter = filter.map(|filter| format!("  filter {}", clean(filter)));
+
+    let filter = view
+        .filter
+        .as_ref()
+        .map(|filter| format!("  filter {}", clean(filter.as_str())));
+    let order = view.order.to_possible_value().expect("no order is hidden");
     paint.dim(&format!(
         "order {}{}{}  every {}{}  ? for help",
-        ORDERS[view.order].0,
+        order.get_name(),
         if view.reverse { ", reversed" } else { "" },
         filter.unwrap_or_default(),
         duration(view.delay),
@@ -370,67 +322,85 @@ fn last_head_line(view: &View) -> String {
     ))
 }
 
-fn rate(rate: Option<f64>) -> String {
+fn rate(bytes_per_second: Option<f64>) -> Cell {
     // `as u64` drops the fraction. An error of less than one byte per second does not matter here.
-    rate.map_or_else(
-        || "-".to_owned(),
-        |rate| format!("{}/s", bytes(rate as u64)),
-    )
+    Cell::optional(bytes_per_second.map(|rate| format!("{}/s", bytes(rate as u64))))
 }
 
+type Column = print::Column<Peer>;
+
 /// The columns of the peer table, the most useful first. On a terminal with 80 characters per line, the last two are
-/// not visible. The titles are padded with spaces, so that the columns do not move when the numbers change.
+/// not visible. The minimum widths keep the columns in place when the numbers change.
 const COLUMNS: [Column; 10] = [
-    Column::text("PEER", "peer_name"),
-    Column::text("STATUS ", "member_status"),
-    Column::text("CONN       ", "state"),
-    Column::number("    RTT", "rtt_seconds"),
-    Column::number("LOST", "lost_packets").shown(|conn| if_up(conn, "lost_packets")),
-    Column::number("        IN", "in_rate").shown(|conn| rate(conn["in_rate"].as_f64())),
-    Column::number("       OUT", "out_rate").shown(|conn| rate(conn["out_rate"].as_f64())),
-    Column::number("     UP", "up_seconds"),
-    Column::number("    CWND", "cwnd_bytes").shown(|conn| if_up(conn, "cwnd_bytes")),
-    Column::number("STREAMS", "streams").shown(|conn| if_up(conn, "streams")),
+    Column::text("PEER", "peer", |row| cell(&row.name)),
+    Column::state("STATUS", "status", |row| Cell::optional(row.status)).min_width(7),
+    Column::state("CONN", "state", |row| cell(row.state())).min_width(11),
+    Column::number("RTT", "rtt_seconds", |row| {
+        Cell::seconds(row.get(|conn| conn.rtt_seconds))
+    })
+    .min_width(7),
+    Column::number("LOST", "lost_packets", |row| {
+        Cell::optional(row.established().map(|conn| conn.lost_packets))
+    }),
+    Column::number("IN", "in_rate", |row| rate(row.in_rate)).min_width(10),
+    Column::number("OUT", "out_rate", |row| rate(row.out_rate)).min_width(10),
+    Column::number("UP", "up_seconds", |row| {
+        Cell::seconds(row.get(|conn| conn.up_seconds))
+    })
+    .min_width(7),
+    Column::number("CWND", "cwnd_bytes", |row| {
+        Cell::optional(row.established().map(|conn| bytes(conn.cwnd_bytes)))
+    })
+    .min_width(8),
+    Column::number("STREAMS", "streams", |row| {
+        Cell::optional(row.established().map(|conn| conn.streams))
+    }),
 ];
 
 /// The number of text columns at the start of `COLUMNS`. The other columns contain numbers about the connection. For a
 /// peer without a connection, a note with the reason can replace these numbers.
-const WORDS: usize = 3;
-
-/// Returns the formatted value of `key` if the connection is established, and `-` otherwise.
-fn if_up(conn: &Json, key: &str) -> String {
-    match conn.text("state") {
-        "established" => readable(conn, key),
-        _ => "-".to_owned(),
-    }
-}
+const TEXT_COLUMNS: usize = 3;
 
 /// Returns a text that explains why there is no connection to a peer, and when the node will dial it again.
-fn note(conn: &Json) -> String {
-    let state = conn.text("state");
-    let error = conn["last_error"].as_str();
-    let error = error.filter(|_| state != "established").map(clean);
-    let has_next = state == "down" && !conn["next_dial_seconds"].is_null();
-    let next = has_next.then(|| format!("next dial in {}", readable(conn, "next_dial_seconds")));
-    let parts: Vec<String> = error.into_iter().chain(next).collect();
-    parts.join("; ")
+fn note(peer: &Peer) -> Option<String> {
+    let connection = peer.connection.as_ref()?;
+
+    let mut parts = Vec::new();
+    if connection.state != ConnectionState::Established
+        && let Some(error) = &connection.last_error
+    {
+        parts.push(clean(error));
+    }
+    if connection.state == ConnectionState::Down
+        && let Some(next) = connection.next_dial_seconds
+    {
+        parts.push(format!("next dial in {next}"));
+    }
+
+    if parts.is_empty() {
+        return None;
+    }
+    Some(parts.join("; "))
 }
 
 /// Returns the header line and one line for each peer. `room` is the number of screen lines for peers. If the peers do
 /// not all fit, the last line says how many are hidden.
-fn peer_lines(rows: &[&Json], room: usize) -> Vec<String> {
-    let notes: Vec<String> = rows.iter().map(|row| note(row)).collect();
+fn peer_lines(rows: &[&Peer], room: usize) -> Vec<String> {
+    let notes: Vec<_> = rows.iter().map(|row| note(row)).collect();
     let cells = rows.iter().zip(&notes).map(|(row, note)| {
-        let mut cells: Vec<_> = COLUMNS.iter().map(|column| column.cell(row)).collect();
-        if !note.is_empty() {
-            cells.truncate(WORDS);
+        let mut cells: Vec<_> = COLUMNS.iter().map(|column| column.text_of(row)).collect();
+        if note.is_some() {
+            cells.truncate(TEXT_COLUMNS);
         }
         cells
     });
-    let mut lines = table(&COLUMNS.each_ref(), cells);
+
+    let mut lines = align(&COLUMNS.each_ref(), cells);
     for (line, note) in lines.iter_mut().skip(1).zip(&notes) {
-        *line = format!("{line}{note}").trim_end().to_owned();
+        line.extend(note.as_deref());
+        line.truncate(line.trim_end().len());
     }
+
     if rows.len() > room {
         lines.truncate(room.max(1));
         let more = rows.len() + 1 - lines.len();
@@ -444,6 +414,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::ask::samples;
 
     fn conn(peer: &str, received: u64, rtt: Option<f64>, up: f64) -> Value {
         json!({
@@ -465,19 +436,23 @@ mod tests {
         }
     }
 
-    fn looked(connections: &[Value], before: Option<&Look>) -> Look {
+    fn looked(connections: &[Value], before: Option<&Sample>) -> Sample {
         let status = r#"{
-            "node": "n1", "cluster": "c", "version": "0", "pid": 1,
+            "schema": 1, "node": "n1", "cluster": "c", "version": "0", "pid": 1,
             "uptime_seconds": 90.0, "ready": true,
             "members": {"alive": 3, "suspect": 0, "dead": 0, "left": 0},
             "connections": {"established": 1, "handshaking": 0, "draining": 0, "down": 1},
             "health_score": 0, "threads": 5, "open_fds": 9, "rss_bytes": 1024,
-            "certificate_remaining_seconds": 0.0
+            "leaving": false, "seeds": [], "roster_saves": 0, "roster_failures": 0,
+            "refused": {}, "lost": {}, "events": {},
+            "certificate_ends": "", "certificate_remaining_seconds": 0.0
         }"#;
-        let conns = Json::of(&json!({ "connections": connections }));
-        Look {
+        let conns: Vec<_> = connections.iter().map(samples::connection).collect();
+        Sample {
             status: serde_json::from_str(status).unwrap(),
-            peers: super::peers(&Json::default(), &conns, before),
+            cpu_time: None,
+            cpu_share: None,
+            peers: sample::peers(&[], &conns, before.map_or(&[], |before| &before.peers)),
             events: Vec::new(),
         }
     }
@@ -490,7 +465,7 @@ mod tests {
         ]
     }
 
-    fn second_look() -> Look {
+    fn second_look() -> Sample {
         let before = [
             conn("n2", 0, Some(0.1), 60.0),
             conn("n3", 0, Some(0.2), 60.0),
@@ -502,16 +477,14 @@ mod tests {
     fn peers(view: &View) -> Vec<String> {
         let now = second_look();
         let rows = rows(view, &now);
-        rows.iter()
-            .map(|row| row.text("peer_name").to_owned())
-            .collect()
+        rows.iter().map(|row| row.name.clone()).collect()
     }
 
     #[test]
     fn rows_come_in_the_order_asked_for_and_only_those_asked_for() {
         let mut view = view();
         assert_eq!(peers(&view), ["n2", "n3", "n4"]);
-        view.order = 4;
+        view.order = TopOrder::In;
         assert_eq!(peers(&view), ["n3", "n2", "n4"]);
         view.reverse = true;
         assert_eq!(peers(&view), ["n4", "n2", "n3"]);
@@ -529,15 +502,15 @@ mod tests {
             ("n9", "left"),
         ];
         let members = members.map(|(node, status)| member(node, status));
-        let members = Json::of(&json!({ "members": members }));
-        let conns = Json::of(&json!({"connections": [conn("n2", 0, Some(0.1), 60.0)]}));
-        let now = Look {
-            peers: super::peers(&members, &conns, None),
+        let members = members.map(|member| samples::member(&member));
+        let conns = [samples::connection(&conn("n2", 0, Some(0.1), 60.0))];
+        let now = Sample {
+            peers: sample::peers(&members, &conns, &[]),
             ..second_look()
         };
         let names = |view: &View| {
             let rows = rows(view, &now).into_iter();
-            rows.map(|row| row.text("peer_name")).collect::<Vec<_>>()
+            rows.map(|row| row.name.as_str()).collect::<Vec<_>>()
         };
         let mut view = view();
         assert_eq!(names(&view), ["n8", "n2"]);
@@ -548,11 +521,9 @@ mod tests {
     #[test]
     fn rates_hold_until_the_node_has_taken_new_figures() {
         let now = second_look();
-        let incoming = |look: &Look| {
+        let incoming = |look: &Sample| {
             let peers = look.peers.iter();
-            peers
-                .map(|peer| peer["in_rate"].as_f64())
-                .collect::<Vec<_>>()
+            peers.map(|peer| peer.in_rate).collect::<Vec<_>>()
         };
         assert_eq!(incoming(&now), [Some(512.0), Some(2_048.0), None]);
         let mut young = after();
@@ -582,7 +553,7 @@ mod tests {
             text.contains("members 3 alive   connections 1 down, 1 established\n"),
             "{text}"
         );
-        view.trouble = Some("gone".to_owned());
+        view.error = Some("gone".to_owned());
         let short = page(&view, &now, 7);
         assert_eq!(short.len(), 7);
         assert!(short[0].contains("no answer") && short[3].contains("gone"));
@@ -600,7 +571,7 @@ mod tests {
         view.handle(Key::Character(']'));
         view.handle(Key::Enter);
         assert_eq!(view.filter.as_ref().map(Regex::as_str), Some("n[3]"));
-        assert!(view.reverse && view.order == 1);
+        assert!(view.reverse && view.order == TopOrder::State);
         view.handle(Key::Character('p'));
         view.handle(Key::Character('+'));
         assert!(view.paused && view.delay == Duration::from_millis(500));

@@ -1,0 +1,243 @@
+//! What a node answers on its admin socket. The objects that the HTTP server serves too are in [`json`].
+//!
+//! Commands and nodes of different versions talk to each other. So a key keeps its name and type, and a new field must
+//! be an `Option` or have a default. `docs/JSON.md` describes the objects that commands print.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use nodosum::{
+    ClusterName, NodeId,
+    program::json::{self, Payload, SCHEMA, Seconds},
+};
+use serde::{Deserialize, Serialize};
+
+use super::explanation::Explanation;
+use crate::{
+    print::Failure,
+    serve::{logging::LogFilter, settings::InUse},
+};
+
+/// One line of an answer. Most commands get a single line.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "reply", rename_all = "snake_case")]
+pub(crate) enum Reply {
+    Error(Failure),
+    Done {
+        /// True if the node has checked the condition `--voting`. An older node ignores that condition.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        voting: bool,
+    },
+    Members(json::Members),
+    Conns(json::Connections),
+    Status(Box<json::Status>),
+    /// One of many. [`End`](Self::End) follows the last.
+    Event(json::Event),
+    End,
+    Pong {
+        rtt_seconds: Seconds,
+    },
+    Delivery(Delivery),
+    /// The bytes of the payload follow this line.
+    Payload {
+        payload_bytes: u64,
+    },
+    Joined {
+        /// The number of seeds that have answered.
+        answered: usize,
+    },
+    Left {
+        confirmed: Vec<NodeId>,
+        unconfirmed: Vec<NodeId>,
+    },
+    Explanation(Box<Explanation>),
+    Keys(Keys),
+    Rotated {
+        key: String,
+    },
+    /// One of many. [`Asked`](Self::Asked) follows the last.
+    Answer(Answer),
+    Asked {
+        refused: Vec<NodeError>,
+        missing: Vec<NodeId>,
+    },
+    Owners(Owners),
+    Leases(json::Leases),
+    Holder(Holder),
+    Tags(Tags),
+    Log(LogFilter),
+    Settings(InUse),
+}
+
+impl Reply {
+    /// The reply to a command that returns no data.
+    pub(crate) const DONE: Self = Self::Done { voting: false };
+}
+
+/// The answer to `nodosum send` and `nodosum broadcast`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Delivery {
+    pub(crate) schema: u32,
+    /// The nodes that have acknowledged the message.
+    pub(crate) ok: Vec<NodeId>,
+    pub(crate) failed: Vec<NodeError>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct NodeError {
+    pub(crate) node: NodeId,
+    pub(crate) error: String,
+}
+
+/// The answer of one node to a query.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) node: NodeId,
+    #[serde(flatten)]
+    pub(crate) payload: Payload,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Tags {
+    pub(crate) schema: u32,
+    pub(crate) node: NodeId,
+    pub(crate) tags: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Owners {
+    pub(crate) schema: u32,
+    pub(crate) node: NodeId,
+    pub(crate) key: String,
+    pub(crate) owners: Vec<NodeId>,
+}
+
+/// The answer to `nodosum keys list`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Keys {
+    pub(crate) schema: u32,
+    pub(crate) node: NodeId,
+    pub(crate) cluster: ClusterName,
+    pub(crate) fixed: bool,
+    pub(crate) members: usize,
+    /// The newest first.
+    pub(crate) keys: Vec<Key>,
+    #[serde(default)]
+    pub(crate) removal_unconfirmed: Vec<NodeId>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) key: String,
+    pub(crate) generation: u32,
+    pub(crate) seals: bool,
+    pub(crate) confirmed: usize,
+    pub(crate) members: usize,
+    pub(crate) missing: Vec<NodeId>,
+}
+
+impl Keys {
+    pub(super) fn new(node: &NodeId, cluster: &ClusterName, keyring: nodosum::Keys) -> Self {
+        let keys = keyring.keys.into_iter().map(|key| Key {
+            key: key.id.to_string(),
+            generation: key.generation,
+            seals: key.seals,
+            confirmed: key.confirmed,
+            members: keyring.members,
+            missing: key.missing,
+        });
+
+        Self {
+            schema: SCHEMA,
+            node: node.clone(),
+            cluster: cluster.clone(),
+            fixed: keyring.fixed,
+            members: keyring.members,
+            keys: keys.collect(),
+            removal_unconfirmed: keyring.removal_unconfirmed,
+        }
+    }
+}
+
+/// The answer to `nodosum leases NAME`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) schema: u32,
+    pub(crate) lease: String,
+    pub(crate) state: HolderState,
+    pub(crate) holder: Option<NodeId>,
+    pub(crate) since: Option<String>,
+    pub(crate) fence: Option<u64>,
+}
+
+impl Holder {
+    pub(crate) fn unknown(lease: &str) -> Self {
+        Self {
+            schema: SCHEMA,
+            lease: lease.to_owned(),
+            state: HolderState::Unknown,
+            holder: None,
+            since: None,
+            fence: None,
+        }
+    }
+}
+
+/// How often a node repeats the [`Holder`] to a client that follows a lease.
+pub(crate) const HOLDER_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum HolderState {
+    Held,
+    Free,
+    /// The voters have no quorum.
+    Unknown,
+}
+
+impl HolderState {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Held => "held",
+            Self::Free => "free",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_survives_the_line_with_its_keys_in_order() {
+        for line in [
+            "{\"reply\":\"done\"}",
+            "{\"reply\":\"pong\",\"rtt_seconds\":0.0004}",
+            "{\"reply\":\"delivery\",\"schema\":1,\"ok\":[\"n2\"],\
+             \"failed\":[{\"node\":\"n3\",\"error\":\"no\"}]}",
+            "{\"reply\":\"error\",\"exit\":\"unmet\",\"message\":\"m\",\"hint\":null}",
+        ] {
+            let reply: Reply = serde_json::from_str(line).unwrap();
+            assert_eq!(serde_json::to_string(&reply).unwrap(), line);
+        }
+    }
+
+    #[test]
+    fn a_key_that_is_missing_is_an_error_and_one_that_is_unknown_is_none() {
+        let read = serde_json::from_str::<Reply>;
+        assert!(read(r#"{"reply":"joined"}"#).is_err());
+        assert!(read(r#"{"reply":"joined","answered":1,"later":true}"#).is_ok());
+        assert!(read(r#"{"reply":"end","later":true}"#).is_ok());
+    }
+
+    #[test]
+    fn the_keys_that_older_nodes_lack_have_defaults() {
+        for line in [
+            r#"{"reply":"keys","schema":1,"node":"n1","cluster":"c","fixed":false,"members":1,"keys":[]}"#,
+            r#"{"reply":"leases","schema":1,"node":"n1","voters":[],"leases":[]}"#,
+            r#"{"reply":"settings","settings":[]}"#,
+        ] {
+            serde_json::from_str::<Reply>(line).expect(line);
+        }
+    }
+}

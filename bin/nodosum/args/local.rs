@@ -1,0 +1,162 @@
+//! The flags of the commands that need no running node.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand, ValueEnum, value_parser};
+use nodosum::{ClusterName, NodeId};
+
+use super::{common::TextOrJson, run::Run};
+use crate::values::{timeout, validity};
+
+#[derive(Debug, Args)]
+pub(crate) struct Demo {
+    /// Number of nodes to run
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(2..=50))]
+    pub(crate) nodes: u8,
+    /// Total run time; after the last step, the nodes send requests until the time is up
+    #[arg(long = "for", value_name = "DURATION", value_parser = timeout)]
+    pub(crate) budget: Option<Duration>,
+    /// Text for people, or one JSON object for each step
+    #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
+    pub(crate) output: TextOrJson,
+    /// Keep the certificates and print where they are
+    #[arg(long)]
+    pub(crate) keep: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Tls {
+    /// The CA (certificate authority) of a cluster
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  nodosum tls ca create --cluster prod --out ca"
+    )]
+    Ca(Ca),
+
+    /// Certificates of nodes
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  nodosum tls cert create --ca ca --node n1 --out n1"
+    )]
+    Cert(Cert),
+
+    /// Show the certificates in a file
+    #[command(after_help = "\
+Example:
+  nodosum tls inspect n1/node.pem")]
+    Inspect {
+        /// A PEM file with certificates, or a directory with node.pem or ca.pem
+        file: PathBuf,
+        /// Text for people, or JSON
+        #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
+        output: TextOrJson,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Ca {
+    /// Create a CA: ca.pem and ca.key
+    #[command(after_help = "\
+Example:
+  nodosum tls ca create --cluster prod --out ca
+
+With ca.key, anybody can impersonate any node of the cluster. Keep it off the nodes.")]
+    Create(CaCreate),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CaCreate {
+    /// The only cluster for which the CA can issue certificates
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: ClusterName,
+    /// Directory to write ca.pem and ca.key to
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: PathBuf,
+    /// How long the CA is valid
+    #[arg(long, value_name = "DURATION", default_value = "3650d", value_parser = validity)]
+    pub(crate) valid_for: Duration,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Cert {
+    /// Issue a certificate, and write it to a directory for --tls-dir
+    #[command(after_help = "\
+Example:
+  nodosum tls cert create --ca ca --node n1 --out n1
+  nodosum run --tls-dir n1")]
+    Create(CertCreate),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CertCreate {
+    /// Directory with ca.pem and ca.key
+    #[arg(long, value_name = "DIR")]
+    pub(crate) ca: PathBuf,
+    /// Name of the node
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: NodeId,
+    /// Name of the cluster; must be the CA's cluster
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: Option<ClusterName>,
+    /// Directory to write ca.pem, node.pem and node.key to
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: PathBuf,
+    /// Validity of the certificate; it never outlasts the CA
+    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = validity)]
+    pub(crate) valid_for: Duration,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Config {
+    /// Write a file with every setting, commented out
+    #[command(after_help = "\
+Example:
+  nodosum config init --out nodosum.toml")]
+    Init {
+        /// The file to write, which must not exist [default: standard output]
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+
+    /// Check a configuration file without starting a node
+    #[command(after_help = "\
+Example:
+  nodosum config check /etc/nodosum/nodosum.toml
+
+Reports every mistake with its line. Exits with 5 if there is one.")]
+    Check {
+        /// A TOML file
+        file: PathBuf,
+    },
+
+    /// Show the settings that 'run' would use with the same flags
+    #[command(after_help = "\
+Example:
+  nodosum config show --config nodosum.toml --seed n2:7946 --origin
+
+Takes the flags of 'run', and prints the effective settings as a configuration file.")]
+    Show(Box<ConfigShow>),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ConfigShow {
+    /// Show where each value comes from
+    #[arg(long)]
+    pub(crate) origin: bool,
+    /// TOML, or one JSON object
+    #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
+    pub(crate) output: ConfigFormat,
+    #[command(flatten)]
+    pub(crate) run: Run,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ConfigFormat {
+    #[default]
+    Toml,
+    Json,
+}

@@ -1,0 +1,145 @@
+//! `nodosum doctor` finds problems that would prevent a node from working well on this machine.
+//!
+//! The doctor checks the configuration, the certificate, the limits of the machine and each seed. If a node is running,
+//! the doctor also checks this node and compares the clocks of all nodes.
+//!
+//! The result of each check has the level `ok`, `warn` or `fail`. For the levels `warn` and `fail`, the doctor also
+//! explains how to fix the problem.
+
+mod clocks;
+mod finding;
+mod machine;
+mod node;
+mod seeds;
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use nodosum::{Identity, program::json};
+
+use self::finding::{CERTIFICATE, Finding, Level, Report, expiry, fail, failed, ok, warn};
+use crate::{
+    admin::client,
+    args::{Admin, Doctor, Run, TextOrJson},
+    print::{Exit, Failure, Paint, print, until},
+    serve::{
+        configure::{check_settings, identity_hint, wrong_address},
+        lists::read_seeds,
+        settings,
+    },
+};
+
+pub(crate) fn run(args: &Doctor) -> Result<Exit, Failure> {
+    let report = Report::new(examine(args));
+    print(&match args.output {
+        TextOrJson::Json => json::line(&report),
+        TextOrJson::Text => report.page(Paint::stdout()),
+    })?;
+    Ok(if report.has_failures() {
+        Exit::Failed
+    } else {
+        Exit::Done
+    })
+}
+
+/// Checks this machine and the running node, and returns the results as text. `nodosum debug bundle` uses this text.
+pub(crate) fn report(admin: &Admin) -> String {
+    let status = client::status(admin);
+    let mut findings = machine::check(status.is_ok().then_some(admin));
+    findings.extend(node::check(admin, status));
+    Report::new(findings).page(Paint::default())
+}
+
+fn examine(args: &Doctor) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut tls_dir = args.tls_dir.clone();
+    let mut seeds = args.seeds.clone();
+
+    match settings::load_file(args.config.as_deref()) {
+        Ok(settings) => {
+            let mut run = settings.run;
+            run.tls_dir = tls_dir.or(run.tls_dir);
+            tls_dir = run.tls_dir.clone();
+            findings.extend(configuration(&run, args.config.as_deref()));
+            if seeds.is_empty() {
+                seeds = configured_seeds(&run, &mut findings);
+            }
+            if args.config.is_some() {
+                findings.extend(configured_address(&run, &seeds));
+            }
+        }
+        Err(failure) => findings.push(failed("configuration", &failure)),
+    }
+    findings.extend(tls_dir.as_deref().map(certificate));
+
+    let status = client::status(&args.admin);
+    findings.extend(machine::check(status.is_ok().then_some(&args.admin)));
+    for name in seeds.iter().take(seeds::MAX_SEEDS) {
+        findings.extend(seeds::check(name, args.timeout));
+    }
+
+    let mut of_node = node::check(&args.admin, status);
+    if tls_dir.is_some() {
+        // The certificate in `tls_dir` was checked above. But the running node may still use an older
+        // one. Reports the node's certificate too, but only if it has a problem.
+        of_node.retain(|found| found.subject != CERTIFICATE || found.level != Level::Ok);
+    } else if !of_node.iter().any(|found| found.subject == CERTIFICATE) {
+        findings.push(warn(
+            CERTIFICATE,
+            "not checked",
+            "name it with --tls-dir DIR",
+        ));
+    }
+    findings.extend(of_node);
+    findings
+}
+
+fn configuration(run: &Run, file: Option<&Path>) -> Option<Finding> {
+    match check_settings(run) {
+        Ok(()) => file.map(|file| ok("configuration", file.display().to_string())),
+        Err(failure) => Some(failed("configuration", &failure)),
+    }
+}
+
+/// Returns the seeds of the settings and of the seeds file. Adds a finding if that file is unreadable.
+fn configured_seeds(run: &Run, findings: &mut Vec<Finding>) -> Vec<String> {
+    let mut seeds = run.seeds.clone();
+    if let Some(path) = &run.seeds_file {
+        match read_seeds(path) {
+            Ok(listed) => seeds.extend(listed),
+            Err(why) => findings.push(fail(
+                "seeds file",
+                why,
+                "make it readable, or remove the setting",
+            )),
+        }
+    }
+    seeds
+}
+
+fn configured_address(run: &Run, seeds: &[String]) -> Option<Finding> {
+    let advertised = run
+        .advertise
+        .as_ref()
+        .and_then(|addr| addr.parse().ok())
+        .unwrap_or(run.bind);
+    let seeds = seeds.iter().filter_map(|seed| seed.parse().ok());
+    let wrong = wrong_address(run.bind, &[advertised], seeds)?;
+    Some(fail("address", wrong.problem, wrong.hint))
+}
+
+fn certificate(dir: &Path) -> Finding {
+    let checked = Identity::from_dir(dir)
+        .and_then(|identity| identity.check(Timestamp::now().into()).map(|()| identity));
+    match checked {
+        Ok(identity) => {
+            let is_due = until(identity.renewal_due()).is_zero();
+            expiry(
+                &identity.certificate_name(),
+                until(identity.not_after()),
+                is_due,
+            )
+        }
+        Err(error) => fail(CERTIFICATE, error.to_string(), identity_hint(&error)),
+    }
+}
