@@ -1,7 +1,7 @@
 //! Queries: a node asks other nodes a question and collects their answers.
 //!
-//! **Asking.** Gossip spreads the question, so it also reaches members without a connection to the
-//! asking node. The node expects an answer from each member that is alive at the start and matches
+//! **Asking.** The question spreads like an event, so it also reaches members without a connection to
+//! the asking node. The node expects an answer from each member that is alive at the start and matches
 //! the caller's filter. The iterator [`Answers`] ends when all these members have answered or
 //! refused, or at the timeout.
 //!

@@ -273,9 +273,12 @@ impl Node {
     /// The name has 1 to 64 characters: letters, digits, `.`, `_` and `-`. The name and the payload together can have
     /// up to [`MAX_EVENT_BYTES`](membership::MAX_EVENT_BYTES) bytes. This node signs the event.
     ///
-    /// Gossip spreads the event, so a member needs no connection to this node. A member usually gets the event within
-    /// seconds, and never gets it twice. But a member can also miss the event, and this node does not notice that.
-    /// Nodes that join later do not get the event.
+    /// The event travels over the open connections at once, and gossip repairs what they miss. So a member needs no
+    /// connection to this node. A member never gets the event twice. But it can miss the event, and this node does not
+    /// notice that. Nodes that join later do not get the event.
+    ///
+    /// A burst can have 1,024 events, or 64 while a living member speaks a protocol version below 3. The sustained
+    /// rate is about ten events a second.
     ///
     /// Events can arrive in any order. If the order matters, sort them by their Lamport times. If a payload is large or
     /// must arrive, use [`App::send`] instead.
@@ -291,8 +294,8 @@ impl Node {
     /// Sends a question to all nodes that match `filter`. If this node matches, it also gets the question. Returns an
     /// iterator over the answers. The iterator ends after `timeout`, or earlier if all nodes have answered.
     ///
-    /// Gossip spreads the question, like an event. Each answer arrives over the connection between this node and the
-    /// node that answers.
+    /// The question spreads like an [event](Self::emit_event). Each answer arrives over the connection between this
+    /// node and the node that answers.
     ///
     /// # Errors
     ///

@@ -33,7 +33,7 @@ use crate::{
     error::NotReady,
     names::{BootId, ClusterName, NodeId},
     observe::{
-        counts::Figures,
+        counts::Stats,
         rows::{ClosedConnection, ConnectionInfo, MemberInfo, PeerInfo, Status},
     },
     published::Ready,
@@ -206,13 +206,13 @@ impl Node {
     ///
     /// Timing the requests of applications has a small cost. So a node does that only if it serves metrics over HTTP.
     /// On other nodes, the result contains no request durations, and the number of open requests is 0.
-    pub fn stats(&self) -> Figures {
+    pub fn stats(&self) -> Stats {
         self.handle.shared.figures()
     }
 
     /// The earlier name of [`stats`](Self::stats).
     #[doc(hidden)]
-    pub fn figures(&self) -> Figures {
+    pub fn figures(&self) -> Stats {
         self.stats()
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Snapshot;
 use crate::{
     names::NodeId,
-    observe::{counts::PeerFigures, rows::ConnectionInfo},
+    observe::{counts::PeerStats, rows::ConnectionInfo},
     transport::{Connection, Counted},
 };
 
@@ -16,8 +16,8 @@ const MAX_PEERS_COUNTED: usize = 1_000;
 /// The traffic of connections that have ended.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Totals {
-    named: BTreeMap<NodeId, PeerFigures>,
-    others: PeerFigures,
+    named: BTreeMap<NodeId, PeerStats>,
+    others: PeerStats,
 }
 
 impl Totals {
@@ -34,8 +34,8 @@ impl Totals {
 
     /// Removes the separate traffic counters of `peer`, and adds their values to `others`.
     fn dismiss(&mut self, peer: &NodeId) {
-        if let Some(figures) = self.named.remove(peer) {
-            self.others.merge(&figures);
+        if let Some(stats) = self.named.remove(peer) {
+            self.others.merge(&stats);
         }
     }
 
@@ -77,7 +77,7 @@ impl Snapshot {
 
     /// Returns the traffic counters of each peer that has its own (at most `MAX_PEERS_COUNTED` peers),
     /// and the sum for all other peers. Never waits for a busy connection.
-    pub(crate) fn peer_figures(&self) -> (BTreeMap<NodeId, PeerFigures>, PeerFigures) {
+    pub(crate) fn peer_figures(&self) -> (BTreeMap<NodeId, PeerStats>, PeerStats) {
         let links = self.links();
         let infos: Vec<_> = links.iter().map(|link| link.info()).collect();
 
