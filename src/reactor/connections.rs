@@ -99,6 +99,7 @@ impl Reactor {
             Notice::SyncEnd { stream, is_whole } => {
                 self.handle_sync_end(now, SyncKey { connection, stream }, is_whole);
             }
+            Notice::SyncRefused => self.cluster.handle_sync_broken(connection),
             Notice::Stray { datagram } => self.handle_datagram(now, datagram),
             Notice::Down {
                 reason,

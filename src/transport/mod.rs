@@ -243,6 +243,8 @@ pub(crate) enum Notice {
     Sync { stream: u64, frame: SyncFrame },
     /// The peer sends no more frames of this sync. `is_whole` is false if the sync failed.
     SyncEnd { stream: u64, is_whole: bool },
+    /// The sync that the reactor has asked for did not start, because too many syncs are running on the connection.
+    SyncRefused,
     /// A datagram that arrived at the wrong socket. The datagram belongs to another connection or
     /// opens a new one.
     Stray { datagram: Datagram },

@@ -388,12 +388,7 @@ impl Session {
                     // stream it is.
                     self.expect(stream, StreamKind::Sync, "", MAX_CONTROL_BYTES);
                 } else {
-                    // Too many syncs are running, so this one fails before it gets a stream. `stream` is a dummy
-                    // id. The reactor reads its lowest bit to see which node started the sync (RFC 9000 §2.1).
-                    self.notices.push_back(Notice::SyncEnd {
-                        stream: u64::from(self.side == Side::Accepted),
-                        is_whole: false,
-                    });
+                    self.notices.push_back(Notice::SyncRefused);
                 }
             }
             Command::AnswerSync { stream, frames } => {
