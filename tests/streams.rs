@@ -19,7 +19,10 @@ use std::{
 use nodosum::{
     App, Bytes, DatagramError, Node, NodeId, RequestError, SendErrorKind, Stream, transport::Config,
 };
-use support::cluster::{Lab, PATIENCE, eventually, full_mesh};
+use support::{
+    cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh},
+    path::Path,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -178,6 +181,67 @@ fn much_passes_through_small_windows_whole_although_the_reader_pauses() {
         let accepted = pair.there.streams().recv_timeout(PATIENCE).unwrap();
         assert_eq!(read_pattern(&accepted, 1 << 20), bytes);
     });
+    pair.shut_down();
+}
+
+#[test]
+fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody() {
+    // With windows of a 32nd of the default, the streams that stall could fill the connection five times.
+    const WINDOW: u64 = 16 << 10;
+    const READ_BYTES: u64 = 8 * WINDOW;
+    let config = || Config {
+        stream_window: WINDOW,
+        connection_window: 400 * WINDOW,
+        ..Config::default()
+    };
+
+    let lab = Lab::new("long");
+    let bound = free_addr();
+    let path = Path::to(bound);
+    path.set_delay(Duration::from_millis(3));
+    let far = lab.builder("n2").bind(bound).advertise(path.addr);
+    let far = far.transport(config()).start().unwrap();
+    let near = lab.builder("n1").seed(path.addr.to_string());
+    let nodes = vec![near.transport(config()).start().unwrap(), far];
+    full_mesh(&nodes, PATIENCE);
+    let pair = Pair::of(nodes);
+    pair.there
+        .on_request_inline(|request| Ok(request.payload.clone()));
+
+    let mut stalled = Vec::new();
+    for _ in 0..64 {
+        let (opened, mut accepted) = pair.open();
+        let mut bytes = vec![0; 40 * WINDOW as usize];
+        pattern(0, &mut bytes);
+        (&opened).write_all(&bytes).unwrap();
+        accepted
+            .read_exact(&mut vec![0; READ_BYTES as usize])
+            .unwrap();
+        stalled.push((opened, accepted));
+    }
+    let answer = pair.here.request(pair.to(), "still there?", PATIENCE);
+    assert_eq!(answer.as_deref(), Ok("still there?".as_bytes()));
+
+    // Windows of a fixed size would have let this much pass, with a tenth for the headers of packets.
+    let with_fixed_windows = 64 * (READ_BYTES + WINDOW) * 11 / 10;
+    eventually("some windows have grown", || {
+        let connections = pair.nodes[1].connections();
+        connections.iter().map(|it| it.received_bytes).sum::<u64>() > with_fixed_windows
+    });
+
+    // The first stream has stalled with a large window, and the last one with a throttled window.
+    for (opened, mut accepted) in [stalled.remove(0), stalled.pop().unwrap()] {
+        opened.finish();
+        let mut rest = Vec::new();
+        accepted.read_to_end(&mut rest).unwrap();
+        let mut expected = vec![0; (40 * WINDOW - READ_BYTES) as usize];
+        pattern(READ_BYTES, &mut expected);
+        assert!(rest == expected);
+    }
+
+    for (opened, _) in stalled {
+        opened.reset(0);
+    }
     pair.shut_down();
 }
 

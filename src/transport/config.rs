@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Offload, millis,
+    Offload, memory, millis,
     session::outbox::{MAX_LARGE_STREAMS, MAX_RAW_STREAMS},
 };
 use crate::{
@@ -54,15 +54,19 @@ pub struct Config {
     /// discovery finds the largest size that the path carries. If the path MTU later shrinks, the connection switches
     /// to a smaller size. It keeps that size until the connection is replaced by a new one.
     pub max_datagram_bytes: usize,
-    /// The flow-control window of one stream: the maximum number of unread bytes from the peer. At this limit, the peer
-    /// must wait until the application reads. Default: 512 KiB.
+    /// The initial flow-control window of a stream: the maximum number of unread bytes from the peer. At this limit, the
+    /// peer must wait until the application reads. Default: 512 KiB.
+    ///
+    /// While the reader keeps up, the window grows until it fills the path. It grows to at most 32 times this size, and
+    /// only as far as [`connection_window`](Self::connection_window) has room to spare. If too many bytes are unread on
+    /// the connection or in the process, all streams return to the initial window until applications read again.
     pub stream_window: u64,
     /// The flow-control window of a connection: the maximum number of unread bytes from the peer on all streams
-    /// together. Default: 102 MiB.
+    /// together. Default: 200 MiB.
     ///
-    /// If an application does not read, its streams fill up to [`stream_window`](Self::stream_window). The default
-    /// leaves room even if the streams of all applications are full. So an application that does not read never blocks
-    /// another application.
+    /// It must have room for 204 initial windows, so that it does not fill even if no application reads any of its
+    /// streams. So an application that does not read never blocks another one. The rest is for windows that grow. With
+    /// exactly 204 times [`stream_window`](Self::stream_window), they keep their size.
     pub connection_window: u64,
     /// The maximum number of bidirectional streams that a peer can have open at the same time.
     /// Default: 1,024.
@@ -127,6 +131,13 @@ const MAX_SETTING: u64 = (1 << 30) - 1;
 /// The maximum value of [`Config::connection_window`], and the largest number that QUIC can encode.
 const MAX_CONNECTION_WINDOW: u64 = (1 << 62) - 1;
 
+/// The number of streams on one connection that applications can leave unread.
+const STALLING_STREAMS: u64 = (2 * (MAX_APPS + MAX_RAW_STREAMS) + MAX_LARGE_STREAMS) as u64;
+
+/// By how much the window of a stream can grow. The default of 16 MiB fills 800 Mbit/s at a round trip of 80 ms,
+/// because quiche renews a window only when half of it is used.
+const MAX_GROWTH: u64 = 32;
+
 /// The maximum value of [`Config::workers`].
 pub const MAX_WORKERS: usize = 256;
 
@@ -139,7 +150,7 @@ impl Default for Config {
             drain_timeout: Duration::from_secs(10),
             max_datagram_bytes: 1_452,
             stream_window: 512 << 10,
-            connection_window: 102 << 20,
+            connection_window: 200 << 20,
             max_bidi_streams: 1_024,
             max_uni_streams: 256,
             max_message_bytes: 16 << 20,
@@ -161,18 +172,39 @@ impl Config {
         self.max_datagram_bytes.min(16_383)
     }
 
+    /// Returns the part of `connection_window` that initial windows can fill. It includes four streams for replies and
+    /// control data, which the node reads at once.
+    fn min_connection_window(&self) -> u64 {
+        (STALLING_STREAMS + 4).saturating_mul(self.stream_window)
+    }
+
+    /// Returns how many bytes may be unread beyond the initial windows, before the peer is throttled. This is a third
+    /// of the spare room, because what the peer has queued and what it sends in the next round trip still arrive.
+    pub(super) fn max_excess(&self) -> u64 {
+        self.connection_window
+            .saturating_sub(self.min_connection_window())
+            / 3
+    }
+
+    /// Returns the size up to which the window of a stream can grow. Two such streams can stall without throttling
+    /// the others.
+    pub(super) fn max_stream_window(&self) -> u64 {
+        let allowed = self.max_excess().min(memory::limit() as u64) / 2;
+        allowed.clamp(self.stream_window, MAX_GROWTH * self.stream_window)
+    }
+
     /// Checks the settings. The error message names the settings that are wrong or do not fit
     /// together.
     pub(crate) fn check(&self) -> Result<(), String> {
-        // Unread data must not fill `connection_window`, or it would block the whole connection.
-        // Applications can leave up to `stalling` streams unread, each with `stream_window` bytes.
-        // `needed` adds four streams for replies and control data, which the node reads at once.
-        let in_line = 2 * (MAX_APPS + MAX_RAW_STREAMS);
-        let stalling = (in_line + MAX_LARGE_STREAMS) as u64;
-        let needed = (stalling + 4).saturating_mul(self.stream_window);
-        let window = format!("connection_window, with room for {stalling} stalled streams,");
-        let max = MAX_CONNECTION_WINDOW;
-        within(&window, self.connection_window, needed, max)?;
+        let window =
+            format!("connection_window, with room for {STALLING_STREAMS} stalled streams,");
+        let needed = self.min_connection_window();
+        within(
+            &window,
+            self.connection_window,
+            needed,
+            MAX_CONNECTION_WINDOW,
+        )?;
         for (name, value, min) in [
             ("stream_window", self.stream_window, 0),
             ("max_bidi_streams", self.max_bidi_streams, 1),

@@ -32,6 +32,7 @@ use super::{
     sender::Sender,
     session::{LITTLE_BYTES, MAX_KEPT_NOTICES, Session, Turn},
     slot::Slot,
+    timer::Precision,
 };
 use crate::{
     sys::{
@@ -247,7 +248,7 @@ impl Connection {
         sender: &mut Sender,
         sends_left: &mut usize,
         buffer: &mut [u8],
-        now: Instant,
+        mut now: Instant,
     ) {
         if state.session.is_closing() && state.farewell.is_empty() {
             // The connection is closing, so the unsent datagrams are dropped. Otherwise, they could fill the
@@ -271,6 +272,10 @@ impl Connection {
             *sends_left -= usize::from(!state.session.is_closing());
             if batch.is_last {
                 break;
+            }
+            if batch.bytes > LITTLE_BYTES {
+                // A large batch takes long enough to matter for pacing.
+                now = clock();
             }
         }
         if was_refused {
@@ -299,15 +304,21 @@ impl Connection {
             self.publish_info(session);
         }
         let urgent = state.reading.deadline(now).or(retry);
-        let is_idle = urgent.is_none() && session.is_idle(now);
+        let precision = if session.pace.paused_until.is_some() {
+            Precision::Paced
+        } else if urgent.is_none() && session.is_idle(now) {
+            Precision::Idle
+        } else {
+            Precision::Normal
+        };
         let latest = urgent.unwrap_or(now + IDLE_LOOK);
         let due = match state.reading.by {
             // No thread reads the socket now, so `latest` is at most a few milliseconds away. The turn at that
             // time also checks the session's deadlines, so the timer can ignore them.
-            Reader::Vacant(_) => latest,
+            Reader::Vacant(_) if precision != Precision::Paced => latest,
             _ => session.next_deadline().map_or(latest, |it| it.min(latest)),
         };
-        self.context.timer.set(self, due.max(now), is_idle);
+        self.context.timer.set(self, due.max(now), precision);
     }
 
     /// Sets the socket events that wake the worker. The worker waits for such events only while it is
@@ -628,7 +639,9 @@ impl Connection {
         // sets the timer itself when it is done.
         let state = self.state.try_lock().filter(|state| state.sender.is_some());
         let Some(mut state) = state else {
-            self.context.timer.set(self, now + RETRY_AFTER, false);
+            self.context
+                .timer
+                .set(self, now + RETRY_AFTER, Precision::Normal);
             return true;
         };
         if state.is_over() {

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use super::sync::AtomicU64;
 
-/// A time in milliseconds after the start of the timer.
+/// A time in microseconds after the start of the timer.
 pub(super) type Time = u64;
 
 /// The value of `Due::look_at` while the timer is checking the connection. With this value, [`Due::set`] never asks to

@@ -15,6 +15,7 @@ use super::{
     connection::{State, clock},
     drive::RETRY_AFTER,
     session::Phase,
+    timer::Precision,
 };
 use crate::{
     observe::counts::DropReason,
@@ -66,7 +67,7 @@ impl Connection {
             state.poller.leave(&self.waker, socket.map(AsFd::as_fd));
             state.looks_after_end = Some(0);
             drop(state);
-            self.context.timer.set(self, clock(), false);
+            self.context.timer.set(self, clock(), Precision::Normal);
         });
     }
 
@@ -94,7 +95,9 @@ impl Connection {
         let Some(looks) = state.looks_after_end.filter(|_| has_room) else {
             // Tries again later. Either another thread is still ending the connection (`looks_after_end` is
             // `None`), or the reactor's queue has no room for this connection's final `Notice::Gone`.
-            self.context.timer.set(self, now + RETRY_AFTER, false);
+            self.context
+                .timer
+                .set(self, now + RETRY_AFTER, Precision::Normal);
             return true;
         };
         state.looks_after_end = Some(looks + 1);
@@ -106,7 +109,9 @@ impl Connection {
         }
         let next = CLOSE_REPEATS.get(looks);
         if let Some(after) = next {
-            self.context.timer.set(self, now + *after, false);
+            self.context
+                .timer
+                .set(self, now + *after, Precision::Normal);
         }
         next.is_some()
     }

@@ -40,6 +40,7 @@ use crate::{
     },
     transport::{
         Command, Connection, Context, Datagram, connection,
+        quic::choose_congestion_control,
         sender::Path,
         session::Start,
         timer,
@@ -234,14 +235,13 @@ impl Endpoint {
         let local = socket.local_addr().map_err(refused)?;
         let name = node.map(|node| full_name(node, &self.context.cluster));
         let scid: [u8; ID_BYTES] = random_bytes().map_err(refused)?;
-        let quic = quiche::connect_with_buffer_factory(
-            name.as_deref(),
-            &quiche::ConnectionId::from_ref(&scid),
-            local,
-            addr,
-            &mut self.context.quic.lock(),
-        )
-        .map_err(|error| error.to_string())?;
+        let quic = {
+            let mut config = self.context.quic.lock();
+            choose_congestion_control(&mut config, local, addr);
+            let scid = quiche::ConnectionId::from_ref(&scid);
+            quiche::connect_with_buffer_factory(name.as_deref(), &scid, local, addr, &mut config)
+                .map_err(|error| error.to_string())?
+        };
         let start = Start {
             id,
             side: Side::Dialed,
@@ -426,6 +426,7 @@ impl Endpoint {
         };
         let quic = {
             let mut config = self.context.quic.lock();
+            choose_congestion_control(&mut config, local, addr);
             config.set_stateless_reset_token(Some(self.reset.token(&scid)));
             let odcid = odcid.map(quiche::ConnectionId::from_ref);
             let scid = quiche::ConnectionId::from_ref(&scid);

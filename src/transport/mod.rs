@@ -41,6 +41,7 @@ mod drive;
 mod due;
 mod ending;
 pub(crate) mod endpoint;
+mod memory;
 mod past;
 mod quic;
 mod raw;

@@ -1,9 +1,12 @@
 //! How this node sets up the QUIC library, quiche.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
+use quiche::CongestionControlAlgorithm;
 
 use super::{Config, tls::tls_context};
-use crate::trust::Identity;
+use crate::{sys::is_without, trust::Identity};
 
 /// A quiche connection that does not copy outgoing bytes.
 pub(super) type Quic = quiche::Connection<Pieces>;
@@ -63,7 +66,7 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     quic.set_initial_max_stream_data_bidi_remote(config.stream_window);
     quic.set_initial_max_stream_data_uni(config.stream_window);
     quic.set_max_connection_window(config.connection_window);
-    quic.set_max_stream_window(config.stream_window);
+    quic.set_max_stream_window(config.max_stream_window());
     quic.set_initial_max_streams_bidi(config.max_bidi_streams);
     quic.set_initial_max_streams_uni(config.max_uni_streams);
     // Each connection uses only one connection id and one network path. This keeps the routing of datagrams simple. The
@@ -71,8 +74,26 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     quic.set_active_connection_id_limit(2);
     quic.set_disable_active_migration(true);
     quic.set_initial_congestion_window_packets(32);
-    quic.enable_pacing(false);
     quic.grease(false);
     quic.enable_dgram(true, DATAGRAM_QUEUE, DATAGRAM_QUEUE);
     Ok(quic)
+}
+
+/// Chooses the congestion control of the next connection, which is between `local` and `peer`.
+///
+/// BBR paces its packets, and does not take random loss for congestion. CUBIC needs less CPU time, so it serves within
+/// one host, where there is no bottleneck to find. quiche cannot switch later, when the round-trip time is known.
+pub(super) fn choose_congestion_control(
+    quic: &mut quiche::Config,
+    local: SocketAddr,
+    peer: SocketAddr,
+) {
+    let peer = peer.ip().to_canonical();
+    let is_same_host = peer.is_loopback() || peer == local.ip().to_canonical();
+
+    if is_without("bbr") || (is_same_host && !is_without("cubic")) {
+        quic.set_cc_algorithm(CongestionControlAlgorithm::CUBIC);
+    } else {
+        quic.set_cc_algorithm(CongestionControlAlgorithm::Bbr2Gcongestion);
+    }
 }

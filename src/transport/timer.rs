@@ -76,14 +76,29 @@ pub(crate) struct Timer {
     began: Instant,
 }
 
-/// The timer checks connections only at multiples of this number of milliseconds. So the timer can
-/// do the work of several connections together.
-const TICK: Time = 2;
+/// How late the timer may check a connection. It checks only at multiples of a *tick*, so that one wake-up serves
+/// several connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Precision {
+    /// The connection waits to send paced packets. The path runs empty if the check is later than half a millisecond.
+    Paced,
+    Normal,
+    /// No application is using the connection. It only sends health pings and retransmits control data.
+    Idle,
+}
 
-/// The timer checks idle connections only at multiples of this number of milliseconds. A connection is idle if no
-/// application is using it. Such a connection can wait longer, because it only sends health pings and retransmits
-/// control data.
-const IDLE_TICK: Time = 100;
+impl Precision {
+    fn tick(self) -> Time {
+        match self {
+            Self::Paced => 125,
+            Self::Normal => 2_000,
+            Self::Idle => 100_000,
+        }
+    }
+}
+
+/// How long the thread sleeps if no check is planned. A longer time could overflow the system's clock.
+const MAX_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
 /// The connections whose deadlines the timer will check, sorted by the time of the check. Several
 /// checks can have the same time, so the key also contains the connection's memory address.
@@ -98,10 +113,8 @@ struct State {
 }
 
 impl Timer {
-    /// Converts `at` to milliseconds since the start of the timer. Rounds the result up to the next
-    /// multiple of `tick`.
-    fn time_of(&self, at: Instant, tick: Time) -> Time {
-        (at.saturating_duration_since(self.began).as_millis() as Time / tick + 1) * tick
+    fn time_of(&self, at: Instant) -> Time {
+        at.saturating_duration_since(self.began).as_micros() as Time
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -113,11 +126,10 @@ impl Timer {
         self.plan(&mut self.lock(), Arc::clone(connection));
     }
 
-    /// Notes that the connection needs work at the time `at`. If `is_idle` is true, the work can wait
-    /// until the next multiple of [`IDLE_TICK`].
-    pub(super) fn set(&self, connection: &Connection, at: Instant, is_idle: bool) {
-        let tick = if is_idle { IDLE_TICK } else { TICK };
-        if !connection.due.set(self.time_of(at, tick)) {
+    /// Notes that the connection needs work at the time `at`.
+    pub(super) fn set(&self, connection: &Connection, at: Instant, precision: Precision) {
+        let tick = precision.tick();
+        if !connection.due.set((self.time_of(at) / tick + 1) * tick) {
             return;
         }
         let mut state = self.lock();
@@ -143,12 +155,11 @@ impl Timer {
         let mut state = self.lock();
         while !state.is_stopped {
             let now = Instant::now();
-            let time = self.time_of(now, TICK) - TICK;
+            let time = self.time_of(now);
             let next = state.looks.keys().next().map_or(Time::MAX, |(at, _)| *at);
             if next > time {
                 state.sleeps_until = next;
-                // If no check is planned, the thread sleeps for about 35 years.
-                let pause = Duration::from_millis((next - time).min(1 << 40));
+                let pause = Duration::from_micros(next - time).min(MAX_SLEEP);
                 let woken = self.wake.wait_timeout(state, pause);
                 state = woken.unwrap_or_else(PoisonError::into_inner).0;
                 state.sleeps_until = 0;

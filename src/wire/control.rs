@@ -105,6 +105,17 @@ pub struct Aborted {
     pub code: u64,
 }
 
+/// Says how far a throttled peer may send on a stream.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Window {
+    /// The id of the QUIC stream.
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    /// The offset of the first byte that the peer must not send yet.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+}
+
 /// The applications of a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Apps {
@@ -204,6 +215,13 @@ pub enum Control {
     /// The answer to `GaveUp`.
     #[prost(bool, tag = "34")]
     GaveUpAck(bool),
+    /// If true, the sender holds too many unread bytes. On all streams except the control stream, the peer must then
+    /// keep to the initial flow-control window, or to the last `Window`. False ends this.
+    #[prost(bool, tag = "50")]
+    Throttle(bool),
+    /// How far a throttled peer may send on a stream.
+    #[prost(message, tag = "51")]
+    Window(Window),
 }
 
 /// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
@@ -275,7 +293,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34, 50, 51"
     )]
     body: Option<Control>,
 }

@@ -223,6 +223,7 @@ impl Session {
             }
         }
         self.find_missed_ends();
+        self.refresh_excess();
         self.ping_now(now);
     }
 

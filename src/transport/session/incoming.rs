@@ -12,7 +12,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use super::{
     CONTROL, Host, MAX_KEPT_NOTICES, Phase, Refusal, Session, Taken, Turn, outbox, protocol,
-    raw_read::Reset, refusal,
+    raw_read::Reset, refusal, windows::Progress,
 };
 use crate::{
     delivery::order::StreamOrder,
@@ -60,6 +60,7 @@ pub(super) struct Incoming {
     pub(super) refused: bool,
     /// The number of messages, requests, replies or control frames that have arrived completely.
     frames: usize,
+    pub(super) progress: Progress,
     pub(super) fin: bool,
     /// Set if the peer has aborted its direction of this raw stream.
     pub(super) reset: Option<Reset>,
@@ -330,6 +331,7 @@ impl Session {
             let length = match read_quic(&mut self.quic, id, piece) {
                 Ok((length, fin)) => {
                     incoming.fin = fin;
+                    incoming.progress.read_bytes += length as u64;
                     length
                 }
                 Err(quiche::Error::Done) => return Ok(Reading::Waiting),
@@ -677,6 +679,8 @@ impl Session {
                 self.outbox.has_changed = true;
             }
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
+            (_, Some(Control::Throttle(is_on))) => self.on_throttle(is_on),
+            (_, Some(Control::Window(window))) => self.outbox.set_window(&window),
             (_, Some(Control::Drained(_))) => self.drain.on_peer_drained(),
             (_, Some(Control::Evict(_))) => self.on_evict(turn.now),
             (_, Some(Control::EvictReply(agrees))) => self.on_evict_reply(agrees),

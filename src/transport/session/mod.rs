@@ -17,7 +17,9 @@ mod incoming;
 pub(super) mod outbox;
 mod pace;
 mod raw_read;
+pub(super) mod send_buffer;
 pub(super) mod send_stream;
+pub(super) mod windows;
 pub(super) mod withdrawal;
 
 use std::{
@@ -39,6 +41,7 @@ use self::{
     incoming::Incoming,
     outbox::{CONTROL, Outbox},
     pace::Pace,
+    windows::Windows,
     withdrawal::Early,
 };
 use super::{
@@ -224,6 +227,7 @@ pub(super) struct Session {
     /// The number of streams that the peer has reset, when this node last looked for their ends.
     resets_seen: u64,
     black_hole: BlackHole,
+    windows: Windows,
     pub(super) pace: Pace,
 }
 
@@ -267,6 +271,7 @@ impl Session {
             worn_at: u64::MAX,
             resets_seen: 0,
             black_hole: BlackHole::default(),
+            windows: Windows::default(),
             pace: Pace::default(),
         }
     }
@@ -292,8 +297,7 @@ impl Session {
             // An empty datagram is not a QUIC packet, so it does not prove that the peer is alive.
             return;
         }
-        self.pace.has_received = true;
-        self.pace.must_send |= bytes.len() > LITTLE_BYTES || bytes.len() > 2 * segment;
+        self.pace.note_received(bytes.len(), segment);
         for datagram in bytes.chunks_mut(segment) {
             let is_ours = self.is_ours(datagram);
             if is_from_peer && (is_ours || self.side == Side::Dialed) {
@@ -457,6 +461,7 @@ impl Session {
         self.read_streams(turn);
         self.read_datagrams(turn.host);
         self.acknowledge();
+        self.watch_excess(stats.recv_bytes);
         // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
         // is complete, because the peer would treat an earlier list as a protocol error.
         if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
@@ -523,6 +528,7 @@ impl Session {
         [
             self.quic.timeout_instant(),
             self.pace.ack_due,
+            self.pace.paused_until,
             self.deadline,
             self.outbox.next_expiry,
             self.refused_until(),

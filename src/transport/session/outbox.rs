@@ -24,6 +24,7 @@ use std::{
 use super::{
     abort::Abort,
     pace::MIN_ROOM_BYTES,
+    send_buffer::SendBuffer,
     send_stream::{
         Confirmation, MAX_QUEUED_BYTES, MAX_SMALL_BYTES, SendStream, Unit, fits_process,
     },
@@ -38,7 +39,7 @@ use crate::{
         slot::Slot,
     },
     wire::{
-        control::Control,
+        control::{Control, Window},
         framing::{self, StreamKind},
     },
 };
@@ -144,6 +145,9 @@ pub(crate) struct Outbox {
     /// The last buffer of each finished stream holds a clone. QUIC drops that buffer when the peer
     /// acknowledges it.
     ending: Arc<()>,
+    send_buffer: SendBuffer,
+    /// The window of every stream while the peer throttles this node; see [`windows`](super::windows).
+    pub(super) throttled_window: Option<u64>,
     /// The id of the stream that last gave data to QUIC. Streams are served round robin, beginning after this id.
     last_served: u64,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
@@ -352,6 +356,13 @@ impl Outbox {
             stream.acknowledged = stream.acknowledged.max(count.min(stream.sent));
             stream.confirm(stream.acknowledged, Confirmation::Received);
             self.has_changed = true;
+        }
+    }
+
+    /// Handles the peer's frame `Window`. The stream may have ended meanwhile.
+    pub(super) fn set_window(&mut self, window: &Window) {
+        if let Some(stream) = find(&mut self.streams, window.stream) {
+            stream.window_end = Some(window.end);
         }
     }
 
@@ -698,6 +709,7 @@ impl Outbox {
                 written.lost_datagrams += 1;
             }
         }
+        self.send_buffer.resize(quic);
         // Streams with the same urgency are served round robin, starting after `last_served`. So none
         // of them starves if QUIC accepts only a little data in each call.
         let ready = self.streams.iter().filter(|it| it.has_work());
@@ -733,7 +745,7 @@ impl Outbox {
         }
         // `stream_send_zc` below consumes the data even if it returns an error. So this code first checks how many
         // bytes QUIC accepts.
-        let capacity = match quic.stream_capacity(id) {
+        let mut capacity = match quic.stream_capacity(id) {
             Ok(capacity) => capacity,
             Err(quiche::Error::StreamStopped(code)) => {
                 self.stop(id, code);
@@ -747,6 +759,16 @@ impl Outbox {
             // Any other error means that the connection has ended. The QUIC library remembers the reason.
             Err(_) => return false,
         };
+        // Small amounts skip the limit of the send buffer, so that they do not wait for a bulk transfer.
+        let is_control = stream.kind == StreamKind::Control;
+        let is_bulk = stream.queued_bytes > MAX_SMALL_BYTES && !is_control;
+        if is_bulk && self.send_buffer.is_full() {
+            return false;
+        }
+        if !is_control && let Some(window) = self.throttled_window {
+            capacity = capacity.min(stream.room_in(window));
+        }
+
         let first = stream.queue.pop_front();
         let mut piece = first.unwrap_or_else(|| stream.take_tail());
         if piece.len() > capacity {
@@ -757,6 +779,9 @@ impl Outbox {
         }
         let bytes = piece.len();
         let fin = stream.fin && stream.is_empty();
+        if is_bulk {
+            piece = self.send_buffer.count(piece);
+        }
         match quic.stream_send_zc(id, piece, fin) {
             Ok((taken, _)) => debug_assert_eq!(taken, bytes, "QUIC has room for the piece"),
             // The piece fits into the stream's `capacity`, so an error means that the connection has ended.

@@ -8,22 +8,30 @@
 //! - The connection is idle.
 //! - The previous acknowledgement could not share a packet with data, because this node had no data to send
 //!   within [`ACK_AFTER`]. Another delay would probably be useless, too.
+//!
+//! **Pacing.** BBR names a time for each packet, so that bursts do not overflow the queue of a router. No timer is
+//! precise enough for single packets. So the session sends what is due within [`SEND_AHEAD`], and then pauses until a
+//! quarter of that lead is used up.
 
 use std::time::{Duration, Instant};
 
 use super::{Phase, Session};
 use crate::{
     sys::udp::{MAX_BATCH_BYTES, MAX_SEGMENTS},
-    transport::{MIN_DATAGRAM_BYTES, token::ID_BYTES},
+    transport::{MIN_DATAGRAM_BYTES, quic::Quic, token::ID_BYTES},
 };
 
 /// The longest time for which this node delays an acknowledgement. The peer expects an acknowledgement within 25 ms
 /// (`max_ack_delay`, RFC 9000 §18.2). This node's delay is much shorter, because its timer may fire late.
 const ACK_AFTER: Duration = Duration::from_millis(8);
 
-/// If more bytes than this arrive at once, this node acknowledges them immediately. The bytes are probably a
+/// If more bytes than this have arrived, this node acknowledges them immediately. The bytes are probably a
 /// part of a large transfer, in which each acknowledgement allows the peer to send more.
 pub(crate) const LITTLE_BYTES: usize = 4 * 1_024;
+
+/// How early a paced packet may leave. The lead absorbs a late wake-up, because quiche never makes up for lost time. It
+/// is also the longest burst, which the queue of the bottleneck must hold.
+pub(super) const SEND_AHEAD: Duration = Duration::from_millis(1);
 
 /// After a write of more than `MUCH_BYTES`, QUIC may hold data back until acknowledgements arrive.
 /// So for the next `AFTER_MUCH`, every turn asks QUIC for packets to send.
@@ -64,6 +72,10 @@ pub(crate) struct Pace {
     pub(crate) must_send: bool,
     /// True if datagrams have arrived since the last call of `write`. The peer may then expect an acknowledgement.
     pub(super) has_received: bool,
+    /// The bytes that have arrived since this node last asked QUIC for packets.
+    received_bytes: usize,
+    /// Until this time, pacing allows no packets.
+    pub(crate) paused_until: Option<Instant>,
     /// When this node must send a delayed acknowledgement. `None` if no acknowledgement is delayed.
     pub(super) ack_due: Option<Instant>,
     /// When this node last sent an ACK-only packet.
@@ -89,6 +101,15 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
+    /// Notes that `bytes` have arrived together, in datagrams of `segment` bytes.
+    pub(super) fn note_received(&mut self, bytes: usize, segment: usize) {
+        self.has_received = true;
+        self.received_bytes += bytes;
+        if self.received_bytes > LITTLE_BYTES || bytes > 2 * segment {
+            self.must_send = true;
+        }
+    }
+
     /// This node delays an ACK for up to `ACK_AFTER`, so that it can share a packet with data. If that
     /// time is over, this function makes the current turn send the ACK, even without data.
     pub(crate) fn on_time(&mut self, now: Instant) {
@@ -145,6 +166,13 @@ impl Session {
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
     pub(crate) fn write(&mut self, now: Instant) {
         let has_received = std::mem::take(&mut self.pace.has_received);
+        if self.pace.paused_until.is_some() && !self.end_pause(has_received, now) {
+            return;
+        }
+        if self.windows.is_throttling {
+            self.report_windows();
+        }
+
         let is_used = matches!(self.phase, Phase::InUse | Phase::Draining);
         let is_quiet = is_used && !self.pace.is_after_much(now);
         if self.outbox.has_work() {
@@ -179,13 +207,38 @@ impl Session {
         }
     }
 
+    /// Ends the pause of pacing if its time is over. Returns false if the pause goes on.
+    ///
+    /// At a low rate, a pause can be longer than an acknowledgement may wait. It then ends early, for one packet.
+    fn end_pause(&mut self, has_received: bool, now: Instant) -> bool {
+        if has_received {
+            self.pace.ack_due.get_or_insert(now + ACK_AFTER);
+        }
+
+        let is_due = [self.pace.paused_until, self.pace.ack_due]
+            .into_iter()
+            .flatten()
+            .any(|at| at <= now);
+        if !is_due && !self.is_closing() {
+            return false;
+        }
+
+        self.pace.paused_until = None;
+        self.pace.must_send = true;
+        true
+    }
+
     /// Returns the flag `Pace::must_send` and clears it. If the result is `true`, the caller must now send QUIC's
     /// packets, which also carry any delayed acknowledgement.
     pub(crate) fn must_send(&mut self) -> bool {
-        if self.pace.must_send {
-            self.pace.ack_due = None;
+        if !self.pace.must_send || (self.pace.paused_until.is_some() && !self.is_closing()) {
+            return false;
         }
-        std::mem::take(&mut self.pace.must_send)
+
+        self.pace.must_send = false;
+        self.pace.ack_due = None;
+        self.pace.received_bytes = 0;
+        true
     }
 
     /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
@@ -208,6 +261,10 @@ impl Session {
         };
         let max = size.unwrap_or_else(|| self.config.max_packet_bytes());
         let together = together && size.is_some();
+        let is_paced = self.quic.gcongestion_enabled() == Some(true)
+            && matches!(self.phase, Phase::InUse | Phase::Draining)
+            && !self.is_closing();
+        let mut paused_until = None;
         let quic = &mut self.quic;
         let idle_streams = self.pace.idle_streams;
         // `quic.send` can return no packet although data is waiting. This happens at most once for each
@@ -215,10 +272,21 @@ impl Session {
         // `idle_streams` times. Errors need no handling: either there is nothing to send, or the
         // connection has failed and quiche stores the reason.
         let make = |room: &mut [u8]| {
-            let mut packets = (0..=idle_streams).map(|_| quic.send(room));
-            packets.find_map(|packet| packet.ok().map(|(bytes, _)| bytes))
+            if paused_until.is_some() {
+                return None;
+            }
+            let (bytes, _) = (0..=idle_streams).find_map(|_| quic.send(room).ok())?;
+            if is_paced {
+                paused_until = next_pause(quic, now);
+            }
+            Some(bytes)
         };
         let mut batch = gather(buffer, max, together, make);
+        if paused_until.is_some() {
+            self.pace.paused_until = paused_until;
+            batch.is_last = true;
+        }
+
         // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
         // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
         // long enough to contain the chunk, but is not full.
@@ -254,13 +322,19 @@ impl Session {
     }
 }
 
+/// Returns until when the session must pause, or `None` if the next packet may leave now.
+fn next_pause(quic: &Quic, now: Instant) -> Option<Instant> {
+    let release = quic.get_next_release_time()?.time(now + SEND_AHEAD)?;
+    Some(release - SEND_AHEAD * 3 / 4)
+}
+
 /// The datagrams that one system call sends. Each datagram has `segment` bytes, but the last one may be
 /// shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) bytes: usize,
     pub(crate) segment: usize,
-    /// True if QUIC has nothing more to send.
+    /// True if QUIC has nothing more to send, or pacing allows no more now.
     pub(crate) is_last: bool,
 }
 

@@ -205,6 +205,7 @@ impl Session {
 
         match read_quic(&mut self.quic, id, buffer) {
             Ok((count, false)) => {
+                incoming.progress.read_bytes += count as u64;
                 self.read_bytes += count as u64;
                 self.pace.must_send |= self.read_bytes >= self.config.stream_window / 4;
                 return RawRead::Done(Ok(count));

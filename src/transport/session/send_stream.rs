@@ -74,6 +74,10 @@ pub(super) struct SendStream {
     pub(super) queued_bytes: usize,
     /// The number of bytes of the preamble that QUIC has not taken yet.
     pub(super) preamble_left: usize,
+    /// The number of bytes that QUIC has taken.
+    offset: u64,
+    /// The end of the window that the peer has last named in a `Window` frame.
+    pub(super) window_end: Option<u64>,
     pub(super) opened: bool,
     pub(super) fin: bool,
     /// True if a thread waits for room in the send queue of this stream.
@@ -109,6 +113,8 @@ impl SendStream {
             last_tail_bytes: 0,
             queued_bytes: 0,
             preamble_left: 0,
+            offset: 0,
+            window_end: None,
             opened: false,
             fin: false,
             is_awaited: false,
@@ -237,11 +243,18 @@ impl SendStream {
     /// Notes that QUIC has taken `bytes` bytes of the stream.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.taken(bytes);
+        self.offset += bytes as u64;
         self.preamble_left = self.preamble_left.saturating_sub(bytes);
         self.stuck_since = None;
         if let Some(line) = &mut self.line {
             line.take(bytes);
         }
+    }
+
+    /// Returns how many more bytes QUIC may get while the peer allows only `window` unread bytes on each stream.
+    pub(super) fn room_in(&self, window: u64) -> usize {
+        let end = self.window_end.unwrap_or(window);
+        usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX)
     }
 
     pub(super) fn clear(&mut self) {

@@ -55,7 +55,11 @@ mod of_two {
     use crate::{
         delivery::stream::Given,
         names::{BootId, ClusterName},
-        transport::{calls::Waiter, quic::quic_config, session::send_stream::Unit},
+        transport::{
+            calls::Waiter,
+            quic::{choose_congestion_control, quic_config},
+            session::{pace::SEND_AHEAD, send_stream::Unit},
+        },
         trust::testing::Authority,
         wire::{
             control::{Hello, Pong, SyncFrame},
@@ -174,6 +178,9 @@ mod of_two {
                     let Self { session, node, .. } = &mut *other;
                     let from = session.addr;
                     session.receive(&mut bytes, segment, from, node, now);
+                    if self.session.pace.paused_until.is_some() {
+                        break;
+                    }
                 }
             }
             other.turn(now, |session, turn| session.proceed(turn));
@@ -205,8 +212,12 @@ mod of_two {
     }
 
     fn pair_with(config: Config, id: u8, now: Instant) -> [End; 2] {
+        pair_at(["127.0.0.1:1", "127.0.0.1:2"], config, id, now)
+    }
+
+    fn pair_at(addrs: [&str; 2], config: Config, id: u8, now: Instant) -> [End; 2] {
         let authority = Authority::new();
-        let addrs: [SocketAddr; 2] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| it.parse().unwrap());
+        let addrs: [SocketAddr; 2] = addrs.map(|it| it.parse().unwrap());
         let config = Arc::new(config);
         let id = quiche::ConnectionId::from_vec(vec![id; ID_BYTES]);
         [("n1", Side::Dialed), ("n2", Side::Accepted)].map(|(name, side)| {
@@ -218,6 +229,7 @@ mod of_two {
             } else {
                 (addrs[1], addrs[0])
             };
+            choose_congestion_control(&mut settings, local, addr);
             let quic = if is_first {
                 let name = Some("n2.test.nodosum");
                 quiche::connect_with_buffer_factory(name, &id, local, addr, &mut settings)
@@ -760,6 +772,42 @@ mod of_two {
         ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
         settle(&mut ends, now);
         ends
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn between_two_hosts_packets_wait_for_their_time_and_the_timer_ends_the_pause() {
+        let now = Instant::now();
+        let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
+        settle(&mut ends, now);
+        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        settle(&mut ends, now);
+
+        // The session's clock is far behind quiche's. So only the few packets of the first burst are due.
+        let long_ago = now - 10 * SEND_AHEAD;
+        let payload = vec![7; 100_000];
+        let unit = Unit::new(&[], &payload);
+        let outbox = &mut ends[0].session.outbox;
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, 0));
+        let [sender, receiver] = &mut ends;
+        for _ in 0..100 {
+            if sender.session.pace.paused_until.is_none() {
+                sender.carry(receiver, long_ago);
+                receiver.carry(sender, now);
+            }
+        }
+
+        let until = sender.session.pace.paused_until.expect("it pauses");
+        assert!(sender.session.next_deadline().is_some_and(|at| at <= until));
+        assert!(!sender.carry(receiver, long_ago), "the pause holds");
+
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while receiver.node.messages.is_empty() {
+            assert!(Instant::now() < deadline, "the pause ends");
+            sender.carry(receiver, Instant::now());
+            receiver.carry(sender, Instant::now());
+        }
+        assert!(receiver.node.messages == [payload]);
     }
 
     fn open_stream(end: &mut End) -> u64 {
