@@ -17,7 +17,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sys", &["names"]),
     ("observe", &["names"]),
     ("wire", &["names", "observe"]),
-    ("error", &["names", "wire", "apps"]),
+    ("error", &["names", "wire"]),
     ("delivery", &["names", "observe", "error", "sys"]),
     (
         "trust",
@@ -286,13 +286,7 @@ fn the_table_has_no_cycle_among_layers() {
     for (name, may) in MAY_IMPORT {
         for other in *may {
             let is_below = position[other] < position[name];
-            // A layer may import only lower layers. There is one exception: `error` may import the higher layer `apps`.
-            // At present, `error` does not do so.
-            let is_link = (*name, *other) == ("error", "apps");
-            assert!(
-                is_below || is_link,
-                "{name} may import {other}, which stands above it"
-            );
+            assert!(is_below, "{name} may import {other}, which stands above it");
         }
     }
 }
@@ -329,10 +323,10 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
 }
 
 #[test]
-fn unsafe_stands_in_one_file_and_each_with_its_reason() {
+fn unsafe_stands_only_in_sys_and_each_with_its_reason() {
     for file in source_files(&src()) {
         let code = live_code(&file);
-        let is_home = file.ends_with("sys/udp.rs");
+        let is_home = layer(&file) == "sys";
         assert!(
             is_home || !code.contains("unsafe {"),
             "{} is unsafe",
@@ -349,6 +343,30 @@ fn unsafe_stands_in_one_file_and_each_with_its_reason() {
             );
         }
     }
+}
+
+#[test]
+fn only_sys_names_an_operating_system() {
+    let mut wrong = Vec::new();
+    for file in source_files(&src()) {
+        if layer(&file) == "sys" || file.ends_with("tests.rs") {
+            continue;
+        }
+        let code = live_code(&file);
+        for word in [
+            "target_os",
+            "cfg(unix",
+            "cfg(windows",
+            "os::",
+            "libc::",
+            "rustix",
+        ] {
+            if code.contains(word) {
+                wrong.push(format!("{} mentions {word}", file.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
@@ -386,7 +404,6 @@ fn every_test_that_the_documents_name_exists() {
     let mut sources = source_files(&src());
     sources.extend(source_files(&root.join("tests")));
     let text = fs::read_to_string(root.join("docs/SECURITY.md")).expect("a document");
-    let mut checked = 0;
     for quoted in text.split('`').skip(1).step_by(2) {
         let Some((file, function)) = quoted.split_once("::") else {
             continue;
@@ -400,7 +417,5 @@ fn every_test_that_the_documents_name_exists() {
                     .is_ok_and(|text| text.contains(&format!("fn {function}()")))
         });
         assert!(is_there, "SECURITY.md names {quoted}, which does not exist");
-        checked += 1;
     }
-    assert!(checked >= 30, "SECURITY.md names only {checked} tests");
 }

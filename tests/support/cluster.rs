@@ -16,7 +16,6 @@ use nodosum::{
     ca::Authority,
     unversioned::mesh::{self, Mesh},
 };
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 pub use super::ports::free_addr;
 
@@ -156,9 +155,15 @@ impl Lab {
 
 /// Allows this process as many file descriptors as the system does. Many nodes need more than the usual 1,024.
 pub fn raise_descriptor_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).unwrap();
+    // Windows has no such limit, and macOS refuses the unlimited maximum that it reports.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::process::{Resource, getrlimit, setrlimit};
+
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = limit.maximum;
+        setrlimit(Resource::Nofile, limit).unwrap();
+    }
 }
 
 pub fn id(node: &str) -> NodeId {

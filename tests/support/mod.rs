@@ -16,11 +16,14 @@
 
 pub mod certificates;
 pub mod cluster;
+#[cfg(target_os = "linux")]
 pub mod namespaces;
+#[cfg(unix)]
 pub mod path;
 mod ports;
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 pub mod process;
 pub mod raw_quic;
+#[cfg(unix)]
 pub mod relay;
 pub mod web;
