@@ -52,28 +52,37 @@ pub(super) fn copy_of(bytes: &[u8]) -> Bytes {
 /// panics, the wrapper catches the panic. Otherwise, the panic would hit a thread that holds locks
 /// and also sends the data of other callers.
 pub(super) fn lent(bytes: Bytes) -> Bytes {
-    Bytes::from_owner(Wrapper(bytes, None))
+    Bytes::from_owner(Wrapper {
+        bytes,
+        _in_flight: None,
+    })
 }
 
 /// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
 /// wrapper holds a clone of `under_way`. When the peer has acknowledged all bytes of the stream, quiche drops the
 /// wrapper. The caller then sees the reference count of `under_way` fall.
 pub(super) fn end(bytes: &'static [u8], under_way: &Arc<()>) -> Bytes {
-    Bytes::from_owner(Wrapper(bytes.into(), Some(Arc::clone(under_way))))
+    Bytes::from_owner(Wrapper {
+        bytes: bytes.into(),
+        _in_flight: Some(Arc::clone(under_way)),
+    })
 }
 
-#[expect(dead_code, reason = "only the reference count of the `Arc` matters")]
-struct Wrapper(Bytes, Option<Arc<()>>);
+struct Wrapper {
+    bytes: Bytes,
+    /// Only the reference count matters.
+    _in_flight: Option<Arc<()>>,
+}
 
 impl AsRef<[u8]> for Wrapper {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
 impl Drop for Wrapper {
     fn drop(&mut self) {
-        let bytes = std::mem::take(&mut self.0);
+        let bytes = std::mem::take(&mut self.bytes);
         // Dropping `bytes` can run application code, which may panic. The panic is not logged here,
         // because this thread may hold locks. The panic hook has already reported it.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(bytes)));

@@ -120,6 +120,14 @@ impl Waiter {
     }
 }
 
+/// What became of the reply of a handler thread.
+enum Replied {
+    Queued,
+    /// The peer has withdrawn the request.
+    Unwanted,
+    Dropped,
+}
+
 /// A request that waits for its reply.
 pub(super) struct Awaited {
     pub(super) id: u64,
@@ -173,6 +181,7 @@ impl Connection {
             Phase::Ended if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
             Phase::Draining | Phase::Ended => Some(Err(Untaken::Gone)),
         });
+
         let (taken, state) = taken.ok_or_else(|| late(self.peer_name()))?;
         Ok((taken?, state))
     }
@@ -183,11 +192,9 @@ impl Connection {
     fn await_predecessor(&self, kind: StreamKind, app: &Arc<str>, deadline: Instant) -> bool {
         let replaced = self.past.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
-            let is_done = |session: &mut Session| {
+            connection.await_condition(deadline, |session| {
                 session.phase == Phase::Ended || session.outbox.has_written_out(kind, app)
-            };
-            let done = connection.await_session(deadline, |session| is_done(session).then_some(()));
-            done.is_some()
+            })
         })
     }
 
@@ -202,29 +209,35 @@ impl Connection {
     /// It does not wait for replies to requests that this node sends after the call began.
     pub(crate) fn await_idle(&self, soon: Instant, deadline: Instant) {
         let next = self.next_request.load(Relaxed);
-        self.await_session(deadline, |Session { phase, outbox, .. }| {
-            let is_live = matches!(phase, Phase::InUse | Phase::Draining);
-            let is_late = clock() >= soon;
-            let is_idle = outbox.has_answered(next) && (is_late || outbox.is_written_out());
-            let is_over = is_idle || is_late && outbox.peer_awaits.is_none();
-            (!is_live || is_over && !outbox.is_ending()).then_some(())
+        self.await_condition(deadline, |Session { phase, outbox, .. }| {
+            if !matches!(phase, Phase::InUse | Phase::Draining) {
+                return true;
+            }
+            if outbox.is_ending() {
+                return false;
+            }
+
+            let has_answered = outbox.has_answered(next);
+            if clock() < soon {
+                return has_answered && outbox.is_written_out();
+            }
+            has_answered || outbox.peer_awaits.is_none()
         });
     }
 
     // ---- errors
 
     fn no_application(&self, app: &Arc<str>) -> SendErrorKind {
-        let (peer, app) = (self.peer_name(), app.to_string());
-        SendErrorKind::NoApplication { peer, app }
+        SendErrorKind::NoApplication {
+            peer: self.peer_name(),
+            app: app.to_string(),
+        }
     }
 
     /// Returns the error `Disconnected` for lost messages. The error says why the connection has ended. If the
     /// connection has not ended, the error contains the text `otherwise` instead.
     fn lost(&self, session: &Session, otherwise: &str) -> SendErrorKind {
-        let reason = match session.phase {
-            Phase::Ended => session.reason.clone(),
-            _ => otherwise.to_owned(),
-        };
+        let reason = session.reason.as_deref().unwrap_or(otherwise).to_owned();
         let peer = self.peer_name();
         SendErrorKind::Disconnected { peer, reason }
     }
@@ -282,6 +295,7 @@ impl Connection {
         if !self.await_predecessor(StreamKind::Messages, app, deadline) {
             return Err(SendErrorKind::Timeout(self.peer_name()).into());
         }
+
         let ((), state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match (outbox.take_refusal(app), slot) {
                 (None, _) => {}
@@ -294,11 +308,15 @@ impl Connection {
                 }),
                 (Some(_), None) => return Err(self.no_application(app)),
             }
-            let is_taken = outbox.offer(StreamKind::Messages, app, unit, 0);
-            if let Some(slot) = slot.filter(|_| is_taken) {
+
+            if !outbox.offer(StreamKind::Messages, app, unit, None) {
+                return Ok(None);
+            }
+            if let Some(slot) = slot {
                 outbox.confirm(app, slot);
             }
-            Ok(is_taken.then_some(()))
+
+            Ok(Some(()))
         })?;
         Ok(state)
     }
@@ -312,21 +330,12 @@ impl Connection {
     ) -> Sent<()> {
         self.check_size(payload.len())?;
         let unit = Unit::new(&[], payload);
-        let attempt = || {
-            let slot = Arc::new(Slot::default());
-            let state = self.put(app, &unit, deadline, Some(&slot))?;
-            if must_not_wait() {
-                self.send_queued(state);
-            } else {
-                self.send_and_wait(state, &slot, deadline, |_| ());
-            }
-            Ok::<_, Untaken<SendErrorKind>>(slot.take())
-        };
-        let mut outcome = attempt()?;
+        let mut outcome = self.send_and_await_confirmation(app, &unit, deadline)?;
         if outcome == Some(Confirmation::Dropped) {
             self.state.lock().session.outbox.tell_one_refused(app);
-            outcome = attempt()?;
+            outcome = self.send_and_await_confirmation(app, &unit, deadline)?;
         }
+
         let error = match outcome {
             Some(Confirmation::Received) => return Ok(()),
             Some(Confirmation::Refused | Confirmation::Dropped) => {
@@ -339,6 +348,23 @@ impl Connection {
             None => self.late(),
         };
         Err(error.into())
+    }
+
+    /// Returns `None` if the fate of the message is unknown at `deadline`.
+    fn send_and_await_confirmation(
+        &self,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        deadline: Instant,
+    ) -> Sent<Option<Confirmation>> {
+        let slot = Arc::new(Slot::default());
+        let state = self.put(app, unit, deadline, Some(&slot))?;
+        if must_not_wait() {
+            self.send_queued(state);
+        } else {
+            self.send_and_wait(state, &slot, deadline, |_| ());
+        }
+        Ok(slot.take())
     }
 
     /// Waits until the peer has acknowledged all messages of the application, including messages on
@@ -360,6 +386,7 @@ impl Connection {
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
             let (acknowledged, sent) = session.outbox.messages_of(app);
+
             // Waits only for the messages that had been sent when this closure first ran. Otherwise, other
             // threads could prolong the wait by sending more.
             let awaited = *awaited.get_or_insert(sent);
@@ -368,14 +395,17 @@ impl Connection {
             {
                 loss.told = loss.messages;
                 let otherwise = "earlier messages were lost with their connection";
-                return Some(Err(match loss.was_refused {
-                    true => self.no_application(app),
-                    false => self.lost(session, otherwise),
+                return Some(Err(if loss.was_refused {
+                    self.no_application(app)
+                } else {
+                    self.lost(session, otherwise)
                 }));
             }
+
             if session.phase == Phase::Ended {
                 return Some(Ok(()));
             }
+
             // `flush` fails if the peer has refused messages because it lacks this application. A draining
             // connection reports each refused message only once (`count` is the number of unreported ones).
             // Otherwise, a later `flush` could not succeed on the new connection.
@@ -383,9 +413,13 @@ impl Connection {
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
             }
+
             (acknowledged >= awaited.min(sent)).then_some(Ok(()))
         });
-        outcome.map_or_else(|| Err(self.late()), |(outcome, _)| outcome)
+        match outcome {
+            Some((outcome, _)) => outcome,
+            None => Err(self.late()),
+        }
     }
 
     // ---- requests
@@ -404,6 +438,7 @@ impl Connection {
         if !self.await_predecessor(StreamKind::Requests, app, terms.deadline) {
             return Err(late(self.peer_name()).into());
         }
+
         self.note_use();
         let id = self.next_request.fetch_add(1, Relaxed);
         // Rounds up, so that a tiny time-out does not become 0 ms. The peer would skip such a request.
@@ -414,16 +449,18 @@ impl Connection {
             if outbox.told_unanswered.is_some() {
                 return Err(RequestError::NotConnected(self.peer_name()));
             }
+
             if outbox.requests.len() >= self.context.config.max_requests_in_flight {
                 return Err(RequestError::Busy(self.peer_name()));
             }
-            let is_taken = outbox.offer(StreamKind::Requests, app, &unit, id);
-            Ok(is_taken.then(|| {
-                let flight = self.context.registry.flight(terms.app, terms.started_at);
-                let waiter = waiter();
-                outbox.expect_reply(Awaited { id, waiter, flight });
-                id
-            }))
+            if !outbox.offer(StreamKind::Requests, app, &unit, Some(id)) {
+                return Ok(None);
+            }
+
+            let flight = self.context.registry.flight(terms.app, terms.started_at);
+            let waiter = waiter();
+            outbox.expect_reply(Awaited { id, waiter, flight });
+            Ok(Some(id))
         })
     }
 
@@ -489,7 +526,9 @@ impl Connection {
             counters.note_given_up(withdrawal);
             // Counts the request as timed out only if the deadline has passed. Otherwise, dropping `flight`
             // counts the request as abandoned.
-            if let Some(flight) = awaited.flight.filter(|_| now >= deadline) {
+            if now >= deadline
+                && let Some(flight) = awaited.flight
+            {
                 flight.end(RequestEnd::Timeout, now);
             }
         });
@@ -519,10 +558,13 @@ impl Connection {
     /// Opens a raw stream, on which the application sends and receives plain bytes.
     pub(crate) fn open_stream(&self, app: &Arc<str>, deadline: Instant) -> Sent<RawPipe> {
         let (id, mut state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
-            let (peer, max) = (self.peer_name(), MAX_RAW_STREAMS);
-            let id = outbox.open_raw(app);
-            id.map(Some)
-                .ok_or(SendErrorKind::TooManyStreams { peer, max })
+            match outbox.open_raw(app) {
+                Some(id) => Ok(Some(id)),
+                None => Err(SendErrorKind::TooManyStreams {
+                    peer: self.peer_name(),
+                    max: MAX_RAW_STREAMS,
+                }),
+            }
         })?;
         state.session.expect(id, StreamKind::Raw, app, 0);
         self.send_queued(state);
@@ -536,10 +578,12 @@ impl Connection {
             let bytes = payload.len();
             return Err(DatagramError::TooLarge { bytes, max });
         }
+
         // The length fits in one byte, because the name of an application has at most 64 bytes.
         let datagram = [&[app.len() as u8], app.as_bytes(), payload].concat();
         let full = || DatagramError::Full(self.peer_name());
         let mut state = State::enter(&self.state).ok_or_else(full)?;
+
         // The reactor publishes a connection as soon as it has chosen it, and the session may learn that a moment later.
         // Until then, the datagram waits in QUIC's queue at the peer.
         if matches!(state.session.phase, Phase::Draining | Phase::Ended) {
@@ -548,12 +592,14 @@ impl Connection {
         if !state.session.outbox.push_datagram(datagram) {
             return Err(full());
         }
+
         self.note_use();
         // If many datagrams wait, this thread sends them at once. If it left them to the worker, the queue could fill
         // up before the worker runs.
-        match state.session.outbox.datagrams.len() > DATAGRAM_QUEUE / 2 {
-            true => self.send_now(state, clock()),
-            false => self.send_queued(state),
+        if state.session.outbox.datagrams.len() > DATAGRAM_QUEUE / 2 {
+            self.send_now(state, clock())
+        } else {
+            self.send_queued(state)
         }
         Ok(())
     }
@@ -587,6 +633,7 @@ impl Connection {
                 (ReplyStatus::Expired, Vec::new())
             }
         };
+
         payload.truncate(max);
         (status, payload)
     }
@@ -597,20 +644,23 @@ impl Connection {
     pub(super) fn reply_at_once(&self, app: &Arc<str>, id: u64, answer: Answer) -> Guard<'_> {
         let (status, payload) = self.reply_of(app, answer);
         let head = framing::reply_head(id, status);
+
         // Builds the unit before taking the lock, so that other threads do not wait while a large reply is copied.
         let unit = Unit::new(&head, &payload);
         let mut state = self.state.lock();
         let Session { phase, outbox, .. } = &mut state.session;
         outbox.answering = outbox.answering.saturating_sub(1);
         let is_open = *phase != Phase::Ended;
-        if is_open && outbox.offer(StreamKind::Replies, app, &unit, 0) {
+        if is_open && outbox.offer(StreamKind::Replies, app, &unit, None) {
             return state;
         }
+
         if is_open {
             let head = framing::reply_head(id, ReplyStatus::Error);
             let why = b"replies pile up: the requester does not read them fast enough";
             outbox.push_reply(app, &Unit::new(&head, why));
         }
+
         Guard::unlocked(&mut state, || self.note_dropped_reply(app));
         state
     }
@@ -625,21 +675,33 @@ impl Connection {
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);
         let mut is_first_look = true;
-        let is_over = self.await_session(deadline, |Session { phase, outbox, .. }| {
-            // The first run of this closure removes `id` from `asked`, the peer's unanswered requests. If
-            // `id` was not there, the peer has withdrawn the request and expects no reply.
-            let is_unwanted = std::mem::take(&mut is_first_look) && !outbox.asked.remove(&id);
-            if is_unwanted || *phase == Phase::Ended {
-                return Some(is_unwanted);
+        let outcome = self.await_session(deadline, |Session { phase, outbox, .. }| {
+            // If `id` is not among the peer's unanswered requests, the peer has withdrawn it and expects no reply.
+            if is_first_look {
+                is_first_look = false;
+                if !outbox.asked.remove(&id) {
+                    return Some(Replied::Unwanted);
+                }
             }
-            let is_taken = outbox.offer(StreamKind::Replies, app, &unit, 0);
-            let may_wait = is_taken || outbox.may_wait_for_room(app, clock());
-            (is_taken || !may_wait).then_some(is_taken)
+
+            if *phase == Phase::Ended {
+                return Some(Replied::Dropped);
+            }
+            if outbox.offer(StreamKind::Replies, app, &unit, None) {
+                return Some(Replied::Queued);
+            }
+            if !outbox.may_wait_for_room(app, clock()) {
+                return Some(Replied::Dropped);
+            }
+
+            None
         });
-        if let Some((true, state)) = is_over {
+
+        if let Some((Replied::Queued | Replied::Unwanted, state)) = outcome {
             return self.send_queued(state);
         }
-        drop(is_over);
+
+        drop(outcome);
         self.note_dropped_reply(app);
     }
 
@@ -673,12 +735,16 @@ impl SentRequest {
             if must_not_wait() {
                 return Err(RequestError::WouldDeadlock(self.peer.clone()));
             }
+
             connection.send_and_wait(connection.state.lock(), &self.slot, self.deadline, |_| ());
         }
-        let (peer, timeout) = (self.peer.clone(), self.timeout);
         let Some(outcome) = self.slot.take() else {
-            return Err(RequestError::Timeout { peer, timeout });
+            return Err(RequestError::Timeout {
+                peer: self.peer.clone(),
+                timeout: self.timeout,
+            });
         };
+
         // The request is complete, so `drop` need not withdraw it from the connection.
         self.connection = Weak::new();
         outcome
@@ -706,9 +772,10 @@ impl Replier for Weak<Connection> {
     }
 
     fn is_awaited(&self, id: u64) -> bool {
-        let is_asked = |state: Guard<'_>| state.session.outbox.asked.contains(&id);
-        self.upgrade()
-            .is_some_and(|it| State::enter(&it.state).is_none_or(is_asked))
+        let Some(connection) = self.upgrade() else {
+            return false;
+        };
+        State::enter(&connection.state).is_none_or(|state| state.session.outbox.asked.contains(&id))
     }
 
     fn is_over(&self) -> bool {

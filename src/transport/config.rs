@@ -213,6 +213,7 @@ impl Config {
         ] {
             within(name, value, min, MAX_SETTING)?;
         }
+
         for (name, wait) in [
             ("dial_timeout", self.dial_timeout),
             ("drain_timeout", self.drain_timeout),
@@ -220,19 +221,31 @@ impl Config {
         ] {
             within(&format!("{name} in ms"), millis(wait), 0, MAX_WAIT_MS)?;
         }
+
         within("spin in ms", millis(self.spin), 0, MAX_SPIN_MS)?;
         within("workers", self.workers as u64, 0, MAX_WORKERS as u64)?;
-        let (message, datagram) = (self.max_message_bytes, self.max_datagram_bytes);
-        within("max_message_bytes", message as u64, 0, MAX_MESSAGE_BYTES)?;
-        let (min, max) = (MIN_DATAGRAM_BYTES as u64, udp::MAX_BATCH_BYTES as u64);
-        within("max_datagram_bytes", datagram as u64, min, max)
+        within(
+            "max_message_bytes",
+            self.max_message_bytes as u64,
+            0,
+            MAX_MESSAGE_BYTES,
+        )?;
+        within(
+            "max_datagram_bytes",
+            self.max_datagram_bytes as u64,
+            MIN_DATAGRAM_BYTES as u64,
+            udp::MAX_BATCH_BYTES as u64,
+        )
     }
 }
 
 fn within(name: &str, value: u64, min: u64, max: u64) -> Result<(), String> {
-    let error = || format!("{name} is {value}, but must be from {min} to {max}");
-    let is_valid = (min..=max).contains(&value);
-    is_valid.then_some(()).ok_or_else(error)
+    if value < min || value > max {
+        return Err(format!(
+            "{name} is {value}, but must be from {min} to {max}"
+        ));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -116,8 +116,8 @@ pub(crate) struct Connection {
     /// [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
     pub(super) past: Mutex<Past>,
-    /// The names of the peer's applications. `None` if the peer has not sent them. Nodes that run the first release of
-    /// nodosum never send them.
+    /// The names of the peer's applications. `None` if the peer has not sent them. Nodes with protocol version 1
+    /// never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
     /// The age of the connection for LRU eviction, counted in evictions. Whenever the reactor must
     /// evict a connection, it adds 1 to the age of every candidate and evicts the oldest. Each use by
@@ -157,7 +157,10 @@ impl State {
     /// connection, because locking again could deadlock. For example, quiche logs a line while the lock is held, and
     /// the application's logger then calls this library.
     pub(super) fn enter(state: &Mutex<Self>) -> Option<Guard<'_>> {
-        (!holds_lock()).then(|| state.lock())
+        if holds_lock() {
+            return None;
+        }
+        Some(state.lock())
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -187,19 +190,22 @@ pub(super) fn new(
             // Ignores an error, because the connection also works with IP fragmentation.
             let _ = udp::forbid_fragments(socket);
         }
+
         if context.offload.gro {
             // Ignores an error. In that case, each receive returns only one datagram.
             let _ = udp::gather(socket);
         }
     }
+
     let waker = Arc::new(Waker::new()?);
     let poller = Poller::new(set, start.id.0, &waker)?;
-    let (id, side, addr) = (start.id, start.side, start.addr);
+    let Start { id, side, addr, .. } = start;
     let info = ConnectionInfo {
         peer: start.expected.clone(),
         side: Some(side),
         ..ConnectionInfo::empty(addr, ConnectionState::Handshaking)
     };
+
     let state = State {
         session: Session::new(start, &context.config, &context.counters, now),
         delivery: Delivery::default(),
@@ -211,6 +217,7 @@ pub(super) fn new(
         farewell: Vec::new(),
         looks_after_end: None,
     };
+
     Ok(Arc::new_cyclic(|me| Connection {
         id,
         side,
@@ -296,6 +303,7 @@ impl Connection {
         if is_datagram && commands.len() >= INJECT_CAPACITY {
             return false;
         }
+
         // If `commands` is not empty, an earlier command has already woken the worker.
         let must_wake = commands.is_empty();
         let has_room = commands.len() < COMMAND_CAPACITY;
@@ -303,9 +311,10 @@ impl Connection {
             commands.push(command);
         } else {
             // The queue is full, so this node closes the connection. The queued commands no longer matter.
-            commands.truncate(0);
+            commands.clear();
             commands.push(Command::Close(CloseCode::Overloaded));
         }
+
         drop(commands);
         if must_wake {
             self.waker.wake();
@@ -360,6 +369,19 @@ impl Connection {
         }
     }
 
+    /// Waits like [`await_session`](Self::await_session) until `holds` returns true. Returns false at `deadline`.
+    pub(super) fn await_condition(
+        &self,
+        deadline: Instant,
+        mut holds: impl FnMut(&mut Session) -> bool,
+    ) -> bool {
+        self.await_session(
+            deadline,
+            |session| if holds(session) { Some(()) } else { None },
+        )
+        .is_some()
+    }
+
     /// Calls `look` until it returns `Some`, and returns that value and the lock's guard. Between two
     /// calls, waits until the outbox changes, but at most for [`LOOK_AGAIN`].
     ///
@@ -372,15 +394,18 @@ impl Connection {
         if holds_lock() {
             return None;
         }
+
         let mut state = self.state.try_lock_until(deadline + LOCK_PATIENCE)?;
         loop {
             if let Some(found) = look(&mut state.session) {
                 return Some((found, state));
             }
+
             let now = clock();
             if now >= deadline || must_not_wait() {
                 return None;
             }
+
             // This thread is about to wait for the peer without reading the socket. If no other thread reads
             // the socket, `reading.look` hands it to the worker at once.
             state.reading.look(now, true);

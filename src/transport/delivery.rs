@@ -113,14 +113,16 @@ impl Connection {
         if !state.delivery.has_work() {
             return state;
         }
+
         state.delivery.is_running = true;
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
             // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also sends
             // after every `EFFECTS_AT_ONCE` effects, so that the first replies do not wait for the last.
-            if state.has_more || done > 0 && done % EFFECTS_AT_ONCE == 0 {
+            if state.has_more || (done > 0 && done % EFFECTS_AT_ONCE == 0) {
                 self.finish_turn(&mut state, buffer, now);
             }
+
             done += 1;
             drop(state);
             let role = Role::Inline(Some(self.address()));
@@ -129,6 +131,7 @@ impl Connection {
                 None => self.state.lock(),
             };
         }
+
         state.delivery.is_running = false;
         state.delivery.effects.shrink_to(MAX_SPARE_EFFECTS);
         if state.session.is_stalled() {
@@ -152,9 +155,10 @@ impl Effect {
                 request,
             } => {
                 inbox.figures.requests_received.fetch_add(1, Relaxed);
-                let answer = match now >= request.deadline() {
-                    true => Answer::Expired,
-                    false => handler(&request),
+                let answer = if now >= request.deadline() {
+                    Answer::Expired
+                } else {
+                    handler(&request)
                 };
                 return Some((inbox, id, answer));
             }
@@ -246,9 +250,12 @@ impl Host for Here<'_> {
         self.connection.context.ping_interval()
     }
 
-    fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)> {
+    fn new_apps(&self, known: Option<u64>) -> Option<(u64, Vec<String>)> {
         let registry = &self.connection.context.registry;
-        (registry.version() != known).then(|| registry.names())
+        if known == Some(registry.version()) {
+            return None;
+        }
+        Some(registry.names())
     }
 
     fn take_apps(&mut self, names: Vec<String>) {
@@ -264,10 +271,12 @@ impl Host for Here<'_> {
         let Some(inbox) = self.inbox(app) else {
             return Taken::Unwanted;
         };
+
         let waker = &self.connection.waker;
         let Some(permit) = inbox.message_budget.take(payload.len(), waker) else {
             return Taken::Later(payload.into_owned());
         };
+
         self.note_asked();
         let message = Message::new(self.connection.peer_name(), payload.into_owned(), permit);
         if let Some(handler) = inbox.inline_messages() {
@@ -286,25 +295,30 @@ impl Host for Here<'_> {
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal> {
-        let (connection, now) = (self.connection, self.now);
+        let connection = self.connection;
+        let now = self.now;
         let request = |unit| {
             let (id, timeout_ms, payload) = framing::split_request(unit).map_err(protocol)?;
             let expires_at = now + Duration::from_millis(timeout_ms.into());
             let request = Request::inline(connection.peer_name(), payload, expires_at);
             Ok::<_, Refusal>((id, request))
         };
+
         let inbox = self.look_up(app);
         let Some(inbox) = inbox.filter(|inbox| inbox.takes_requests.load(Relaxed)) else {
             let (id, ..) = framing::split_request(unit).map_err(protocol)?;
-            let (head, app) = (framing::reply_head(id, ReplyStatus::NoHandler), app.into());
+            let head = framing::reply_head(id, ReplyStatus::NoHandler);
+            let app = app.into();
             if !outbox.has_room_for_stranger(&app, head.len()) {
                 // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
                 // replies. So this node closes the connection.
                 return Err(refusal(CloseCode::Overloaded));
             }
+
             outbox.push_reply(&app, &Unit::new(&head, &[]));
             return Ok(Taken::Yes);
         };
+
         self.note_asked();
         // If the peer does not read its replies, the peer's further requests must wait. Otherwise,
         // one peer could keep all handler threads busy.
@@ -317,6 +331,7 @@ impl Host for Here<'_> {
             if outbox.answering >= connection.context.config.max_requests_in_flight {
                 return Ok(Taken::Later(unit.into_owned()));
             }
+
             let (id, request) = request(unit)?;
             outbox.answering += 1;
             self.delivery.effects.push_back(Effect::Request {
@@ -325,11 +340,13 @@ impl Host for Here<'_> {
                 id,
                 request,
             });
+
             return Ok(Taken::Yes);
         }
         let Some(permit) = inbox.request_budget.take(unit.len(), &connection.waker) else {
             return Ok(Taken::Later(unit.into_owned()));
         };
+
         let (id, request) = request(unit)?;
         outbox.asked.insert(id);
         let pending = PendingRequest::new(request, &inbox.name, connection.replier(), id, permit);
@@ -350,9 +367,10 @@ impl Host for Here<'_> {
     /// Passes a datagram to its application. The datagram contains the length of the application's
     /// name, the name, and the payload.
     fn take_datagram(&mut self, mut datagram: Vec<u8>) {
-        let first = datagram.split_first();
-        let name = first.and_then(|(length, rest)| rest.get(..usize::from(*length)));
-        let name = name.and_then(|name| std::str::from_utf8(name).ok());
+        let name = datagram
+            .split_first()
+            .and_then(|(length, rest)| rest.get(..usize::from(*length)))
+            .and_then(|name| std::str::from_utf8(name).ok());
         let length = name.map_or(0, str::len);
         if let Some(inbox) = self.inbox(name.unwrap_or_default()) {
             datagram.drain(..=length);

@@ -77,6 +77,19 @@ const IDLE_LOOK: Duration = Duration::from_secs(60);
 /// for a notice.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(3);
 
+/// What a connection needs from its worker after a turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AfterTurn {
+    /// Nothing, until its socket or its waker has news.
+    Sleeps,
+    /// Applications now use the connection, so it must leave the `nd-idle` thread.
+    NeedsThread,
+    /// The peer seems to send requests in a loop. A worker that serves only this connection waits for the next one in
+    /// [`Connection::attend`].
+    ExpectsRequests,
+    Ended,
+}
+
 impl State {
     /// Returns true if the peer has sent no message, request or application datagram for
     /// [`QUIET_AFTER`], and this node expects no reply from it.
@@ -93,9 +106,11 @@ impl Connection {
             Ok(value) => return Some(value),
             Err(why) => why,
         };
+
         self.context.count(|counts| counts.worker_panics += 1);
         let mut state = self.state.lock();
         state.is_broken = true;
+
         // When it panicked, this thread may have been delivering data, or may have taken the `Sender` out
         // of `state`. Without these two resets, no other thread could ever deliver or send again.
         state.delivery.is_running = false;
@@ -117,9 +132,14 @@ impl Connection {
         if Role::current() == Role::Inline(Some(self.address())) {
             return;
         }
-        if std::mem::replace(&mut state.has_more, true) || state.sender.is_none() {
+
+        // Another thread is sending or about to, and takes this data along.
+        let is_taken_along = state.has_more || state.sender.is_none();
+        state.has_more = true;
+        if is_taken_along {
             return;
         }
+
         let now = clock();
         let is_busy =
             state.delivery.is_running || matches!(state.reading.by, Reader::Caller { .. });
@@ -162,7 +182,8 @@ impl Connection {
     ) -> Option<T> {
         let mut state = State::enter(&self.state).filter(|state| !state.is_over())?;
         self.contain(move || {
-            let (buffer, now) = (&mut buffers::take().0, clock());
+            let buffer = &mut buffers::take().0;
+            let now = clock();
             let value = self.begin_turn(&mut state, buffer, now, act);
             self.finish_turn(&mut state, buffer, now);
             value
@@ -196,11 +217,13 @@ impl Connection {
             piece: buffer,
             now,
         };
+
         let value = act(session, &mut turn);
         if phase != session.phase {
             if let Some(peer) = &session.peer {
                 self.peer.get_or_init(|| peer.clone());
             }
+
             self.publish_info(session);
         }
         self.wake_waiters(session);
@@ -214,10 +237,14 @@ impl Connection {
             self.watch(state);
             return;
         };
+
         let mut sends_left = MAX_SENDS;
         while !state.is_over() {
             state.has_more = false;
-            state.session.pace.must_send |= sender.is_full();
+            if sender.is_full() {
+                state.session.pace.must_send = true;
+            }
+
             state.session.write(now);
             self.wake_waiters(&mut state.session);
             while !state.is_over() && sends_left > 0 && state.session.must_send() {
@@ -226,13 +253,16 @@ impl Connection {
                 // the last packets of the handshake to decrypt the packet that says why the connection closes.
                 state.session.refuse_certificate();
             }
+
             if sends_left == 0 {
-                (state.has_more, state.session.pace.must_send) = (true, true);
+                state.has_more = true;
+                state.session.pace.must_send = true;
                 self.waker.wake();
             }
             if !state.has_more || sends_left == 0 {
                 break;
             }
+
             now = clock();
         }
         state.sender = Some(sender);
@@ -255,6 +285,7 @@ impl Connection {
             // socket's send buffer again, and the loop below would never send CONNECTION_CLOSE.
             sender.unsent = Vec::new();
         }
+
         let mut was_refused = sender.is_full() && sender.retry(&self.path);
         while !sender.is_full() && !state.is_over() && *sends_left > 0 {
             let batch = state.session.fill(buffer, sender.gso, now);
@@ -265,14 +296,20 @@ impl Connection {
             if state.session.is_closing() {
                 state.farewell = datagrams.to_vec();
             }
-            was_refused |=
-                Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment));
+
+            if Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment)) {
+                was_refused = true;
+            }
+
             // Sends do not count against `sends_left` while the connection closes. Otherwise, this loop could
             // stop before CONNECTION_CLOSE, and the worker could end the connection without sending that frame.
-            *sends_left -= usize::from(!state.session.is_closing());
+            if !state.session.is_closing() {
+                *sends_left -= 1;
+            }
             if batch.is_last {
                 break;
             }
+
             if batch.bytes > LITTLE_BYTES {
                 // A large batch takes long enough to matter for pacing.
                 now = clock();
@@ -289,12 +326,14 @@ impl Connection {
         let is_untold = self.tell_reactor(&mut state.session);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
+
         // The timer retries soon if packets or notices to the reactor are still unsent, or if `watch` has failed. The
         // retry cannot rely on the worker, which may be busy or may not be watching the socket.
         let must_retry =
             !self.watch(state) || is_untold || state.is_socket_full() || state.has_more;
         let retry = must_retry.then(|| now + RETRY_AFTER);
         let session = &state.session;
+
         // Wakes the worker to end the connection or to run application code. The current thread may be the timer, which
         // must not do such work.
         if session.is_over() || state.delivery.has_work() {
@@ -303,6 +342,7 @@ impl Connection {
         if self.wants_info.load(Relaxed) {
             self.publish_info(session);
         }
+
         let urgent = state.reading.deadline(now).or(retry);
         let precision = if session.pace.paused_until.is_some() {
             Precision::Paced
@@ -311,6 +351,7 @@ impl Connection {
         } else {
             Precision::Normal
         };
+
         let latest = urgent.unwrap_or(now + IDLE_LOOK);
         let due = match state.reading.by {
             // No thread reads the socket now, so `latest` is at most a few milliseconds away. The turn at that
@@ -340,7 +381,10 @@ impl Connection {
         let mut is_urgent = false;
         while let Some(notice) = session.notices.pop_front() {
             // The answer to a health ping is not urgent, so it does not have to wake the reactor.
-            is_urgent |= !matches!(notice, Notice::Answered { .. });
+            if !matches!(notice, Notice::Answered { .. }) {
+                is_urgent = true;
+            }
+
             let notice = self.context.notices.try_send(Box::new((self.id, notice)));
             if let Err(TrySendError::Full(notice)) = notice {
                 session.notices.push_front(notice.1);
@@ -350,6 +394,7 @@ impl Connection {
         if is_urgent {
             self.context.reactor.wake();
         }
+
         if was_crowded && session.notices.len() <= MAX_KEPT_NOTICES {
             // The session had paused reading the control stream and the sync streams, because too many
             // notices were waiting. The worker can now read them again.
@@ -379,6 +424,7 @@ impl Connection {
             if is_done && !state.is_over() {
                 then(&mut state.session);
             }
+
             is_done
         });
         slot.wait(deadline);
@@ -412,7 +458,8 @@ impl Connection {
         deadline: Instant,
         mut is_done: impl FnMut(&mut State, Instant) -> bool,
     ) {
-        let (buffer, now) = (&mut buffers::take().0, clock());
+        let buffer = &mut buffers::take().0;
+        let now = clock();
         self.contain(move || {
             self.make_room(&mut state.session, now);
             let mut reads =
@@ -424,9 +471,10 @@ impl Connection {
                 // `finish_turn` sends anything. Otherwise, the peer's answer would also wake the worker.
                 self.watch(&mut state);
             }
+
             self.finish_turn(&mut state, buffer, now);
             drop(state);
-            while let Some(socket) = self.path.own().filter(|_| reads) {
+            while reads && let Some(socket) = self.path.own() {
                 reads = self.read_once(socket, deadline, &mut is_done, buffer);
             }
         });
@@ -468,11 +516,13 @@ impl Connection {
         self.make_room(&mut state.session, now);
         if is_done(&mut state, now) {
             let may_stay_vacant = state.is_quiet(now) && self.waiting.load(SeqCst) == 1;
+
             // Reads the clock again, because handling the data has taken time.
             state.reading.leave(clock(), may_stay_vacant);
         } else if !has_received || !self.may_block(&state, now, deadline) {
             state.reading.by = Reader::Worker;
         }
+
         let reads = matches!(state.reading.by, Reader::Caller { .. });
         self.finish_turn(&mut state, buffer, now);
         reads
@@ -501,17 +551,23 @@ impl Connection {
         let Some(socket) = self.path.own() else {
             return false;
         };
+
         let is_curious = state.reading.trusted_turns == 0;
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         while count < MAX_RECEIVES && !state.is_over() {
-            let received = first.take();
-            match received.unwrap_or_else(|| udp::receive(socket, buffer, false)) {
+            match first
+                .take()
+                .unwrap_or_else(|| udp::receive(socket, buffer, false))
+            {
                 Ok(it) => {
                     count += 1;
                     bytes += it.bytes;
                     let mut host = Here::new(self, &mut state.delivery, now);
-                    let (session, datagrams) = (&mut state.session, &mut buffer[..it.bytes]);
-                    session.receive(datagrams, it.segment, it.from, &mut host, now);
+                    let datagrams = &mut buffer[..it.bytes];
+                    state
+                        .session
+                        .receive(datagrams, it.segment, it.from, &mut host, now);
                     // If only a few bytes have arrived, the socket is probably empty now. Checking this with another
                     // system call would take as much time as handling the data.
                     let is_empty = bytes <= LITTLE_BYTES && !is_curious;
@@ -533,12 +589,15 @@ impl Connection {
                 },
             }
         }
+
         // Most turns assume that a small read has emptied the socket. A turn with `is_curious` reads again
         // to check. If it found more data, the next turn checks too.
-        state.reading.trusted_turns = match is_curious {
-            true if count > 1 => 0,
-            true => LOOK_FOR_MORE,
-            false => state.reading.trusted_turns - 1,
+        state.reading.trusted_turns = if !is_curious {
+            state.reading.trusted_turns - 1
+        } else if count > 1 {
+            0
+        } else {
+            LOOK_FOR_MORE
         };
         count > 0
     }
@@ -562,59 +621,68 @@ impl Connection {
 
     /// Runs one turn on the worker thread. `woken` says what woke the thread. `is_guest` is true on an
     /// `nd-idle` thread, which must not run application code.
-    ///
-    /// Returns `None` if the connection has ended. `Some(true)` has two meanings:
-    ///
-    /// - On an `nd-idle` thread: applications now use the connection, so it needs its own thread.
-    /// - On other threads: the peer seems to send requests in a loop. A worker that serves only this
-    ///   connection then waits for the next request in `attend`.
-    pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> Option<bool> {
-        let is_asked = self.contain(|| self.work(woken, is_guest)).flatten();
-        if is_asked.is_none() {
+    pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> AfterTurn {
+        let next = self
+            .contain(|| self.work(woken, is_guest))
+            .unwrap_or(AfterTurn::Ended);
+        if next == AfterTurn::Ended {
             // Usually `work` has already ended the connection. But after a panic or the command `Abandon`, the
             // connection is still open.
             self.end(CloseReason::Local(CloseCode::Internal));
         }
-        is_asked
+        next
     }
 
-    fn work(&self, woken: Woken, is_guest: bool) -> Option<bool> {
+    fn work(&self, woken: Woken, is_guest: bool) -> AfterTurn {
         let now = clock();
         let mut state = self.state.lock();
         if state.is_over() {
-            return None;
+            return AfterTurn::Ended;
         }
+
         let was_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
         let buffer = &mut buffers::take().0;
         if woken.by_socket && !matches!(state.reading.by, Reader::Caller { .. }) {
             state.reading.by = Reader::Worker;
             self.receive(&mut state, None, buffer, now);
         }
-        let commands = match woken.by_waker {
-            true => std::mem::take(&mut *self.commands.lock()),
-            false => Vec::new(),
+
+        let commands = if woken.by_waker {
+            std::mem::take(&mut *self.commands.lock())
+        } else {
+            Vec::new()
         };
         if commands.iter().any(|it| matches!(it, Command::Abandon)) {
-            return None;
+            return AfterTurn::Ended;
         }
+
         self.react(&mut state, buffer, now, commands);
         if !is_guest {
             state = self.run_effects(state, buffer, now);
         }
+
         self.finish_turn(&mut state, buffer, now);
         // `is_guest` is true if a shared `nd-idle` thread runs this turn. That thread must not run
         // application code, so a connection that an application has used needs its own thread. Even a
         // closed connection needs one, because `end` runs the callbacks of unanswered requests.
         let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
+        if needs_thread {
+            return AfterTurn::NeedsThread;
+        }
+
         // The connection must not end while another thread is sending (`state.sender` is `None`). That
         // thread sends the closing datagram, and then wakes this worker for another turn.
-        if state.session.is_over() && state.sender.is_some() && !needs_thread {
+        if state.session.is_over() && state.sender.is_some() {
             let reason = state.session.close_reason(&self.context.node);
             drop(state);
             self.end(reason);
-            return None;
+            return AfterTurn::Ended;
         }
-        Some(needs_thread || was_asked && state.delivery.asked_at == Some(now))
+
+        if was_asked && state.delivery.asked_at == Some(now) {
+            return AfterTurn::ExpectsRequests;
+        }
+        AfterTurn::Sleeps
     }
 
     /// Moves the connection's socket and waker to the epoll set `set`, which reports them under the number `key`.
@@ -644,9 +712,11 @@ impl Connection {
                 .set(self, now + RETRY_AFTER, Precision::Normal);
             return true;
         };
+
         if state.is_over() {
             return self.repeat_farewell(&mut state, now);
         }
+
         self.forget_gone();
         self.contain(move || {
             let buffer = &mut buffers::take().0;

@@ -35,8 +35,10 @@ impl Due {
     /// Returns a `Due` without a deadline, for a new connection. The timer has nothing to do yet,
     /// because the worker runs the connection's first turn.
     pub(super) fn never() -> Self {
-        let [at, look_at] = [Time::MAX, LOOKING].map(AtomicU64::new);
-        Self { at, look_at }
+        Self {
+            at: AtomicU64::new(Time::MAX),
+            look_at: AtomicU64::new(LOOKING),
+        }
     }
 
     /// Sets the time at which the connection next needs work. Returns `true` if that is before the

@@ -35,16 +35,19 @@ impl Connection {
     #[cold]
     pub(super) fn end(&self, reason: CloseReason) {
         self.contain(|| {
-            let (mut state, now) = (self.state.lock(), clock());
+            let mut state = self.state.lock();
+            let now = clock();
             if state.session.phase == Phase::Ended {
                 return;
             }
+
             let unacknowledged = self.count_losses(&state);
             let own = &self.context.node;
             let may_have_missed = state.session.may_have_missed_messages(own, &reason);
             self.begin_turn(&mut state, &mut [], now, |session, turn| {
                 session.end(turn.host, &reason);
             });
+
             state.delivery.recent = None;
             let mut notices = std::mem::take(&mut state.session.notices);
             notices.push_back(Notice::Down {
@@ -52,17 +55,20 @@ impl Connection {
                 unacknowledged,
                 may_have_missed,
             });
+
             drop(self.run_effects(state, &mut [], now));
             for notice in notices {
                 // Waiting on a full queue is safe: this thread holds no lock, and the reactor keeps reading the queue.
                 let _ = self.context.notices.send(Box::new((self.id, notice)));
             }
+
             self.context.reactor.wake();
             let socket = self.path.own();
             if let Some(socket) = socket {
                 // Wakes a caller that may still be blocked in a receive on this socket.
                 udp::wake_readers(socket);
             }
+
             let mut state = self.state.lock();
             state.poller.leave(&self.waker, socket.map(AsFd::as_fd));
             state.looks_after_end = Some(0);
@@ -91,15 +97,18 @@ impl Connection {
     /// call this function again.
     #[cold]
     pub(super) fn repeat_farewell(&self, state: &mut State, now: Instant) -> bool {
-        let has_room = !self.context.notices.is_full();
-        let Some(looks) = state.looks_after_end.filter(|_| has_room) else {
-            // Tries again later. Either another thread is still ending the connection (`looks_after_end` is
-            // `None`), or the reactor's queue has no room for this connection's final `Notice::Gone`.
-            self.context
-                .timer
-                .set(self, now + RETRY_AFTER, Precision::Normal);
-            return true;
+        let looks = match state.looks_after_end {
+            Some(looks) if !self.context.notices.is_full() => looks,
+            // Tries again later. Either another thread is still ending the connection, or the reactor's queue has no
+            // room for this connection's final `Notice::Gone`.
+            _ => {
+                self.context
+                    .timer
+                    .set(self, now + RETRY_AFTER, Precision::Normal);
+                return true;
+            }
         };
+
         state.looks_after_end = Some(looks + 1);
         if state.farewell.is_empty() {
             return false;
@@ -107,6 +116,7 @@ impl Connection {
         if looks > 0 {
             let _ = self.path.send(&state.farewell);
         }
+
         let next = CLOSE_REPEATS.get(looks);
         if let Some(after) = next {
             self.context
@@ -119,7 +129,8 @@ impl Connection {
     /// Drops `self`, which is the timer's reference to the ended connection. Then tells the reactor
     /// that the connection is gone.
     pub(super) fn leave(self: Arc<Self>) {
-        let (context, connection) = (Arc::clone(&self.context), self.id);
+        let context = Arc::clone(&self.context);
+        let connection = self.id;
         drop(self);
         // Ignores a send error: if the reactor has ended, nobody needs the notice.
         let gone = Box::new((connection, Notice::Gone));

@@ -35,7 +35,7 @@ use crate::{
     observe::rows::Side,
     strain::Strain,
     sys::{
-        random_bytes, threads,
+        random_bytes,
         udp::{self, BoundSocket, Listener},
     },
     transport::{
@@ -106,13 +106,42 @@ struct PerSecond {
 }
 
 impl PerSecond {
-    fn allow(&mut self, now: Instant) -> Option<()> {
+    fn try_acquire(&mut self, now: Instant) -> bool {
         let second = Duration::from_secs(1);
         if self.since.is_none_or(|since| now >= since + second) {
-            (self.since, self.count) = (Some(now), 0);
+            self.since = Some(now);
+            self.count = 0;
         }
         self.count += 1;
-        (self.count <= MAX_ANSWERS_PER_SECOND).then_some(())
+        self.count <= MAX_ANSWERS_PER_SECOND
+    }
+}
+
+/// An incoming handshake in progress.
+#[derive(Debug, Clone, Copy)]
+struct HalfOpen {
+    source: IpAddr,
+    /// True if a Retry token has validated the address.
+    is_proven: bool,
+}
+
+/// Counts handshakes in progress.
+#[derive(Debug, Default)]
+struct Handshakes {
+    all: usize,
+    unproven: usize,
+}
+
+impl Handshakes {
+    fn count(half_open: impl Iterator<Item = HalfOpen>) -> Self {
+        let mut counts = Self::default();
+        for handshake in half_open {
+            counts.all += 1;
+            if !handshake.is_proven {
+                counts.unproven += 1;
+            }
+        }
+        counts
     }
 }
 
@@ -120,9 +149,8 @@ impl PerSecond {
 struct Link {
     connection: Arc<Connection>,
     ids: Vec<Vec<u8>>,
-    /// `Some` while an incoming handshake is in progress: the peer's IP address, and whether a Retry
-    /// token has validated it.
-    half_open: Option<(IpAddr, bool)>,
+    /// `Some` while an incoming handshake is in progress.
+    half_open: Option<HalfOpen>,
     /// The fingerprint of the peer's certificate. `None` until the handshake is complete.
     certificate: Option<Fingerprint>,
 }
@@ -242,6 +270,7 @@ impl Endpoint {
             quiche::connect_with_buffer_factory(name.as_deref(), &scid, local, addr, &mut config)
                 .map_err(|error| error.to_string())?
         };
+
         let start = Start {
             id,
             side: Side::Dialed,
@@ -250,6 +279,7 @@ impl Endpoint {
             expected: node.cloned(),
             local,
         };
+
         self.start(start, Path::Own(socket), Vec::new(), None, Vec::new())
             .map_err(refused)
     }
@@ -260,7 +290,7 @@ impl Endpoint {
         start: Start,
         path: Path,
         ids: Vec<Vec<u8>>,
-        half_open: Option<(IpAddr, bool)>,
+        half_open: Option<HalfOpen>,
         first: Vec<Command>,
     ) -> io::Result<()> {
         let id = start.id;
@@ -272,12 +302,14 @@ impl Endpoint {
         for route in &ids {
             self.routes.insert(route.clone(), id);
         }
+
         let link = Link {
             connection,
             ids,
             half_open,
             certificate: None,
         };
+
         self.links.insert(id, link);
         Ok(())
     }
@@ -319,9 +351,11 @@ impl Endpoint {
                 // connection by replaying a datagram from another address.
                 self.answer_by_reset(now, &datagram, &[]);
             }
+
             self.inject(id, datagram);
             return Some(());
         }
+
         match header.ty {
             quiche::Type::Short => self.answer_by_reset(now, &datagram, header.dcid.as_ref()),
             quiche::Type::Initial if length < MIN_INITIAL_BYTES => None,
@@ -361,6 +395,7 @@ impl Endpoint {
         if !self.is_accepting {
             return None;
         }
+
         let source = datagram.from.ip();
         let age = now.saturating_duration_since(self.context.started_at);
         let token = header.token.as_deref().filter(|token| !token.is_empty());
@@ -375,21 +410,22 @@ impl Endpoint {
             }
             None => None,
         };
-        let links = self.links.values();
-        let half_open: Vec<_> = links.filter_map(|link| link.half_open).collect();
-        let from_source = half_open.iter().filter(|(other, _)| *other == source);
-        if half_open.len() >= self.strain.fewer(MAX_HALF_OPEN)
-            || from_source.clone().count() >= self.strain.fewer(MAX_HALF_OPEN_PER_SOURCE)
+
+        let half_open = self.links.values().filter_map(|link| link.half_open);
+        let total = Handshakes::count(half_open.clone());
+        let from_source = Handshakes::count(half_open.filter(|it| it.source == source));
+        if total.all >= self.strain.fewer(MAX_HALF_OPEN)
+            || from_source.all >= self.strain.fewer(MAX_HALF_OPEN_PER_SOURCE)
         {
             return None;
         }
-        let is_unproven = |(_, is_proven): &&(IpAddr, bool)| !is_proven;
-        let is_crowded = half_open.iter().filter(is_unproven).count() >= MAX_UNPROVEN
-            || from_source.filter(is_unproven).count()
-                >= self.strain.fewer(MAX_UNPROVEN_PER_SOURCE);
+
+        let is_crowded = total.unproven >= MAX_UNPROVEN
+            || from_source.unproven >= self.strain.fewer(MAX_UNPROVEN_PER_SOURCE);
         if odcid.is_none() && is_crowded {
             return self.answer_by_retry(now, &datagram, header, age);
         }
+
         match self.accept(datagram, header, odcid.as_deref(), allocate) {
             Ok(()) => Some(()),
             Err(error) => {
@@ -413,17 +449,20 @@ impl Endpoint {
         allocate: impl FnOnce() -> ConnectionId,
     ) -> io::Result<()> {
         let addr = datagram.from;
+
         // After a Retry, the client uses the connection id that this node chose in the Retry
         // packet.
         let scid = match odcid {
             Some(_) => header.dcid.as_ref().to_vec(),
             None => random_bytes::<ID_BYTES>()?.to_vec(),
         };
+
         let path = self.path_to(addr, datagram.asked);
         let local = match &path {
             Path::Own(socket) => socket.local_addr()?,
             Path::Shared(..) => self.listener.addr,
         };
+
         let quic = {
             let mut config = self.context.quic.lock();
             choose_congestion_control(&mut config, local, addr);
@@ -433,6 +472,7 @@ impl Endpoint {
             quiche::accept_with_buf_factory(&scid, odcid.as_ref(), local, addr, &mut config)
                 .map_err(|error| io::Error::other(error.to_string()))?
         };
+
         // `ids` are the connection ids that route packets to the new connection. A client that gets no
         // answer repeats its Initial packet with the same `dcid`. So `ids` must contain `dcid` too. After a
         // Retry, `scid` already equals `dcid`.
@@ -440,6 +480,7 @@ impl Endpoint {
         if odcid.is_none() {
             ids.push(header.dcid.as_ref().to_vec());
         }
+
         let start = Start {
             id: allocate(),
             side: Side::Accepted,
@@ -448,8 +489,13 @@ impl Endpoint {
             expected: None,
             local,
         };
+
         let first = vec![Command::Inject(datagram)];
-        self.start(start, path, ids, Some((addr.ip(), odcid.is_some())), first)
+        let half_open = HalfOpen {
+            source: addr.ip(),
+            is_proven: odcid.is_some(),
+        };
+        self.start(start, path, ids, Some(half_open), first)
     }
 
     /// Returns the socket for an accepted connection. Normally, the connection gets its own socket.
@@ -463,12 +509,15 @@ impl Endpoint {
     fn path_to(&self, addr: SocketAddr, asked: Option<IpAddr>) -> Path {
         let shared = || Path::Shared(Arc::clone(&self.listener), addr, asked);
         let accepted = self.connections().filter(|it| it.side == Side::Accepted);
-        let has_own = |it: &&Arc<Connection>| it.path.own().is_some();
-        let own = accepted.clone().filter(has_own).count();
-        let is_taken = accepted.map(|it| it.addr).any(|other| other == addr);
+        let own = accepted
+            .clone()
+            .filter(|it| it.path.own().is_some())
+            .count();
+        let is_taken = accepted.clone().any(|it| it.addr == addr);
         if !self.guarded || is_taken || own >= MAX_OWN_ACCEPTED {
             return shared();
         }
+
         match udp::accept(self.listener.addr, addr, asked) {
             Ok(socket) => Path::Own(socket),
             Err(error) => {
@@ -485,7 +534,9 @@ impl Endpoint {
         header: &quiche::Header<'_>,
     ) -> Option<()> {
         let mut answer = [0; MIN_INITIAL_BYTES];
-        self.versions.allow(now)?;
+        if !self.versions.try_acquire(now) {
+            return None;
+        }
         let length = quiche::negotiate_version(&header.scid, &header.dcid, &mut answer).ok()?;
         self.answer(datagram, &answer[..length]);
         Some(())
@@ -498,7 +549,10 @@ impl Endpoint {
         header: &quiche::Header<'_>,
         age: Duration,
     ) -> Option<()> {
-        self.retries.allow(now)?;
+        if !self.retries.try_acquire(now) {
+            return None;
+        }
+
         let scid = random_bytes().ok()?;
         let token = self.retry.seal(datagram.from, &scid, &header.dcid, age);
         let mut answer = [0; MIN_INITIAL_BYTES];
@@ -524,8 +578,12 @@ impl Endpoint {
         mut datagram: Datagram,
         scid: &quiche::ConnectionId<'_>,
     ) -> Option<()> {
-        self.closes.allow(now)?;
-        let (from, to) = (datagram.from, self.listener.addr);
+        if !self.closes.try_acquire(now) {
+            return None;
+        }
+
+        let from = datagram.from;
+        let to = self.listener.addr;
         let mut config = closing_config().ok()?;
         let mut quic = quiche::accept(scid, None, to, from, &mut config).ok()?;
         let mut answer = [0; MIN_INITIAL_BYTES];
@@ -544,7 +602,10 @@ impl Endpoint {
         if datagram.bytes.len() < MIN_RESET_TRIGGER_BYTES || !self.is_accepting {
             return None;
         }
-        self.resets.allow(now)?;
+        if !self.resets.try_acquire(now) {
+            return None;
+        }
+
         let mut answer: [u8; RESET_BYTES] = random_bytes().ok()?;
         // A reset looks like a packet with a short header. The first bit of such a packet is 0, and
         // the second bit is 1.
@@ -599,11 +660,12 @@ impl Endpoint {
     /// Waits briefly for the shared worker threads to end. Returns the names of all connection threads that have not
     /// ended. The shutdown report contains these names.
     pub(crate) fn end(&self) -> Vec<String> {
-        let name = |thread: &threads::Handle| thread.thread().name().map(str::to_owned);
-        let alone = self.connections();
-        let mut stuck: Vec<String> = alone
-            .filter_map(|it| it.worker.lock().as_ref().and_then(name))
-            .collect();
+        let mut stuck = Vec::new();
+        for connection in self.connections() {
+            if let Some(worker) = &*connection.worker.lock() {
+                stuck.extend(worker.thread().name().map(str::to_owned));
+            }
+        }
         stuck.extend(self.workers.end());
         stuck
     }

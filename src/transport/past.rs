@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::{
     Connection,
     session::{
-        Phase, Session,
+        Phase,
         outbox::{MAX_REFUSALS, Undelivered},
     },
 };
@@ -72,11 +72,9 @@ impl Connection {
     /// Waits until the peer has acknowledged all messages, or the connection has ended and counted its losses. Returns
     /// false at `deadline`.
     fn await_acknowledged(&self, deadline: Instant) -> bool {
-        let is_over = |session: &mut Session| {
-            let is_clean = session.outbox.unacknowledged() == 0;
-            (session.phase == Phase::Ended || is_clean).then_some(())
-        };
-        self.await_session(deadline, is_over).is_some()
+        self.await_condition(deadline, |session| {
+            session.phase == Phase::Ended || session.outbox.unacknowledged() == 0
+        })
     }
 
     /// Returns the `Past` that the next connection to the same peer inherits. Its list `replaced`

@@ -69,6 +69,7 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     quic.set_max_stream_window(config.max_stream_window());
     quic.set_initial_max_streams_bidi(config.max_bidi_streams);
     quic.set_initial_max_streams_uni(config.max_uni_streams);
+
     // Each connection uses only one connection id and one network path. This keeps the routing of datagrams simple. The
     // limit for active connection ids is still 2, because QUIC allows no lower limit (RFC 9000 §18.2).
     quic.set_active_connection_id_limit(2);

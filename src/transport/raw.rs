@@ -54,7 +54,7 @@ impl RawPipe {
     fn connection(&self) -> io::Result<Arc<Connection>> {
         match self.connection.upgrade() {
             Some(connection) => Ok(connection),
-            None => Err(self.ended(&self.lock()?.session.reason)),
+            None => Err(self.ended(self.lock()?.session.end_reason())),
         }
     }
 
@@ -65,7 +65,7 @@ impl RawPipe {
 
     fn check(&self, session: &Session) -> io::Result<()> {
         match session.phase {
-            Phase::Ended => Err(self.ended(&session.reason)),
+            Phase::Ended => Err(self.ended(session.end_reason())),
             _ => Ok(()),
         }
     }
@@ -77,15 +77,18 @@ impl RawPipe {
             return Err(self.ended("it is ending"));
         }
         // After a panic, the state of QUIC may be wrong, so nothing is read from it.
-        match (!state.is_broken).then(|| state.session.read_raw(self.id, buffer)) {
-            Some(RawRead::Done(read)) => read,
-            Some(RawRead::Wait(_)) | None => Err(self.ended(&state.session.reason)),
+        if !state.is_broken
+            && let RawRead::Done(read) = state.session.read_raw(self.id, buffer)
+        {
+            return read;
         }
+        Err(self.ended(state.session.end_reason()))
     }
 
     /// Calls `change` with the session and the id of this stream, unless the connection has ended.
     fn change(&self, change: impl FnOnce(&mut Session, u64) + Send + 'static) {
-        if let (Some(connection), id) = (self.connection.upgrade(), self.id) {
+        let id = self.id;
+        if let Some(connection) = self.connection.upgrade() {
             connection.change(move |session, _| change(session, id));
         }
     }
@@ -109,11 +112,13 @@ impl Pipe for RawPipe {
         let Some(connection) = self.connection.upgrade() else {
             return self.read_rest(buffer);
         };
+
         let mut read = None;
         loop {
             if read.is_none() {
                 read = connection.with_session(|session, _| session.read_raw(self.id, buffer));
             }
+
             let slot = match read.take() {
                 Some(RawRead::Done(read)) => return read,
                 Some(RawRead::Wait(slot)) => slot,
@@ -122,6 +127,7 @@ impl Pipe for RawPipe {
             if clock() >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
+
             // The closure reads the new bytes before this node sends the ACK for them. Reading raises the
             // flow-control limit, and the new limit can then go out in the same datagram as the ACK.
             connection.send_and_wait(self.lock()?, &slot, deadline, |session| {
@@ -142,10 +148,12 @@ impl Pipe for RawPipe {
                 connection.send_written(state, count);
                 return Ok(count);
             }
+
             let now = clock();
             if now >= deadline || must_not_wait() {
                 return Err(Self::late());
             }
+
             let slot = Arc::new(Slot::default());
             state.session.outbox.writers.push(Arc::clone(&slot));
             connection.send_and_wait(state, &slot, deadline.min(now + LOOK_AGAIN), |_| ());
@@ -178,7 +186,9 @@ impl Pipe for RawPipe {
 
     fn stop(&self) {
         self.change(Session::stop_raw);
-        if let (0, Ok(mut state)) = (self.connection.strong_count(), self.lock()) {
+        if self.connection.strong_count() == 0
+            && let Ok(mut state) = self.lock()
+        {
             state.session.forget_raw(self.id);
         }
     }

@@ -81,13 +81,23 @@ impl Reading {
     /// Records a large write to a stream. Returns `true` if the socket is now *vacant*: no thread waits
     /// on it. The caller must then read the received datagrams itself.
     pub(super) fn touch(&mut self, now: Instant) -> bool {
-        let divisor = if self.is_in_loop(now) { 1 } else { 2 };
-        self.writes = (self.writes / divisor + 1).min(4 * BULK_WRITES);
-        (self.left_at, self.trusted_turns) = (Some(now), 0);
-        if let (Reader::Vacant(_), _) | (Reader::Worker, BULK_WRITES..) = (self.by, self.writes) {
+        if !self.is_in_loop(now) {
+            self.writes /= 2;
+        }
+
+        self.writes = (self.writes + 1).min(4 * BULK_WRITES);
+        self.left_at = Some(now);
+        self.trusted_turns = 0;
+
+        let is_vacant = match self.by {
+            Reader::Vacant(_) => true,
+            Reader::Worker => self.writes >= BULK_WRITES,
+            Reader::Caller { .. } => false,
+        };
+        if is_vacant {
             self.by = Reader::Vacant(now);
         }
-        self.by == Reader::Vacant(now)
+        is_vacant
     }
 
     fn is_in_loop(&self, now: Instant) -> bool {

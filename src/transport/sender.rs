@@ -42,17 +42,14 @@ impl Path {
     }
 }
 
-/// The value of [`Sender::segment`] after GSO has been turned off on the socket.
-const UNCUT: usize = usize::MAX;
-
 #[derive(Debug, Default)]
 pub(super) struct Sender {
     /// Datagrams that the socket has not accepted yet. Each of them has `unsent_segment` bytes, but
     /// the last may be shorter.
     pub(super) unsent: Vec<u8>,
     unsent_segment: usize,
-    /// The GSO segment size that is currently set on the socket, in bytes.
-    segment: usize,
+    /// The GSO segment size that is currently set on the socket, in bytes. `None` if GSO is turned off there.
+    segment: Option<usize>,
     /// True if one send can contain several datagrams.
     pub(super) gso: bool,
 }
@@ -62,7 +59,7 @@ impl Sender {
     /// bytes.
     pub(super) fn new(gso: bool, segment: usize) -> Self {
         Self {
-            segment,
+            segment: Some(segment),
             gso,
             ..Self::default()
         }
@@ -88,21 +85,28 @@ impl Sender {
         // With GSO, the kernel cuts each send into pieces of `self.segment` bytes. `fits` is true if those pieces would
         // be exactly the datagrams of `batch`.
         let fits = if batch.len() > segment {
-            self.segment == segment
+            self.segment == Some(segment)
         } else {
-            batch.len() <= self.segment
+            self.segment.is_none_or(|size| batch.len() <= size)
         };
+
         if self.gso && !fits {
             // Sets the socket's GSO segment size to `segment`. If that fails, the loop below sends the
             // datagrams one by one.
             self.gso = path.cut_to(segment);
-            self.segment = segment;
+            self.segment = Some(segment);
         }
-        let (mut rest, mut was_refused) = (batch, false);
+
+        let mut rest = batch;
+        let mut was_refused = false;
         while !rest.is_empty() {
             // If the kernel splits sends (GSO), one send contains the whole batch.
-            let most = if self.gso { usize::MAX } else { segment };
-            let length = most.min(rest.len());
+            let length = if self.gso {
+                rest.len()
+            } else {
+                segment.min(rest.len())
+            };
+
             let piece = &rest[..length];
             let error = path.send(piece).err();
             match error.as_ref().map(io::Error::kind) {
@@ -127,6 +131,7 @@ impl Sender {
                 // was too large for the network device, QUIC then uses smaller datagrams.
                 _ => {}
             }
+
             rest = &rest[length..];
         }
         was_refused
@@ -141,8 +146,10 @@ impl Sender {
     /// Some systems refuse a single datagram while GSO is on.
     #[cold]
     fn avoid_batches(&mut self, path: &Path, is_single: bool) -> bool {
-        self.gso &= is_single;
-        let was_cutting = std::mem::replace(&mut self.segment, UNCUT) != UNCUT;
+        if !is_single {
+            self.gso = false;
+        }
+        let was_cutting = self.segment.take().is_some();
         let has_changed = was_cutting && path.cut_to(0);
         has_changed || !is_single
     }

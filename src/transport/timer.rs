@@ -63,7 +63,9 @@ impl Drop for Running {
         drop(looks);
         self.timer.wake.notify_one();
         // The thread runs no application code, so this wait is short.
-        let _ = self.thread.take().map(|thread| thread.join());
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 
@@ -107,8 +109,8 @@ type Looks = BTreeMap<(Time, usize), Arc<Connection>>;
 #[derive(Default)]
 struct State {
     looks: Looks,
-    /// The time until which the thread sleeps. The value is 0 while the thread is awake.
-    sleeps_until: Time,
+    /// The time until which the thread sleeps. `None` while it is awake.
+    sleeps_until: Option<Time>,
     is_stopped: bool,
 }
 
@@ -145,8 +147,8 @@ impl Timer {
         }
         let at = connection.due.plan();
         state.looks.insert((at, connection.address()), connection);
-        if at < state.sleeps_until {
-            state.sleeps_until = 0;
+        if state.sleeps_until.is_some_and(|until| at < until) {
+            state.sleeps_until = None;
             self.wake.notify_one();
         }
     }
@@ -158,11 +160,11 @@ impl Timer {
             let time = self.time_of(now);
             let next = state.looks.keys().next().map_or(Time::MAX, |(at, _)| *at);
             if next > time {
-                state.sleeps_until = next;
+                state.sleeps_until = Some(next);
                 let pause = Duration::from_micros(next - time).min(MAX_SLEEP);
                 let woken = self.wake.wait_timeout(state, pause);
                 state = woken.unwrap_or_else(PoisonError::into_inner).0;
-                state.sleeps_until = 0;
+                state.sleeps_until = None;
             } else if let Some((_, connection)) = state.looks.pop_first() {
                 if connection.due.at() > time {
                     // Another thread has postponed the connection's deadline since this check was planned. So the

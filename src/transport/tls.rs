@@ -62,10 +62,12 @@ pub(super) fn tls_context(
         // This branch never runs, because an `Identity` always contains a certificate.
         return Ok(tls);
     };
+
     tls.set_certificate(leaf)?;
     for intermediate in intermediates {
         tls.add_extra_chain_cert(intermediate.clone())?;
     }
+
     tls.set_private_key(identity.private_key())?;
     tls.check_private_key()?;
     Ok(tls)

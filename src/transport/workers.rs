@@ -26,7 +26,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::connection::Connection;
+use super::{connection::Connection, drive::AfterTurn};
 use crate::{
     sys::{
         threads,
@@ -68,32 +68,34 @@ impl Workers {
     /// applications use gets a thread of its own, and the unused connections share `IDLE_THREADS` threads.
     pub(super) fn new(threads: usize) -> io::Result<Self> {
         let is_for_idle = threads == 0;
-        let worker = |_| {
-            Ok(Arc::new(Shared {
+        let count = if is_for_idle { IDLE_THREADS } else { threads };
+
+        let mut workers = Vec::new();
+        for _ in 0..count {
+            workers.push(Arc::new(Shared {
                 set: PollSet::new()?,
                 served: Mutex::default(),
                 is_for_idle,
-            }))
-        };
-        let threads = if is_for_idle { IDLE_THREADS } else { threads };
-        Ok(Self((0..threads).map(worker).collect::<io::Result<_>>()?))
+            }));
+        }
+        Ok(Self(workers))
     }
 
     /// Returns the worker that has the fewest connections.
     pub(super) fn least_busy(&self) -> &Arc<Shared> {
-        let load = |worker: &&Arc<Shared>| worker.served.lock().connections.len();
-        self.0.iter().min_by_key(load).unwrap_or(&self.0[0])
+        self.0
+            .iter()
+            .min_by_key(|worker| worker.served.lock().connections.len())
+            .expect("there is at least one worker")
     }
 
     /// Waits at most [`END_PATIENCE`] for the threads to end. Returns the names of the threads that still run. A thread
     /// ends by itself soon after it has no connections left.
     pub(super) fn end(&self) -> Vec<String> {
         let deadline = Instant::now() + END_PATIENCE;
-        let threads = self
-            .0
+        self.0
             .iter()
-            .filter_map(|it| it.served.lock().thread.take());
-        threads
+            .filter_map(|it| it.served.lock().thread.take())
             .filter_map(|thread| threads::join_by(thread, deadline))
             .collect()
     }
@@ -120,6 +122,7 @@ impl Shared {
         if !self.is_for_idle {
             return threads::spawn(&format!("nd-peers-{number}"), move || drop(worker.run()));
         }
+
         // This thread starts with idle connections, but may later become the worker of one peer. Rust's thread name,
         // which appears in panic messages, cannot change. So it is `nd-peer-N` from the start. `show_as` changes only
         // the kernel's name, which tools such as `top` show.
@@ -146,6 +149,7 @@ impl Shared {
                 connections.values().for_each(|it| fail(it, &error));
                 return None;
             }
+
             for (key, woken) in ready.drain(..) {
                 let Some(connection) = self.served.lock().connections.get(&key).cloned() else {
                     continue;
@@ -154,18 +158,19 @@ impl Shared {
                     connection.waker.clear();
                 }
                 let mut outcome = connection.serve(woken, self.is_for_idle);
-                if self.is_for_idle && outcome == Some(true) {
+                if outcome == AfterTurn::NeedsThread {
                     if let Ok(set) = self.stay_with(&connection) {
                         return Some((connection, set));
                     }
                     // This thread could not become the dedicated worker of `connection`, for example because no new
                     // thread could start. So it puts `connection` back into the shared epoll set and serves it here.
                     // The other connections must wait meanwhile.
-                    let back = connection.move_to(self.set.clone(), key);
-                    let _ = back.inspect_err(|error| fail(&connection, error));
+                    if let Err(error) = connection.move_to(self.set.clone(), key) {
+                        fail(&connection, &error);
+                    }
                     outcome = connection.serve(Woken::BY_ALL, false);
                 }
-                if outcome.is_none() {
+                if outcome == AfterTurn::Ended {
                     let connections = &mut self.served.lock().connections;
                     connections.remove(&key);
                     if connections.is_empty() {
@@ -182,8 +187,11 @@ impl Shared {
         let set = PollSet::new()?;
         connection.move_to(set.clone(), 0)?;
         let mut served = self.served.lock();
-        let next = (served.connections.len() > 1).then(|| self.spawn());
-        *connection.worker.lock() = std::mem::replace(&mut served.thread, next.transpose()?);
+        let mut successor = None;
+        if served.connections.len() > 1 {
+            successor = Some(self.spawn()?);
+        }
+        *connection.worker.lock() = std::mem::replace(&mut served.thread, successor);
         served.connections.remove(&connection.id.0);
         Ok(set)
     }
@@ -199,9 +207,11 @@ fn fail(connection: &Connection, error: &io::Error) {
 fn run_alone(connection: &Connection, set: &PollSet) {
     // Starts as if every event source had fired, because datagrams and commands may already be waiting.
     let mut woken = Woken::BY_ALL;
-    while let Some(is_asked) = connection.serve(woken, false) {
-        if is_asked {
-            connection.attend();
+    loop {
+        match connection.serve(woken, false) {
+            AfterTurn::Ended => return,
+            AfterTurn::ExpectsRequests => connection.attend(),
+            AfterTurn::Sleeps | AfterTurn::NeedsThread => {}
         }
         woken = match set.sleep_for(&connection.waker) {
             Ok(woken) => woken,

@@ -51,6 +51,7 @@ impl BlackHole {
         if newly_lost_bytes <= MIN_DATAGRAM_BYTES as u64 || !has_sent_since {
             return false;
         }
+
         self.sent_at_round = self.now.large_sent;
         self.rounds += 1;
         if self.rounds < ROUNDS {

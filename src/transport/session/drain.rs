@@ -97,6 +97,7 @@ impl Session {
             self.drain.units_seen = units;
             self.deadline = None;
         }
+
         // This node cannot see whether the peer's application still reads a raw stream.
         if self.has_work_in_flight() || self.outbox.had_raws {
             self.deadline = None;

@@ -8,7 +8,7 @@
 
 use std::time::Instant;
 
-use super::{CONTROL, Host, Phase, Refusal, Session, Turn, protocol};
+use super::{CONTROL, Host, Phase, Refusal, Session, Turn, protocol, refusal};
 use crate::{
     names::NodeId,
     observe::rows::Side,
@@ -30,6 +30,7 @@ impl Session {
         if is_checked || !self.quic.is_established() {
             return;
         }
+
         match self.check_certificate(turn.host) {
             Ok(peer) => {
                 self.peer = Some(peer);
@@ -51,7 +52,7 @@ impl Session {
     /// The caller must first send the last packets of the TLS handshake. The peer needs them to decrypt the
     /// packet that closes the connection.
     pub(crate) fn refuse_certificate(&mut self) {
-        if let Some((code, reason)) = self.refusal.take() {
+        if let Some(Refusal { code, reason }) = self.refusal.take() {
             self.close_for(code, reason);
         }
     }
@@ -61,23 +62,27 @@ impl Session {
     /// deny-list.
     #[cold]
     fn check_certificate(&self, host: &dyn Host) -> Result<NodeId, Refusal> {
-        let wrong = |why: String| (CloseCode::Identity, CloseReason::WrongIdentity(why));
-        let leaf = self.quic.peer_cert();
-        let leaf = leaf.ok_or_else(|| wrong("no certificate".into()))?;
-        let (node, cluster) = trust::certified_names(leaf).map_err(wrong)?;
+        let Some(leaf) = self.quic.peer_cert() else {
+            return Err(wrong_identity("no certificate".into()));
+        };
+
+        let (node, cluster) = trust::certified_names(leaf).map_err(wrong_identity)?;
         let own = host.hello();
         if cluster != own.cluster {
-            return Err(wrong(format!("certificate is for cluster {cluster}")));
+            return Err(wrong_identity(format!(
+                "certificate is for cluster {cluster}"
+            )));
         }
         if host.is_denied(leaf) {
-            return Err((CloseCode::Denied, CloseReason::Local(CloseCode::Denied)));
+            return Err(refusal(CloseCode::Denied));
         }
+
         match &self.expected {
             // Refuses a peer that is not the expected node. One exception is a peer with this node's own name.
             // `check_hello` refuses that peer later, because it can tell whether this node has dialled itself.
-            Some(expected) if *expected != node && node != own.node => Err(wrong(format!(
-                "certificate is for {node}, expected {expected}"
-            ))),
+            Some(expected) if *expected != node && node != own.node => Err(wrong_identity(
+                format!("certificate is for {node}, expected {expected}"),
+            )),
             _ => Ok(node),
         }
     }
@@ -90,6 +95,7 @@ impl Session {
         if self.side == Side::Accepted {
             check_room(turn.host, &hello)?;
         }
+
         self.eviction.is_negotiated = hello.negotiates_evictions();
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();
@@ -107,8 +113,9 @@ impl Session {
     /// Handles READY, the last frame of the handshake.
     #[cold]
     pub(super) fn take_ready(&mut self, turn: &Turn<'_>) -> Result<(), Refusal> {
-        let hello = self.greeted.take();
-        let hello = hello.ok_or_else(|| protocol(FramingError::Preamble))?;
+        let Some(hello) = self.greeted.take() else {
+            return Err(protocol(FramingError::Preamble));
+        };
         self.come_up(turn.now);
         self.report_up(hello);
         Ok(())
@@ -118,18 +125,24 @@ impl Session {
     /// The peer must also be another node, with a compatible version.
     #[cold]
     fn check_hello(&self, own: &Hello, hello: &Hello) -> Result<(), Refusal> {
-        let wrong = |why: String| Err((CloseCode::Identity, CloseReason::WrongIdentity(why)));
-        let close = |code: CloseCode| Err((code, CloseReason::Local(code)));
         if self.peer.as_ref() != Some(&hello.node) || hello.cluster != own.cluster {
-            return wrong(format!("HELLO says {}.{}", hello.node, hello.cluster));
+            return Err(wrong_identity(format!(
+                "HELLO says {}.{}",
+                hello.node, hello.cluster
+            )));
         }
+
         // The same name and boot id mean that this node has dialled itself. Another node cannot fake this,
         // because the name must match the certificate.
         match (hello.node == own.node, hello.boot == own.boot) {
-            (true, true) => close(CloseCode::SelfDial),
-            (true, false) => wrong("another process has this node's name and certificate".into()),
-            (false, true) => wrong("HELLO repeats this node's own boot id".into()),
-            (false, false) if !hello.is_compatible() => close(CloseCode::Protocol),
+            (true, true) => Err(refusal(CloseCode::SelfDial)),
+            (true, false) => Err(wrong_identity(
+                "another process has this node's name and certificate".into(),
+            )),
+            (false, true) => Err(wrong_identity(
+                "HELLO repeats this node's own boot id".into(),
+            )),
+            (false, false) if !hello.is_compatible() => Err(refusal(CloseCode::Protocol)),
             (false, false) => Ok(()),
         }
     }
@@ -149,7 +162,7 @@ impl Session {
         self.phase = Phase::Up;
         self.up_at = Some(now);
         if tls::wears_out(&mut self.quic) {
-            self.worn_at = self.config.max_packets / 32;
+            self.worn_at = Some(self.config.max_packets / 32);
         }
         let left = self.deadline.take().unwrap_or(now).duration_since(now);
         let took = self.config.dial_timeout.saturating_sub(left);
@@ -174,10 +187,20 @@ impl Session {
     /// server name (SNI) shows which node the peer wanted. `own` is the name of this node.
     #[cold]
     pub(super) fn is_mistaken(&self, own: &NodeId) -> bool {
-        let wanted = self.quic.server_name();
-        let wanted = wanted.filter(|_| self.side == Side::Accepted);
-        let wanted = wanted.and_then(|name| name.split('.').next());
-        wanted.is_some_and(|node| node != own.as_str())
+        if self.side == Side::Dialed {
+            return false;
+        }
+        self.quic
+            .server_name()
+            .and_then(|name| name.split('.').next())
+            .is_some_and(|node| node != own.as_str())
+    }
+}
+
+fn wrong_identity(why: String) -> Refusal {
+    Refusal {
+        code: CloseCode::Identity,
+        reason: CloseReason::WrongIdentity(why),
     }
 }
 
@@ -194,5 +217,8 @@ fn check_room(host: &dyn Host, hello: &Hello) -> Result<(), Refusal> {
     } else {
         CloseCode::Overloaded
     };
-    Err((code, CloseReason::Local(CloseCode::FULL)))
+    Err(Refusal {
+        code,
+        reason: CloseReason::Local(CloseCode::FULL),
+    })
 }

@@ -56,9 +56,8 @@ pub(super) struct Health {
     /// When and how this node learned that the peer may have lost this connection. For example, an ICMP "port
     /// unreachable" has arrived; see `note_refused`. The next datagram from the peer clears this value.
     refused: Option<(Instant, CloseReason)>,
-    /// The unanswered pings by id, with the time at which each ping was sent. If a caller waits for the
-    /// answer, the channel passes the round-trip time to the caller.
-    pub(super) pings: BTreeMap<u64, (Instant, Option<Sender<Duration>>)>,
+    /// The unanswered pings by id.
+    pub(super) pings: BTreeMap<u64, SentPing>,
     next_ping: u64,
     /// The start of the current ping interval. This is usually the time of the last regular ping.
     asked_at: Instant,
@@ -72,10 +71,22 @@ pub(super) struct Health {
     missed_total: u64,
     /// True if the cluster considers the peer dead. The connection then closes sooner if the peer is silent.
     pub(super) is_doubtful: bool,
-    /// quiche's counts of `(received packets, probe timeouts)` when the peer fell silent. The second
-    /// value becomes `usize::MAX` once this node has reported the silence to the reactor, which
-    /// prevents a second report.
-    silence: (usize, usize),
+    silence: Silence,
+}
+
+/// A health ping that the peer has not answered yet.
+pub(super) struct SentPing {
+    pub(super) sent_at: Instant,
+    /// Gets the round-trip time, if a caller waits for the answer.
+    pub(super) waiter: Option<Sender<Duration>>,
+}
+
+/// quiche's counts at the moment when the peer fell silent.
+#[derive(Default)]
+struct Silence {
+    received_packets: usize,
+    probe_timeouts: usize,
+    is_reported: bool,
 }
 
 impl Health {
@@ -92,7 +103,7 @@ impl Health {
             missed: 0,
             missed_total: 0,
             is_doubtful: false,
-            silence: (0, 0),
+            silence: Silence::default(),
         }
     }
 
@@ -106,13 +117,13 @@ impl Health {
     #[cold]
     pub(super) fn begin_anew(&mut self, now: Instant) {
         self.missed = 0;
-        self.pings.retain(|_, (_, waiter)| waiter.is_some());
+        self.pings.retain(|_, ping| ping.waiter.is_some());
         self.asked_at = now;
     }
 
     /// Returns true if a caller waits for the answer to a ping.
     pub(super) fn is_awaited(&self) -> bool {
-        self.pings.values().any(|(_, waiter)| waiter.is_some())
+        self.pings.values().any(|ping| ping.waiter.is_some())
     }
 
     /// Returns true if the cluster considers the peer dead, or if there is a sign that the peer has
@@ -150,7 +161,8 @@ impl Session {
         let stretched = stretched.min(self.health.peer_interval);
         if self.is_watched() {
             return self.config.ping_interval;
-        } else if stretched * 4 / 5 <= self.config.ping_interval {
+        }
+        if stretched * 4 / 5 <= self.config.ping_interval {
             return stretched;
         }
         // Scales the interval by a random factor from 0.8 to 1.2. Otherwise, peers that connected together would always
@@ -198,14 +210,18 @@ impl Session {
         {
             self.close_for(CloseCode::AddressChanged, reason);
         }
+
         self.health.ping_at = self.next_ping_at(stretched);
         if self.health.ping_at.is_some_and(|at| now >= at) {
             self.send_health_ping(now);
             self.health.ping_at = self.next_ping_at(stretched);
         }
+
         let is_ending = self.closing.is_some() || self.phase == Phase::Draining;
-        let is_silent = || self.health.is_silent(now, self.config.ping_interval);
-        if self.health.is_doubtful && !is_ending && is_silent() {
+        if self.health.is_doubtful
+            && !is_ending
+            && self.health.is_silent(now, self.config.ping_interval)
+        {
             self.close_for(CloseCode::Overloaded, CloseReason::Idle);
         }
     }
@@ -214,8 +230,7 @@ impl Session {
     /// Unanswered pings of applications, which have a `waiter`, do not count.
     #[cold]
     fn send_health_ping(&mut self, now: Instant) {
-        let mut pings = self.health.pings.values();
-        if pings.any(|(_, waiter)| waiter.is_none()) {
+        if self.health.pings.values().any(|ping| ping.waiter.is_none()) {
             self.health.missed += 1;
             self.health.missed_total += 1;
             if self.health.missed == PINGS_MISSED {
@@ -243,9 +258,16 @@ impl Session {
             // The caller for whom the connection was dialled has used it.
             self.eviction.reserved_until = None;
         }
+
         let id = self.health.next_ping;
         self.health.next_ping += 1;
-        self.health.pings.insert(id, (now, waiter));
+        self.health.pings.insert(
+            id,
+            SentPing {
+                sent_at: now,
+                waiter,
+            },
+        );
         while self.health.pings.len() > MAX_PINGS {
             self.health.pings.pop_first();
         }
@@ -254,7 +276,8 @@ impl Session {
 
     #[cold]
     pub(super) fn on_ping(&mut self, turn: &Turn<'_>, id: u64) {
-        let (age, interval) = (turn.host.reactor_age(), turn.host.ping_interval());
+        let age = turn.host.reactor_age();
+        let interval = turn.host.ping_interval();
         let mut pong = Pong {
             id,
             reactor_age_ms: 0,
@@ -270,9 +293,10 @@ impl Session {
 
     #[cold]
     pub(super) fn on_pong(&mut self, now: Instant, pong: &Pong) {
-        let Some((sent_at, waiter)) = self.health.pings.remove(&pong.id) else {
+        let Some(SentPing { sent_at, waiter }) = self.health.pings.remove(&pong.id) else {
             return;
         };
+
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);
         self.health.missed = 0;
@@ -280,10 +304,14 @@ impl Session {
             let interval = Duration::from_millis(pong.interval_ms);
             self.health.peer_interval = interval.max(self.config.ping_interval);
         }
+
         // Forgets the pings before the answered one, unless a caller waits for them. A busy peer may never
         // answer them, and `send_health_ping` would then count a miss every time.
-        (self.health.pings).retain(|id, (_, waiter)| *id > pong.id || waiter.is_some());
+        self.health
+            .pings
+            .retain(|id, ping| *id > pong.id || ping.waiter.is_some());
         self.counters.pings.lock().add(took);
+
         // The peer's reactor ran `reactor_age_ms` before the pong, and the pong came after the ping. So the ping's time
         // minus that age is a safe lower bound for when the reactor last ran.
         if let Some(at) = sent_at.checked_sub(Duration::from_millis(pong.reactor_age_ms)) {
@@ -328,13 +356,19 @@ impl Session {
         let Some(path) = self.quic.path_stats().next() else {
             return;
         };
-        if path.recv != self.health.silence.0 {
-            self.health.silence = (path.recv, path.total_pto_count);
+
+        let silence = &mut self.health.silence;
+        if path.recv != silence.received_packets {
+            *silence = Silence {
+                received_packets: path.recv,
+                probe_timeouts: path.total_pto_count,
+                is_reported: false,
+            };
         }
-        let timeouts = path.total_pto_count.saturating_sub(self.health.silence.1);
-        if timeouts >= PROBE_TIMEOUTS {
-            // Prevents a second report until the next packet from the peer arrives.
-            self.health.silence.1 = usize::MAX;
+
+        let timeouts = path.total_pto_count.saturating_sub(silence.probe_timeouts);
+        if timeouts >= PROBE_TIMEOUTS && !silence.is_reported {
+            silence.is_reported = true;
             self.doubt(Doubt::Stalled);
         }
     }

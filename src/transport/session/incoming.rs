@@ -88,8 +88,11 @@ impl Incoming {
     }
 
     pub(super) fn is(&self, kind: StreamKind) -> bool {
-        let preamble = self.preamble.as_ref().filter(|_| !self.is_waiting);
-        preamble.is_some_and(|preamble| preamble.kind == kind)
+        !self.is_waiting
+            && self
+                .preamble
+                .as_ref()
+                .is_some_and(|preamble| preamble.kind == kind)
     }
 
     fn app(&self) -> &str {
@@ -97,9 +100,10 @@ impl Incoming {
     }
 
     fn blocked_request(&self) -> Option<u64> {
-        let is_request = self.is(StreamKind::Requests) || self.is(StreamKind::LargeRequest);
-        let unit = self.blocked.as_deref().filter(|_| is_request);
-        unit.and_then(framing::request_id)
+        if !self.is(StreamKind::Requests) && !self.is(StreamKind::LargeRequest) {
+            return None;
+        }
+        framing::request_id(self.blocked.as_deref()?)
     }
 
     fn partial_bytes(&self) -> usize {
@@ -123,8 +127,9 @@ impl Incoming {
 
     fn carries_units_of_apps(&self) -> bool {
         use StreamKind::{Control, Raw, Sync};
-        let preamble = self.preamble.as_ref();
-        preamble.is_some_and(|preamble| !matches!(preamble.kind, Control | Sync | Raw))
+        self.preamble
+            .as_ref()
+            .is_some_and(|preamble| !matches!(preamble.kind, Control | Sync | Raw))
     }
 
     /// Tells what the FIN of a stream of units means.
@@ -175,8 +180,9 @@ impl Session {
     /// Returns the streams on which the peer sends data. The result lacks the stream that `visit` is
     /// reading right now, because `visit` temporarily takes it out of `self.streams`.
     pub(super) fn incoming(&self) -> impl Iterator<Item = (u64, &Incoming)> {
-        let streams = self.streams.iter();
-        streams.filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
+        self.streams
+            .iter()
+            .filter_map(|(id, stream)| Some((*id, stream.as_deref()?)))
     }
 
     /// Returns true if the peer has opened the stream and both nodes may send on it. Bit 0 of the id shows
@@ -199,16 +205,20 @@ impl Session {
         if self.phase == Phase::Handshaking {
             return;
         }
+
         let readable = self.quic.readable();
         let stalled = std::mem::take(&mut self.stalled);
         // `stalled` holds the streams whose reading was paused. Reading them now opens their flow-control
         // windows. QUIC must tell the peer so, even if no packet has arrived.
-        self.pace.must_send |= !stalled.is_empty();
+        if !stalled.is_empty() {
+            self.pace.must_send = true;
+        }
+
         let news = readable.filter(|id| !stalled.contains(id));
         // Takes the buffer out of `turn`, because decoded units borrow the buffer while other functions change `turn`.
         let piece = std::mem::take(&mut turn.piece);
         for id in news.chain(stalled.iter().copied()) {
-            if let Err((code, reason)) = self.visit(turn, piece, id) {
+            if let Err(Refusal { code, reason }) = self.visit(turn, piece, id) {
                 self.close_for(code, reason);
                 return;
             }
@@ -234,6 +244,7 @@ impl Session {
             Phase::Up => id == CONTROL || is_bidirectional(id),
             Phase::InUse | Phase::Draining => true,
         };
+
         if !may_read {
             return Ok(());
         }
@@ -241,6 +252,7 @@ impl Session {
             self.stalled.insert(id);
             return Ok(());
         }
+
         let place = self.streams.entry(id).or_default();
         if let Some(raw) = place
             && raw.is(StreamKind::Raw)
@@ -251,6 +263,7 @@ impl Session {
             if raw.reset.is_some() {
                 self.discard_aborted(id);
             }
+
             return Ok(());
         }
         let incoming = place.take();
@@ -260,21 +273,35 @@ impl Session {
             self.streams.remove(&id);
             return Ok(());
         }
+
         let mut incoming = incoming.unwrap_or_else(Incoming::unopened);
-        let end = self.read(turn, piece, id, &mut incoming)?;
-        if matches!(end, Reading::Waiting | Reading::Stalled) {
-            if end == Reading::Stalled {
+        match self.read(turn, piece, id, &mut incoming)? {
+            Reading::Waiting => self.put_back(id, incoming),
+            Reading::Stalled => {
                 self.stalled.insert(id);
+                self.put_back(id, incoming)
             }
-            let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
-            self.streams.insert(id, Some(incoming));
-            let partial = self.incoming().map(|(_, it)| it.partial_bytes());
-            let max = MAX_PARTIAL_UNITS * self.config.max_message_bytes;
-            if is_large && partial.sum::<usize>() > max {
-                return Err(refusal(CloseCode::Overloaded));
-            }
+            end @ (Reading::Finished | Reading::Reset) => self.end_incoming(id, &incoming, end),
+        }
+    }
+
+    /// Keeps a stream that has not ended. Fails if the peer has made this node hold too many incomplete units.
+    fn put_back(&mut self, id: u64, incoming: Box<Incoming>) -> Result<(), Refusal> {
+        let is_large = incoming.partial_bytes() > framing::MAX_FRAME_BYTES;
+        self.streams.insert(id, Some(incoming));
+        if !is_large {
             return Ok(());
         }
+
+        let partial: usize = self.incoming().map(|(_, it)| it.partial_bytes()).sum();
+        if partial > MAX_PARTIAL_UNITS * self.config.max_message_bytes {
+            return Err(refusal(CloseCode::Overloaded));
+        }
+        Ok(())
+    }
+
+    /// Forgets a stream that the peer has finished or reset.
+    fn end_incoming(&mut self, id: u64, incoming: &Incoming, end: Reading) -> Result<(), Refusal> {
         self.streams.remove(&id);
         if id == CONTROL && end == Reading::Finished {
             // The peer must not end the control stream before the connection ends.
@@ -285,6 +312,7 @@ impl Session {
             // complete. This node must end its own direction too, or the stream would stay open.
             self.reset_half(id);
         }
+
         if incoming.is(StreamKind::LargeRequest) && incoming.frames == 0 {
             self.count(|counts| counts.requests_withdrawn += 1);
         }
@@ -295,6 +323,7 @@ impl Session {
                 is_whole: end == Reading::Finished,
             });
         }
+
         self.pace.must_send = true;
         Ok(())
     }
@@ -311,10 +340,12 @@ impl Session {
         {
             return Ok(Reading::Stalled);
         }
+
         let leftover = std::mem::take(&mut incoming.leftover);
         if self.decode(turn, id, incoming, &leftover)? {
             return Ok(Reading::Stalled);
         }
+
         loop {
             if incoming.is(StreamKind::Raw) && !incoming.refused {
                 return Ok(Reading::Waiting);
@@ -325,9 +356,11 @@ impl Session {
             if incoming.fin {
                 return incoming.judge_end(id);
             }
+
             if self.is_crowded(id) {
                 return Ok(Reading::Stalled);
             }
+
             let length = match read_quic(&mut self.quic, id, piece) {
                 Ok((length, fin)) => {
                     incoming.fin = fin;
@@ -338,9 +371,11 @@ impl Session {
                 // The peer has reset the stream, or the stream no longer exists.
                 Err(_) => return Ok(Reading::Reset),
             };
+
             if self.decode(turn, id, incoming, &piece[..length])? {
                 return Ok(Reading::Stalled);
             }
+
             // A short read means that quiche has no more bytes of this stream, so another call is unnecessary.
             if length < piece.len() && !incoming.fin && !incoming.refused {
                 return Ok(Reading::Waiting);
@@ -360,6 +395,7 @@ impl Session {
         if incoming.refused || (input.is_empty() && !incoming.is_waiting) {
             return Ok(false);
         }
+
         if incoming.preamble.is_none() {
             incoming.preamble = incoming.decoder.preamble(&mut input).map_err(protocol)?;
             incoming.is_waiting = true;
@@ -368,6 +404,7 @@ impl Session {
             let Some(preamble) = incoming.preamble.clone() else {
                 return Ok(false);
             };
+
             incoming.is_waiting = !self.open(turn, id, incoming, &preamble)?;
             if incoming.is_waiting || preamble.kind == StreamKind::Raw {
                 incoming.leftover = input.to_vec();
@@ -378,6 +415,7 @@ impl Session {
                 return Ok(incoming.is_waiting);
             }
         }
+
         while !incoming.refused
             && let Some(unit) = incoming.decoder.unit(&mut input).map_err(protocol)?
         {
@@ -386,6 +424,7 @@ impl Session {
             if incoming.frames > 1 && kind.is_some_and(StreamKind::is_single) {
                 return Err(protocol(FramingError::TooLarge));
             }
+
             if self.deliver(turn, id, incoming, unit)? {
                 incoming.leftover = input.to_vec();
                 return Ok(true);
@@ -438,8 +477,11 @@ impl Session {
     /// `read_streams` reads them.
     #[cold]
     pub(super) fn find_missed_ends(&mut self) {
-        let open = self.incoming().filter(|(_, stream)| !stream.fin);
-        let open: Vec<u64> = open.map(|(id, _)| id).collect();
+        let open: Vec<u64> = self
+            .incoming()
+            .filter(|(_, stream)| !stream.fin)
+            .map(|(id, _)| id)
+            .collect();
         for id in open {
             if self.has_received_all(id) {
                 self.stalled.insert(id);
@@ -479,9 +521,11 @@ impl Session {
                 max_message + framing::REQUEST_HEAD_BYTES,
             ),
         };
+
         if !fits {
             return Err(protocol(FramingError::Preamble));
         }
+
         incoming.decoder.set_max_unit_bytes(max_unit);
         if kind == StreamKind::Raw {
             if self.phase == Phase::Up {
@@ -535,11 +579,13 @@ impl Session {
         if !matches!(self.phase, Phase::InUse | Phase::Draining) {
             return;
         }
+
         let mut count = 0;
         while let Ok(datagram) = self.quic.dgram_recv_buf() {
             count += 1;
             host.take_datagram(datagram);
         }
+
         self.datagrams_seen += count;
         // Counts the datagrams that quiche has dropped. quiche drops datagrams only if its receive queue is
         // full. `quic.stats()` is slow, so this code calls it only in that case.
@@ -562,6 +608,7 @@ impl Session {
         let Some(preamble) = &incoming.preamble else {
             return Ok(Taken::Unwanted);
         };
+
         match preamble.kind {
             StreamKind::Control => {
                 self.take_control(turn, Control::decode(&unit).map_err(malformed)?)?;
@@ -621,19 +668,23 @@ impl Session {
             self.count(|counts| counts.replies_late += 1);
             return Ok(());
         };
-        let remote = |message| {
-            let peer = peer.clone();
-            Err(RequestError::Remote { peer, message })
-        };
+
         let outcome = match status {
             ReplyStatus::Ok => Ok(payload),
-            ReplyStatus::Error => remote(String::from_utf8_lossy(&payload).into_owned()),
-            ReplyStatus::Expired => remote("the request expired before it was handled".to_owned()),
-            ReplyStatus::NoHandler => {
-                let (peer, app) = (peer.clone(), app.to_owned());
-                Err(RequestError::NoHandler { peer, app })
-            }
+            ReplyStatus::Error => Err(RequestError::Remote {
+                peer: peer.clone(),
+                message: String::from_utf8_lossy(&payload).into_owned(),
+            }),
+            ReplyStatus::Expired => Err(RequestError::Remote {
+                peer: peer.clone(),
+                message: "the request expired before it was handled".to_owned(),
+            }),
+            ReplyStatus::NoHandler => Err(RequestError::NoHandler {
+                peer: peer.clone(),
+                app: app.to_owned(),
+            }),
         };
+
         turn.host.take_reply(awaited, outcome);
         Ok(())
     }
@@ -642,8 +693,8 @@ impl Session {
     fn take_control(&mut self, turn: &mut Turn<'_>, frame: Option<Control>) -> Result<(), Refusal> {
         match (self.phase, frame) {
             (Phase::Hello, Some(Control::Hello(hello))) => {
-                let hello = Hello::from_wire(hello);
-                let hello = hello.map_err(|_| protocol(FramingError::Preamble))?;
+                let hello =
+                    Hello::from_wire(hello).map_err(|_| protocol(FramingError::Preamble))?;
                 return self.take_hello(turn, hello);
             }
             (Phase::Ready, Some(Control::Ready(_))) => return self.take_ready(turn),
@@ -699,9 +750,13 @@ impl Session {
     /// request.
     #[cold]
     fn withdraw_blocked(&mut self, request: u64) -> bool {
-        let mut streams = self.streams.values_mut().flatten();
-        let found = streams.find(|it| it.blocked_request() == Some(request));
-        found.is_some_and(|it| it.blocked.take().is_some())
+        for stream in self.streams.values_mut().flatten() {
+            if stream.blocked_request() == Some(request) {
+                stream.blocked = None;
+                return true;
+            }
+        }
+        false
     }
 
     /// Tells the peer how many of its messages have reached the applications' inboxes.

@@ -114,7 +114,7 @@ pub(super) trait Host {
     fn ping_interval(&self) -> Duration;
     /// Returns the version of this node's list of applications, and the names in that list. Returns `None` if the
     /// version still equals the argument `known`.
-    fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)>;
+    fn new_apps(&self, known: Option<u64>) -> Option<(u64, Vec<String>)>;
     /// Stores the names of the peer's applications.
     fn take_apps(&mut self, names: Vec<String>);
     /// Registers a new stream of messages from the peer. If this node has no such application, counts the peer's data
@@ -145,7 +145,11 @@ pub(super) enum Taken {
 
 /// Why this node closes a connection: the error code for the peer, and a more exact reason for this node's
 /// own reports.
-pub(super) type Refusal = (CloseCode, CloseReason);
+#[derive(Debug)]
+pub(super) struct Refusal {
+    code: CloseCode,
+    reason: CloseReason,
+}
 
 /// What most functions of [`Session`] need during a turn.
 pub(super) struct Turn<'a> {
@@ -174,8 +178,8 @@ pub(super) struct Session {
     counters: Arc<Counters>,
     pub(super) quic: Quic,
     pub(super) phase: Phase,
-    /// Why the connection has ended. Empty until then.
-    pub(super) reason: String,
+    /// Why the connection has ended. `None` until then.
+    pub(super) reason: Option<String>,
     pub(super) outbox: Outbox,
     /// The name of the peer. `None` until this node has checked the peer's certificate.
     pub(super) peer: Option<NodeId>,
@@ -202,9 +206,8 @@ pub(super) struct Session {
     /// stream's first bytes. This set holds the ids of such streams until those bytes arrive.
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
-    /// The version number of the application list that this node last sent to the peer. 0 if it has
-    /// sent no list yet.
-    told_apps: u64,
+    /// The version of the application list that this node last sent to the peer.
+    told_apps: Option<u64>,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
     /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
@@ -222,8 +225,8 @@ pub(super) struct Session {
     drain: Drain,
     /// When [`wear_of`] reaches this number of packets, this node checks whether it needs a new
     /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
-    /// confidentiality limit).
-    worn_at: u64,
+    /// confidentiality limit). `None` if the key has no such limit.
+    worn_at: Option<u64>,
     /// The number of streams that the peer has reset, when this node last looked for their ends.
     resets_seen: u64,
     black_hole: BlackHole,
@@ -246,7 +249,7 @@ impl Session {
             counters: Arc::clone(counters),
             quic: start.quic,
             phase: Phase::Handshaking,
-            reason: String::new(),
+            reason: None,
             outbox: Outbox::new(start.side == Side::Dialed, config.max_message_bytes),
             peer: None,
             notices: VecDeque::new(),
@@ -260,7 +263,7 @@ impl Session {
             unacknowledged: Vec::new(),
             early_refusals: BTreeSet::new(),
             early_withdrawals: Early::default(),
-            told_apps: 0,
+            told_apps: None,
             datagrams_seen: 0,
             read_bytes: 0,
             refusal: None,
@@ -268,7 +271,7 @@ impl Session {
             was_in_use: false,
             eviction: Eviction::default(),
             drain: Drain::default(),
-            worn_at: u64::MAX,
+            worn_at: None,
             resets_seen: 0,
             black_hole: BlackHole::default(),
             windows: Windows::default(),
@@ -297,6 +300,7 @@ impl Session {
             // An empty datagram is not a QUIC packet, so it does not prove that the peer is alive.
             return;
         }
+
         self.pace.note_received(bytes.len(), segment);
         for datagram in bytes.chunks_mut(segment) {
             let is_ours = self.is_ours(datagram);
@@ -308,6 +312,7 @@ impl Session {
                 }
                 continue;
             }
+
             // The datagram belongs to another connection, so the reactor must route it. This happens in two
             // cases: the datagram arrived between this socket's `bind` and `connect`, or the peer is opening a
             // new connection from the same address.
@@ -323,10 +328,14 @@ impl Session {
 
     fn take_in(&mut self, datagram: &mut [u8], is_ours: bool, now: Instant) {
         let is_reset = !is_ours && datagram.first().is_some_and(|first| first & 0x80 == 0);
-        let (from, to) = (self.addr, self.local);
+        let info = quiche::RecvInfo {
+            from: self.addr,
+            to: self.local,
+        };
+
         // The result can be ignored. If an error ends the connection, the QUIC library stores that error itself. All
         // other errors do not matter.
-        let _ = self.quic.recv(datagram, quiche::RecvInfo { from, to });
+        let _ = self.quic.recv(datagram, info);
         if !is_reset {
             self.health.heard(now);
         } else if !self.quic.is_closed() {
@@ -341,7 +350,10 @@ impl Session {
     /// because its new process may open a connection from the same address. Always returns true during the TLS
     /// handshake.
     fn is_ours(&self, datagram: &[u8]) -> bool {
-        let Some(&first) = datagram.first().filter(|_| self.quic.is_established()) else {
+        if !self.quic.is_established() {
+            return true;
+        }
+        let Some(&first) = datagram.first() else {
             return true;
         };
         // Finds the packet's destination connection id. In a short header, the id follows the first byte. In a long
@@ -428,9 +440,9 @@ impl Session {
 
     /// Returns the number of unfinished syncs on this connection, whichever node has started them.
     fn syncs(&self) -> usize {
-        let streams = self.incoming();
-        let incoming = streams.filter(|(_, stream)| stream.is(StreamKind::Sync));
-        let all: BTreeSet<u64> = incoming
+        let all: BTreeSet<u64> = self
+            .incoming()
+            .filter(|(_, stream)| stream.is(StreamKind::Sync))
             .map(|(id, _)| id)
             .chain(self.outbox.syncs())
             .collect();
@@ -442,9 +454,10 @@ impl Session {
     pub(super) fn proceed(&mut self, turn: &mut Turn<'_>) {
         let stats = self.quic.stats();
         let wear = wear_of(&stats);
-        if wear >= self.worn_at {
+        if self.worn_at.is_some_and(|at| wear >= at) {
             self.on_worn(wear);
         }
+
         let streams = self.streams.len() + self.outbox.streams.len();
         self.pace.note_repairs(&stats, streams, turn.now);
         if self.black_hole.note_losses(stats.lost, stats.lost_bytes) {
@@ -454,22 +467,26 @@ impl Session {
             self.resets_seen = stats.reset_stream_count_remote;
             self.find_missed_ends();
         }
+
         self.note_path_size();
         if self.phase == Phase::Handshaking {
             self.advance(turn);
         }
+
         self.read_streams(turn);
         self.read_datagrams(turn.host);
         self.acknowledge();
         self.watch_excess(stats.recv_bytes);
+
         // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
         // is complete, because the peer would treat an earlier list as a protocol error.
         if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
             && let Some((version, names)) = turn.host.new_apps(self.told_apps)
         {
-            self.told_apps = version;
+            self.told_apps = Some(version);
             self.outbox.push_control(Control::Apps(Apps { names }));
         }
+
         if self.outbox.is_flooded() {
             self.close(CloseCode::Overloaded);
         }
@@ -485,15 +502,19 @@ impl Session {
             let after = self.config.dial_timeout;
             self.close_for(CloseCode::Overloaded, CloseReason::HandshakeTimeout(after));
         }
+
         self.look_after_peer(turn.host.ping_interval(), turn.now);
         for (awaited, withdrawal) in self.outbox.expire(now) {
             self.counters.note_given_up(withdrawal);
             if let (Some(peer), Waiter::Then { timeout, .. }) = (&self.peer, &awaited.waiter) {
-                let (peer, timeout) = (peer.clone(), *timeout);
-                let outcome = Err(RequestError::Timeout { peer, timeout });
+                let outcome = Err(RequestError::Timeout {
+                    peer: peer.clone(),
+                    timeout: *timeout,
+                });
                 turn.host.take_reply(awaited, outcome);
             }
         }
+
         self.outbox.tell_unanswered();
         if self.phase == Phase::Draining {
             self.continue_drain(now);
@@ -546,8 +567,7 @@ impl Session {
     /// Returns whether the connection has a raw stream, on which applications exchange plain bytes. A stream counts
     /// until it has ended in both directions.
     fn has_raws(&self) -> bool {
-        let mut streams = self.incoming();
-        streams.any(|(_, it)| it.is_open_raw()) || self.outbox.has_raws()
+        self.incoming().any(|(_, it)| it.is_open_raw()) || self.outbox.has_raws()
     }
 
     /// Keeps the connection's keys from encrypting too much data. `wear` is the number of packets that
@@ -562,13 +582,13 @@ impl Session {
     fn on_worn(&mut self, wear: u64) {
         let max = self.config.max_packets;
         if wear >= max {
-            self.worn_at = u64::MAX;
+            self.worn_at = None;
             self.pace.must_send = true;
             // `close` returns an error if the connection has already ended. Then there is nothing to do.
             let _ = self.quic.close(false, AEAD_LIMIT_REACHED, b"");
             return;
         }
-        self.worn_at = max.min(wear + max / 64);
+        self.worn_at = Some(max.min(wear + max / 64));
         let may_wait = wear < max / 2 && self.has_raws();
         if self.phase == Phase::InUse && !may_wait {
             self.notices.push_back(Notice::Worn);
@@ -579,14 +599,13 @@ impl Session {
 
     /// Closes the connection. If the connection is already closing, keeps the earlier reason.
     pub(super) fn close(&mut self, code: CloseCode) {
-        let (code, reason) = refusal(code);
-        self.close_for(code, reason);
+        self.close_for(code, CloseReason::Local(code));
     }
 
     /// Notes that this node closes the connection. The next call of [`fill`](Self::fill) tells QUIC to close.
     #[cold]
     fn close_for(&mut self, code: CloseCode, reason: CloseReason) {
-        self.closing.get_or_insert((code, reason));
+        self.closing.get_or_insert(Refusal { code, reason });
         self.pace.must_send = true;
     }
 
@@ -611,6 +630,7 @@ impl Session {
         {
             phrase = UNACKNOWLEDGED;
         }
+
         // `close` returns an error if the connection has already ended. Then there is nothing to do.
         let _ = self.quic.close(true, code.to_wire(), phrase);
     }
@@ -625,20 +645,28 @@ impl Session {
     #[cold]
     pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.enter(Phase::Ended);
-        self.reason = reason.to_string();
+        self.reason = Some(reason.to_string());
         for awaited in self.outbox.close() {
             if let Some(peer) = self.peer.clone() {
-                let reason = self.reason.clone();
+                let reason = reason.to_string();
                 host.take_reply(awaited, Err(RequestError::Disconnected { peer, reason }));
             }
         }
-        self.streams.retain(|_, stream| {
-            let raw = stream.as_mut().filter(|it| it.is(StreamKind::Raw));
-            raw.map(|raw| raw.wake_readers()).is_some()
-        });
+
+        self.streams
+            .retain(|_, stream| stream.as_ref().is_some_and(|it| it.is(StreamKind::Raw)));
+        for raw in self.streams.values_mut().flatten() {
+            raw.wake_readers();
+        }
+
         self.stalled.clear();
         // Dropping the pings closes their channels, so callers stop waiting for the answers.
         self.health.pings.clear();
+    }
+
+    /// Returns why the connection has ended, for an error message.
+    pub(super) fn end_reason(&self) -> &str {
+        self.reason.as_deref().unwrap_or("it is ending")
     }
 
     /// Returns true if an application of this node has used the connection.
@@ -662,8 +690,8 @@ impl Session {
         let quic = &self.quic;
         let reason = if let Some(error) = quic.peer_error() {
             classify(error.is_app, error.error_code, true)
-        } else if let Some((_, reason)) = &self.closing {
-            reason.clone()
+        } else if let Some(closing) = &self.closing {
+            closing.reason.clone()
         } else if let Some(error) = quic.local_error() {
             classify(error.is_app, error.error_code, false)
         } else if quic.is_timed_out() {
@@ -673,6 +701,7 @@ impl Session {
             // the peer does not know the connection.
             CloseReason::Reset
         };
+
         match reason {
             // The peer has refused this node's certificate because it wanted to reach a node with another name.
             CloseReason::Tls { by_peer: true, .. } if self.is_mistaken(own) => {
@@ -706,8 +735,8 @@ impl Session {
             }
             // An older peer does not say what it leaves behind, so this node judges by what it has received.
             CloseReason::Peer(CloseCode::Shutdown | CloseCode::Duplicate | CloseCode::EVICTED) => {
-                let mut streams = self.incoming();
-                streams.any(|(_, it)| it.is(StreamKind::Messages) && it.is_unfinished())
+                self.incoming()
+                    .any(|(_, it)| it.is(StreamKind::Messages) && it.is_unfinished())
             }
             _ => true,
         }
@@ -724,6 +753,7 @@ impl Session {
             Phase::Draining => ConnectionState::Draining,
             Phase::Ended => ConnectionState::Down,
         };
+
         let stats = self.quic.stats();
         let outgoing = self.outbox.streams.iter().map(|it| &it.id);
         let streams: BTreeSet<_> = outgoing.chain(self.streams.keys()).collect();
@@ -737,10 +767,11 @@ impl Session {
             received_packets: stats.recv as u64,
             lost_packets: stats.lost as u64,
             streams: streams.len() as u64,
-            last_error: (self.phase == Phase::Ended).then(|| self.reason.clone()),
+            last_error: self.reason.clone(),
             up: self.up_at.map(|at| now.saturating_duration_since(at)),
             ..ConnectionInfo::empty(self.addr, state)
         };
+
         self.health.show(&mut info, now);
         if let Some(path) = self.quic.path_stats().next() {
             info.rtt = Some(path.rtt);
@@ -766,7 +797,10 @@ fn wear_of(stats: &quiche::Stats) -> u64 {
 
 #[cold]
 pub(super) fn refusal(code: CloseCode) -> Refusal {
-    (code, CloseReason::Local(code))
+    Refusal {
+        code,
+        reason: CloseReason::Local(code),
+    }
 }
 
 #[cold]

@@ -114,6 +114,22 @@ fn urgency(kind: StreamKind) -> u8 {
 /// The largest capacity that `Outbox::requests` keeps when it becomes empty.
 const MAX_SPARE_REQUESTS: usize = 64;
 
+/// A request that has a stream of its own.
+pub(super) struct LargeRequest {
+    pub(super) stream: u64,
+    bytes: usize,
+}
+
+/// The place of a stream in the order in which the outbox serves the streams. The fields are compared from first to
+/// last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    urgency: u8,
+    /// True if the stream has had its turn in this round.
+    was_served: bool,
+    id: u64,
+}
+
 /// The data that waits to be sent on a connection, and this node's requests that wait for a reply.
 #[derive(Default)]
 pub(crate) struct Outbox {
@@ -122,9 +138,8 @@ pub(crate) struct Outbox {
     next_bidi: u64,
     /// The streams on which this node sends, sorted by id. They are usually few, so a list is faster than a map.
     pub(super) streams: Vec<SendStream>,
-    /// The unanswered large requests that have their own streams. The key is the id of the request. The value
-    /// contains the id of the stream and the size of the request.
-    pub(super) large: BTreeMap<u64, (u64, usize)>,
+    /// The unanswered large requests that have their own streams. The key is the id of the request.
+    pub(super) large: BTreeMap<u64, LargeRequest>,
     max_message_bytes: usize,
     /// The aborts of streams that QUIC has not taken yet.
     pub(super) aborts: Vec<Abort>,
@@ -151,7 +166,7 @@ pub(crate) struct Outbox {
     /// The id of the stream that last gave data to QUIC. Streams are served round robin, beginning after this id.
     last_served: u64,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
-    order: Vec<(u8, bool, u64)>,
+    order: Vec<Rank>,
     /// The number of raw streams that applications of this node have opened and still use.
     open_raws: usize,
     /// True if the connection has ever had a raw stream.
@@ -211,9 +226,12 @@ impl Outbox {
 
     /// Returns the stream `id`. If it is missing, adds it with an empty application name.
     fn find_or_add(&mut self, id: u64, kind: StreamKind) -> &mut SendStream {
-        let at = index(&self.streams, id).unwrap_or_else(|_| match self.is_ours(id) {
-            true => self.add(SendStream::open(id, kind, &Arc::default())),
-            false => self.add(SendStream::answer(id, kind, &Arc::default())),
+        let at = index(&self.streams, id).unwrap_or_else(|_| {
+            if self.is_ours(id) {
+                self.add(SendStream::open(id, kind, &Arc::default()))
+            } else {
+                self.add(SendStream::answer(id, kind, &Arc::default()))
+            }
         });
         &mut self.streams[at]
     }
@@ -275,23 +293,31 @@ impl Outbox {
     #[cold]
     fn make_place(&mut self) -> bool {
         use StreamKind::{Messages, Replies, Requests};
-        let streams = self.streams.iter_mut().filter(|stream| {
-            let is_of_app = matches!(stream.kind, Messages | Requests | Replies);
-            is_of_app && !stream.fin && stream.stopped.is_none()
-        });
-        let live: Vec<&mut SendStream> = streams.collect();
+        let live: Vec<&mut SendStream> = self
+            .streams
+            .iter_mut()
+            .filter(|stream| {
+                let is_of_app = matches!(stream.kind, Messages | Requests | Replies);
+                is_of_app && !stream.fin && stream.stopped.is_none()
+            })
+            .collect();
         if live.len() < MAX_APP_STREAMS {
             return true;
         }
-        let idle = live.into_iter().find(|stream| stream.is_settled());
-        idle.map(|stream| stream.fin = true).is_some()
+
+        let Some(idle) = live.into_iter().find(|stream| stream.is_settled()) else {
+            return false;
+        };
+
+        idle.fin = true;
+        true
     }
 
     /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
     /// if it has no such application.
     fn refused(&mut self, app: &Arc<str>) -> Option<&mut SendStream> {
-        let stream = self.existing(StreamKind::Messages, app);
-        stream.filter(|stream| stream.stopped.is_some())
+        self.existing(StreamKind::Messages, app)
+            .filter(|stream| stream.stopped.is_some())
     }
 
     /// Forgets that the peer has refused the message stream of the local application `app`. The next
@@ -335,8 +361,8 @@ impl Outbox {
 
     /// Returns how many messages of the application the peer has acknowledged, and how many this node has sent.
     pub(crate) fn messages_of(&mut self, app: &Arc<str>) -> (u64, u64) {
-        let stream = self.existing(StreamKind::Messages, app);
-        stream.map_or((0, 0), |stream| (stream.acknowledged, stream.sent))
+        self.existing(StreamKind::Messages, app)
+            .map_or((0, 0), |stream| (stream.acknowledged, stream.sent))
     }
 
     /// Registers `slot` to receive the outcome of the application's last queued message, for example that the peer has
@@ -403,17 +429,18 @@ impl Outbox {
     /// If the peer has refused more than [`MAX_REFUSALS`] message streams, forgets the oldest of them.
     #[cold]
     fn forget_refused(&mut self) {
-        let is_refused =
-            |it: &&SendStream| it.kind == StreamKind::Messages && it.stopped.is_some() && !it.fin;
-        let mut refused = self.streams.iter().filter(is_refused);
-        let oldest = refused.next().map(|stream| Arc::clone(&stream.app));
-        if refused.count() >= MAX_REFUSALS {
-            oldest.and_then(|app| self.take_refusal(&app));
+        let refused: Vec<&SendStream> = self
+            .streams
+            .iter()
+            .filter(|it| it.kind == StreamKind::Messages && it.stopped.is_some() && !it.fin)
+            .collect();
+        if refused.len() > MAX_REFUSALS {
+            let oldest = Arc::clone(&refused[0].app);
+            self.take_refusal(&oldest);
         }
     }
 
-    /// Queues a message, request or reply of an application. `request` is the request's id, or 0 for a message or
-    /// reply.
+    /// Queues a message, request or reply of an application. `request` is the id, if it is a request.
     ///
     /// Returns `false` if the stream's queue is full, or if the process has reached its memory limit for all send
     /// queues. The caller must then try again. It is woken when this stream has room again, but not when another
@@ -423,14 +450,15 @@ impl Outbox {
         kind: StreamKind,
         app: &Arc<str>,
         unit: &Unit<'_>,
-        request: u64,
+        request: Option<u64>,
     ) -> bool {
         let bytes = unit.bytes();
         let fits = fits_process(bytes);
         if self.goes_alone(kind, bytes) {
             if fits {
-                self.push_alone(kind, app, unit, request);
+                self.push_alone(app, unit, request);
             }
+
             return fits;
         }
         let stream = self.app(kind, app);
@@ -446,18 +474,20 @@ impl Outbox {
     /// Queues a short reply that the node itself has written, for example an error. Ignores the limit for
     /// waiting bytes.
     pub(crate) fn push_reply(&mut self, app: &Arc<str>, unit: &Unit<'_>) {
-        self.app(StreamKind::Replies, app).push_unit(unit, 0);
+        self.app(StreamKind::Replies, app).push_unit(unit, None);
     }
 
     /// Returns true if the send queue has room for more replies of `app`. While it has none, this node
     /// must not read more requests for `app`.
     pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
-        let stream = self.existing(StreamKind::Replies, app);
-        stream.is_none_or(|stream| {
-            let has_room = stream.queued_bytes <= MAX_QUEUED_BYTES && fits_process(0);
-            stream.is_awaited |= !has_room;
-            has_room
-        })
+        let Some(stream) = self.existing(StreamKind::Replies, app) else {
+            return true;
+        };
+        let has_room = stream.queued_bytes <= MAX_QUEUED_BYTES && fits_process(0);
+        if !has_room {
+            stream.is_awaited = true;
+        }
+        has_room
     }
 
     /// Returns whether a handler thread may keep waiting to queue its reply. The thread must give up if the peer has
@@ -478,8 +508,11 @@ impl Outbox {
     /// this peer still gets an answer when other peers have used up the memory.
     #[cold]
     pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
-        let part = if fits_process(bytes) { 1 } else { 16 };
-        let max = MAX_QUEUED_BYTES / part;
+        let max = if fits_process(bytes) {
+            MAX_QUEUED_BYTES
+        } else {
+            MAX_QUEUED_BYTES / 16
+        };
         match self.existing(StreamKind::Replies, app) {
             Some(stream) => stream.queued_bytes + bytes <= max,
             None => self.make_place(),
@@ -492,14 +525,17 @@ impl Outbox {
         if unit_bytes <= MAX_IN_LINE_BYTES {
             return false;
         }
+
         let (count, bytes) = match kind {
             StreamKind::Requests => {
-                let sizes = self.large.values().map(|(_, size)| size);
+                let sizes = self.large.values().map(|request| request.bytes);
                 (self.large.len(), sizes.sum::<usize>())
             }
             StreamKind::Replies => {
-                let is_reply = |stream: &&SendStream| stream.kind == StreamKind::LargeReply;
-                let replies = self.streams.iter().filter(is_reply);
+                let replies = self
+                    .streams
+                    .iter()
+                    .filter(|it| it.kind == StreamKind::LargeReply);
                 let sizes = replies.clone().map(|stream| stream.unit_bytes);
                 (replies.count(), sizes.sum())
             }
@@ -509,14 +545,21 @@ impl Outbox {
     }
 
     #[cold]
-    fn push_alone(&mut self, kind: StreamKind, app: &Arc<str>, unit: &Unit<'_>, request: u64) {
+    fn push_alone(&mut self, app: &Arc<str>, unit: &Unit<'_>, request: Option<u64>) {
         let id = take_id(&mut self.next_uni);
-        let kind = if kind == StreamKind::Requests {
-            self.large.insert(request, (id, unit.bytes()));
+        let kind = if let Some(request) = request {
+            self.large.insert(
+                request,
+                LargeRequest {
+                    stream: id,
+                    bytes: unit.bytes(),
+                },
+            );
             StreamKind::LargeRequest
         } else {
             StreamKind::LargeReply
         };
+
         let mut stream = SendStream::open(id, kind, app);
         stream.unit_bytes = unit.bytes();
         stream.push_unit(unit, request);
@@ -562,8 +605,10 @@ impl Outbox {
 
     /// Returns the ids of the sync streams on which this node sends.
     pub(crate) fn syncs(&self) -> impl Iterator<Item = u64> + '_ {
-        let streams = self.streams.iter();
-        streams.filter_map(|stream| (stream.kind == StreamKind::Sync).then_some(stream.id))
+        self.streams
+            .iter()
+            .filter(|stream| stream.kind == StreamKind::Sync)
+            .map(|stream| stream.id)
     }
 
     /// Opens a stream on which an application sends plain bytes. Returns `None` if this node already has
@@ -609,6 +654,7 @@ impl Outbox {
             let why = format!("the peer wants no more of the stream (code {code})");
             return Err(broken(why));
         }
+
         let room = MAX_QUEUED_BYTES
             .saturating_sub(stream.queued_bytes)
             .min(framing::MAX_FRAME_BYTES)
@@ -617,6 +663,7 @@ impl Outbox {
             stream.is_awaited = true;
             return Ok(None);
         }
+
         if room > 0 {
             match bytes {
                 Given::Shared(bytes) if room > MAX_SMALL_BYTES => {
@@ -668,14 +715,15 @@ impl Outbox {
     /// Returns true if nothing is left to send on the stream `id`. This includes a stream that is gone,
     /// or that the peer has stopped.
     pub(crate) fn is_written(&self, id: u64) -> bool {
-        let stream = self.get(id);
-        stream.is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
+        self.get(id)
+            .is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
     }
 
     /// Returns whether anything waits to be sent.
     pub(crate) fn has_work(&self) -> bool {
-        let mut streams = self.streams.iter();
-        streams.any(SendStream::has_work) || !self.aborts.is_empty() || !self.datagrams.is_empty()
+        self.streams.iter().any(SendStream::has_work)
+            || !self.aborts.is_empty()
+            || !self.datagrams.is_empty()
     }
 
     /// Queues a datagram of an application. Returns `false` if the queue is full.
@@ -696,11 +744,13 @@ impl Outbox {
         if !self.aborts.is_empty() {
             self.write_aborts(quic, &mut written);
         }
+
         while let Some(datagram) = self.datagrams.pop_front() {
             if quic.is_dgram_send_queue_full() {
                 self.datagrams.push_front(datagram);
                 break;
             }
+
             written.pieces += 1;
             written.bytes += datagram.len();
             written.has_spoken = true;
@@ -709,22 +759,33 @@ impl Outbox {
                 written.lost_datagrams += 1;
             }
         }
+
         self.send_buffer.resize(quic);
         // Streams with the same urgency are served round robin, starting after `last_served`. So none
         // of them starves if QUIC accepts only a little data in each call.
-        let ready = self.streams.iter().filter(|it| it.has_work());
-        let ready = ready.map(|it| (urgency(it.kind), it.id <= self.last_served, it.id));
         let mut order = std::mem::take(&mut self.order);
-        order.extend(ready);
+        for stream in self.streams.iter().filter(|it| it.has_work()) {
+            order.push(Rank {
+                urgency: urgency(stream.kind),
+                was_served: stream.id <= self.last_served,
+                id: stream.id,
+            });
+        }
+
         order.sort_unstable();
-        for class in order.chunk_by(|a, b| a.0 == b.0) {
+
+        for class in order.chunk_by(|a, b| a.urgency == b.urgency) {
             let mut has_more = true;
-            while std::mem::take(&mut has_more) {
-                for &(_, _, id) in class {
-                    has_more |= self.write_frame(quic, id, &mut written);
+            while has_more {
+                has_more = false;
+                for rank in class {
+                    if self.write_frame(quic, rank.id, &mut written) {
+                        has_more = true;
+                    }
                 }
             }
         }
+
         order.clear();
         self.order = order;
         written
@@ -741,6 +802,7 @@ impl Outbox {
             if quic.stream_priority(id, PRIORITY, true).is_err() {
                 return false;
             }
+
             stream.opened = true;
         }
         // `stream_send_zc` below consumes the data even if it returns an error. So this code first checks how many
@@ -759,6 +821,7 @@ impl Outbox {
             // Any other error means that the connection has ended. The QUIC library remembers the reason.
             Err(_) => return false,
         };
+
         // Small amounts skip the limit of the send buffer, so that they do not wait for a bulk transfer.
         let is_control = stream.kind == StreamKind::Control;
         let is_bulk = stream.queued_bytes > MAX_SMALL_BYTES && !is_control;
@@ -769,19 +832,23 @@ impl Outbox {
             capacity = capacity.min(stream.room_in(window));
         }
 
-        let first = stream.queue.pop_front();
-        let mut piece = first.unwrap_or_else(|| stream.take_tail());
+        let mut piece = stream
+            .queue
+            .pop_front()
+            .unwrap_or_else(|| stream.take_tail());
         if piece.len() > capacity {
             stream.queue.push_front(piece.split_off(capacity));
         }
         if piece.is_empty() && !stream.is_empty() {
             return false;
         }
+
         let bytes = piece.len();
         let fin = stream.fin && stream.is_empty();
         if is_bulk {
             piece = self.send_buffer.count(piece);
         }
+
         match quic.stream_send_zc(id, piece, fin) {
             Ok((taken, _)) => debug_assert_eq!(taken, bytes, "QUIC has room for the piece"),
             // The piece fits into the stream's `capacity`, so an error means that the connection has ended.
@@ -790,17 +857,25 @@ impl Outbox {
                 return false;
             }
         }
+
         stream.wrote(bytes);
         self.last_served = id;
         written.pieces += 1;
         written.bytes += bytes;
-        written.has_spoken |= !matches!(stream.kind, StreamKind::Control | StreamKind::Sync);
+        if !matches!(stream.kind, StreamKind::Control | StreamKind::Sync) {
+            written.has_spoken = true;
+        }
+
         // Waiting threads must be woken in two cases: the stream's queue is now empty, or a thread waits to write and
         // the queue has enough room again.
         let is_done = fin || stream.is_empty();
         let has_room = stream.queued_bytes + ROOM_WORTH_WAKING_FOR <= MAX_QUEUED_BYTES;
         if is_done || (stream.is_awaited && has_room) {
-            self.has_room |= std::mem::take(&mut stream.is_awaited);
+            if stream.is_awaited {
+                stream.is_awaited = false;
+                self.has_room = true;
+            }
+
             self.has_changed = true;
         }
         let has_more = !stream.is_empty();
@@ -814,15 +889,17 @@ impl Outbox {
     /// streams, and the node's own streams: control and syncs.
     pub(crate) fn is_written_out(&self) -> bool {
         use StreamKind::{Control, Raw, Sync};
-        let ours = |it: &&SendStream| !matches!(it.kind, Raw | Control | Sync);
-        self.streams.iter().filter(ours).all(SendStream::is_settled)
+        self.streams
+            .iter()
+            .filter(|it| !matches!(it.kind, Raw | Control | Sync))
+            .all(SendStream::is_settled)
     }
 
     /// Returns true if the outbox holds no data of this `kind` for `app`. For messages, the peer must also have
     /// acknowledged them all.
     pub(crate) fn has_written_out(&mut self, kind: StreamKind, app: &Arc<str>) -> bool {
-        let stream = self.existing(kind, app);
-        stream.is_none_or(|stream| stream.is_settled())
+        self.existing(kind, app)
+            .is_none_or(|stream| stream.is_settled())
     }
 
     /// Returns true if all requests in both directions have been answered. Of this node's requests,
@@ -844,12 +921,14 @@ impl Outbox {
     #[cold]
     pub(crate) fn unacknowledged_by_app(&self) -> impl Iterator<Item = Undelivered> + '_ {
         // The filter need not check the kind of stream, because only streams of messages have a count above 0.
-        let streams = self.streams.iter().filter(|it| it.unacknowledged() > 0);
-        streams.map(|stream| Undelivered {
-            app: Arc::clone(&stream.app),
-            messages: stream.unacknowledged(),
-            was_refused: stream.stopped.is_some(),
-        })
+        self.streams
+            .iter()
+            .filter(|it| it.unacknowledged() > 0)
+            .map(|stream| Undelivered {
+                app: Arc::clone(&stream.app),
+                messages: stream.unacknowledged(),
+                was_refused: stream.stopped.is_some(),
+            })
     }
 
     /// Drops all waiting data. Returns the requests that wait for a reply.
@@ -871,12 +950,19 @@ impl Outbox {
         if self.next_expiry.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        let requests = self.requests.iter();
-        let expired = requests.filter(|it| it.waiter.expires_at().is_some_and(|at| at <= now));
-        let ids: Vec<u64> = expired.map(|awaited| awaited.id).collect();
+
+        let ids: Vec<u64> = self
+            .requests
+            .iter()
+            .filter(|it| it.waiter.expires_at().is_some_and(|at| at <= now))
+            .map(|awaited| awaited.id)
+            .collect();
         let expired = ids.iter().filter_map(|id| self.withdraw(*id)).collect();
-        let expiries = self.requests.iter().map(|it| it.waiter.expires_at());
-        self.next_expiry = expiries.flatten().min();
+        self.next_expiry = self
+            .requests
+            .iter()
+            .filter_map(|it| it.waiter.expires_at())
+            .min();
         expired
     }
 }
@@ -936,7 +1022,7 @@ mod tests {
         assert!([now, later].map(|at| outbox.may_wait_for_room(&app, at)) == [true; 2]);
         let reply = [7; 60_000];
         let unit = Unit::new(&[], &reply);
-        while outbox.offer(StreamKind::Replies, &app, &unit, 0) {}
+        while outbox.offer(StreamKind::Replies, &app, &unit, None) {}
         assert!(!outbox.takes_replies(&app));
         assert!([now, later].map(|at| outbox.may_wait_for_room(&app, at)) == [true, false]);
     }

@@ -15,7 +15,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Phase, Session};
+use super::{Phase, Refusal, Session};
 use crate::{
     sys::udp::{MAX_BATCH_BYTES, MAX_SEGMENTS},
     transport::{MIN_DATAGRAM_BYTES, quic::Quic, token::ID_BYTES},
@@ -130,7 +130,8 @@ impl Pace {
     /// waiting, so `fill` must retry that many times.
     pub(crate) fn note_repairs(&mut self, stats: &quiche::Stats, streams: usize, now: Instant) {
         let repairs = stats.lost + stats.retrans;
-        if repairs != std::mem::replace(&mut self.repairs, repairs) {
+        if repairs != self.repairs {
+            self.repairs = repairs;
             // QUIC may need several packets to retransmit all lost data.
             self.expect_more(now);
         }
@@ -159,8 +160,9 @@ impl Session {
 
     /// Returns true if this node has just sent application data, and nothing has arrived from the peer since then.
     pub(crate) fn is_in_burst(&self, now: Instant) -> bool {
-        let is_recent = |at| at > self.health.heard_at && now < at + BURST;
-        self.pace.talked_at.is_some_and(is_recent)
+        self.pace
+            .talked_at
+            .is_some_and(|at| at > self.health.heard_at && now < at + BURST)
     }
 
     /// Gives QUIC the data that waits to be sent, and notes whether QUIC may now have packets to send.
@@ -176,18 +178,25 @@ impl Session {
         let is_used = matches!(self.phase, Phase::InUse | Phase::Draining);
         let is_quiet = is_used && !self.pace.is_after_much(now);
         if self.outbox.has_work() {
-            let is_recent = |at: Instant| now < at + ACK_AFTER;
-            self.pace.is_lonely &= !has_received
-                && self.pace.ack_due.is_none()
-                && !self.pace.lone_ack_at.take().is_some_and(is_recent);
+            // An acknowledgement leaves with this data, or could have if it had waited. So waiting pays again.
+            let could_have_waited = self
+                .pace
+                .lone_ack_at
+                .take()
+                .is_some_and(|at| now < at + ACK_AFTER);
+            if has_received || self.pace.ack_due.is_some() || could_have_waited {
+                self.pace.is_lonely = false;
+            }
         } else if is_quiet && !self.pace.must_send && !self.is_closing() {
             if !has_received {
                 return;
             }
+
             if !self.pace.is_lonely && !self.is_idle(now) {
                 self.pace.ack_due.get_or_insert(now + ACK_AFTER);
                 return;
             }
+
             self.pace.lone_ack_at = Some(now);
         }
         let written = self.outbox.write(&mut self.quic);
@@ -197,9 +206,14 @@ impl Session {
         if written.lost_datagrams > 0 {
             self.count(|counts| counts.datagrams_dropped += written.lost_datagrams);
         }
+
         let is_lone =
             is_quiet && !self.pace.must_send && !self.pace.has_lost && written.pieces == 1;
-        self.pace.lone_bytes = Some(written.bytes).filter(|bytes| is_lone && *bytes > ACK_BYTES);
+        self.pace.lone_bytes = None;
+        if is_lone && written.bytes > ACK_BYTES {
+            self.pace.lone_bytes = Some(written.bytes);
+        }
+
         self.pace.must_send = true;
         self.read_bytes = 0;
         if written.bytes > MUCH_BYTES {
@@ -244,11 +258,12 @@ impl Session {
     /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
     /// several datagrams (UDP segmentation offload, GSO).
     pub(crate) fn fill(&mut self, buffer: &mut [u8], together: bool, now: Instant) -> Batch {
-        if let Some((code, _)) = self.closing
+        if let Some(Refusal { code, .. }) = self.closing
             && self.quic.local_error().is_none()
         {
             self.close_quic(code);
         }
+
         // `size` is the size of a full datagram, normally the path MTU. While the path MTU is unknown:
         //
         // - Until this node sends application data, `size` is the minimum. This prevents MTU probes,
@@ -259,6 +274,7 @@ impl Session {
             None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
         };
+
         let max = size.unwrap_or_else(|| self.config.max_packet_bytes());
         let together = together && size.is_some();
         let is_paced = self.quic.gcongestion_enabled() == Some(true)
@@ -267,6 +283,7 @@ impl Session {
         let mut paused_until = None;
         let quic = &mut self.quic;
         let idle_streams = self.pace.idle_streams;
+
         // `quic.send` can return no packet although data is waiting. This happens at most once for each
         // stream in quiche's send queue that has nothing to send, so the closure retries up to
         // `idle_streams` times. Errors need no handling: either there is nothing to send, or the
@@ -275,10 +292,12 @@ impl Session {
             if paused_until.is_some() {
                 return None;
             }
+
             let (bytes, _) = (0..=idle_streams).find_map(|_| quic.send(room).ok())?;
             if is_paced {
                 paused_until = next_pause(quic, now);
             }
+
             Some(bytes)
         };
         let mut batch = gather(buffer, max, together, make);
@@ -290,10 +309,14 @@ impl Session {
         // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
         // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
         // long enough to contain the chunk, but is not full.
-        let lone_bytes = self.pace.lone_bytes.take().filter(|_| size.is_some());
-        batch.is_last |= lone_bytes.is_some_and(|lone| {
-            batch.bytes >= lone + MIN_OVERHEAD && batch.bytes + ROOM_FOR_A_FRAME < max
-        });
+        if let Some(lone) = self.pace.lone_bytes.take()
+            && size.is_some()
+            && batch.bytes >= lone + MIN_OVERHEAD
+            && batch.bytes + ROOM_FOR_A_FRAME < max
+        {
+            batch.is_last = true;
+        }
+
         self.black_hole.note_sent(batch.bytes, batch.segment);
         if batch.bytes > MUCH_BYTES {
             self.pace.expect_more(now);
@@ -306,10 +329,12 @@ impl Session {
         let Some(size) = self.quic.pmtu() else {
             return;
         };
+
         let max = size.max(MIN_DATAGRAM_BYTES) - DATAGRAM_OVERHEAD;
         if max == self.outbox.max_datagram {
             return;
         }
+
         self.outbox.max_datagram = max;
         // Removes the application datagrams that no longer fit into a packet. QUIC would never send them, and
         // they would block all later ones.
@@ -355,14 +380,17 @@ pub(crate) fn gather(
         if bytes + max > buffer.len().min(MAX_BATCH_BYTES) {
             break;
         }
+
         let Some(made @ 1..) = make(&mut buffer[bytes..bytes + max]) else {
             break;
         };
+
         bytes += made;
         if made < max || !together {
             break;
         }
     }
+
     let segment = max.min(bytes);
     Batch {
         bytes,

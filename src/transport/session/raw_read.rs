@@ -129,11 +129,14 @@ impl Session {
         if self.is_yet_to_open(id) {
             // The peer announces an abort only after QUIC has allowed the stream. So an honest peer stays within
             // QUIC's limit.
-            let unopened = self.incoming().filter(|(_, it)| !it.is(StreamKind::Raw));
-            let unopened = unopened.filter(|(_, it)| it.reset.is_some()).count();
+            let unopened = self
+                .incoming()
+                .filter(|(_, it)| !it.is(StreamKind::Raw) && it.reset.is_some())
+                .count();
             if unopened as u64 >= self.config.max_bidi_streams {
                 return Err(refusal(CloseCode::Protocol));
             }
+
             let place = self.streams.entry(id).or_default();
             place.get_or_insert_with(Incoming::unopened);
         }
@@ -162,9 +165,10 @@ impl Session {
     /// Drops the bytes that have arrived on an aborted raw stream, so that the writer gets room for the stream's end.
     #[cold]
     pub(super) fn discard_aborted(&mut self, id: u64) {
-        let is_due = |it: &Incoming| it.is_open_raw() && it.reset.is_some() && !it.refused;
-        let incoming = self.streams.get(&id).and_then(Option::as_deref);
-        if !incoming.is_some_and(is_due) {
+        let Some(Some(incoming)) = self.streams.get(&id) else {
+            return;
+        };
+        if !incoming.is_open_raw() || incoming.reset.is_none() || incoming.refused {
             return;
         }
 
@@ -207,7 +211,9 @@ impl Session {
             Ok((count, false)) => {
                 incoming.progress.read_bytes += count as u64;
                 self.read_bytes += count as u64;
-                self.pace.must_send |= self.read_bytes >= self.config.stream_window / 4;
+                if self.read_bytes >= self.config.stream_window / 4 {
+                    self.pace.must_send = true;
+                }
                 return RawRead::Done(Ok(count));
             }
             Ok((mut count, true)) => {
@@ -224,7 +230,9 @@ impl Session {
             Err(quiche::Error::Done) => {
                 // The application has read all bytes that have arrived. That has freed room in the
                 // flow-control window, and this node must tell the peer.
-                self.pace.must_send |= self.read_bytes > 0;
+                if self.read_bytes > 0 {
+                    self.pace.must_send = true;
+                }
                 return incoming.wait();
             }
             // This node has opened the stream, but has not sent anything on it yet. So QUIC does not

@@ -136,8 +136,7 @@ impl SendStream {
         stream.preamble_left = stream.queued_bytes;
         if let Some(line) = &mut stream.line {
             // `line` tracks the byte position of each request in `queue`, so it must count the preamble too.
-            // The preamble gets the request id 0, which no real request has.
-            line.push(0, stream.queued_bytes);
+            line.push(None, stream.queued_bytes);
         }
         stream
     }
@@ -189,8 +188,8 @@ impl SendStream {
         }
     }
 
-    /// Appends a message, a request or a reply. `request` is the request's id, or 0 for a message or reply.
-    pub(super) fn push_unit(&mut self, unit: &Unit<'_>, request: u64) {
+    /// Appends a message, a request or a reply. `request` is the id, if it is a request.
+    pub(super) fn push_unit(&mut self, unit: &Unit<'_>, request: Option<u64>) {
         let before = self.queued_bytes;
         match unit {
             Unit::Small { head, payload } => {
@@ -201,7 +200,9 @@ impl SendStream {
         if let Some(line) = &mut self.line {
             line.push(request, self.queued_bytes - before);
         }
-        self.sent += u64::from(self.kind == StreamKind::Messages);
+        if self.kind == StreamKind::Messages {
+            self.sent += 1;
+        }
     }
 
     /// Returns whether the stream has room for `bytes` more bytes. An empty stream always has room.
@@ -261,15 +262,16 @@ impl SendStream {
         self.taken(self.queued_bytes);
         self.queue.clear();
         self.tail = Vec::new();
-        self.line = self.line.take().map(|_| Line::default());
+        if let Some(line) = &mut self.line {
+            *line = Line::default();
+        }
     }
 
     /// Removes a request from the queue. Returns `false` if the request is not in the queue, or if QUIC has already
     /// taken a part of the request.
     #[cold]
     pub(super) fn withdraw(&mut self, request: u64) -> bool {
-        let line = self.line.as_mut();
-        let Some(range) = line.and_then(|line| line.withdraw(request)) else {
+        let Some(range) = self.line.as_mut().and_then(|line| line.withdraw(request)) else {
             return false;
         };
         self.taken(range.len());

@@ -58,7 +58,7 @@ mod of_two {
         transport::{
             calls::Waiter,
             quic::{choose_congestion_control, quic_config},
-            session::{pace::SEND_AHEAD, send_stream::Unit},
+            session::{health::SentPing, pace::SEND_AHEAD, send_stream::Unit},
         },
         trust::testing::Authority,
         wire::{
@@ -96,8 +96,8 @@ mod of_two {
         fn ping_interval(&self) -> Duration {
             self.ping_interval
         }
-        fn new_apps(&self, known: u64) -> Option<(u64, Vec<String>)> {
-            (known != 1).then(|| (1, vec!["orders".to_owned()]))
+        fn new_apps(&self, known: Option<u64>) -> Option<(u64, Vec<String>)> {
+            (known != Some(1)).then(|| (1, vec!["orders".to_owned()]))
         }
         fn take_apps(&mut self, names: Vec<String>) {
             self.apps_of_peer = names;
@@ -312,7 +312,13 @@ mod of_two {
 
         // An older version of nodosum sends a `Pong` without a ping interval. This node then uses its own.
         let session = &mut ends[0].session;
-        session.health.pings.insert(0, (now, None));
+        session.health.pings.insert(
+            0,
+            SentPing {
+                sent_at: now,
+                waiter: None,
+            },
+        );
         session.on_pong(now, &Pong::default());
         let interval = Duration::from_secs(5);
         assert_eq!(session.next_ping_at(interval), Some(now + interval));
@@ -324,7 +330,13 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].session.health.pings.insert(0, (now, None));
+        ends[0].session.health.pings.insert(
+            0,
+            SentPing {
+                sent_at: now,
+                waiter: None,
+            },
+        );
         ends[0].session.ping_now(now);
         exchange(&mut ends, now);
         let second = Duration::from_secs(1);
@@ -358,7 +370,7 @@ mod of_two {
                 ends[0]
                     .session
                     .outbox
-                    .offer(StreamKind::Messages, &app, &unit, 0)
+                    .offer(StreamKind::Messages, &app, &unit, None)
             );
         }
         settle(&mut ends, now);
@@ -727,7 +739,7 @@ mod of_two {
             first
                 .session
                 .outbox
-                .offer(StreamKind::Messages, &app, &unit, 0)
+                .offer(StreamKind::Messages, &app, &unit, None)
         );
         first.carry(second, now);
         assert_eq!(second.node.messages.len(), 1);
@@ -788,7 +800,7 @@ mod of_two {
         let payload = vec![7; 100_000];
         let unit = Unit::new(&[], &payload);
         let outbox = &mut ends[0].session.outbox;
-        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, 0));
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
         let [sender, receiver] = &mut ends;
         for _ in 0..100 {
             if sender.session.pace.paused_until.is_none() {
@@ -904,8 +916,8 @@ mod of_two {
 
             let outbox = &mut ends[0].session.outbox;
             let unit = Unit::new(&[], &[0; 200_000]);
-            assert!(outbox.offer(StreamKind::Requests, &"orders".into(), &unit, 1));
-            let (id, _) = outbox.large[&1];
+            assert!(outbox.offer(StreamKind::Requests, &"orders".into(), &unit, Some(1)));
+            let id = outbox.large[&1].stream;
             abort_and_lose(&mut ends, lost, now, |outbox| outbox.abort(id, 2));
             repair(&mut ends);
 
@@ -972,7 +984,7 @@ mod of_two {
         ends[1].node.has_room = false;
         let unit = Unit::new(&[], b"patient");
         let outbox = &mut ends[0].session.outbox;
-        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, 0));
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
         for end in &mut ends {
             end.turn(now, |session, turn| session.obey(turn, Command::Drain));
         }
@@ -1180,7 +1192,9 @@ mod of_two {
                         // Other data fills the congestion window.
                         messages_left -= 1;
                         let unit = Unit::new(&[], &large);
-                        session.outbox.offer(StreamKind::Messages, &app, &unit, 0);
+                        session
+                            .outbox
+                            .offer(StreamKind::Messages, &app, &unit, None);
                     }
                     for (id, script) in &mut scripts {
                         let is_known = opened_by(*id) == side || session.outbox.get(*id).is_some();

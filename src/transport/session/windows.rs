@@ -73,6 +73,7 @@ impl Session {
             if must_throttle {
                 self.report_windows();
             }
+
             self.outbox.push_control(Control::Throttle(must_throttle));
         }
     }

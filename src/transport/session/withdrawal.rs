@@ -41,13 +41,14 @@ impl Outbox {
     /// Withdraws a request, because the caller no longer waits for the reply. Returns `None` if the reply has
     /// already arrived.
     pub(crate) fn withdraw(&mut self, request: u64) -> Option<(Awaited, Withdrawal)> {
-        let large = self.large.get(&request).map(|(id, _)| *id);
+        let large = self.large.get(&request).map(|large| large.stream);
         let awaited = self.answered(request)?;
         if let Some(id) = large {
             if let Some(stream) = self.get(id) {
-                let withdrawal = match stream.opened {
-                    true => Withdrawal::UnderWay,
-                    false => Withdrawal::Unsent,
+                let withdrawal = if stream.opened {
+                    Withdrawal::UnderWay
+                } else {
+                    Withdrawal::Unsent
                 };
                 self.abort(id, WITHDRAWN);
                 return Some((awaited, withdrawal));
@@ -55,6 +56,7 @@ impl Outbox {
         } else if self.streams.iter_mut().any(|s| s.withdraw(request)) {
             return Some((awaited, Withdrawal::Unsent));
         }
+
         if self.control_bytes() <= MAX_COURTESY_BYTES {
             self.push_control(Control::Withdrawn(request));
         }
@@ -66,25 +68,32 @@ impl Outbox {
 /// where that request lies among the stream's unsent bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    /// The id and the size of each request. The size is in bytes and includes all headers.
-    units: VecDeque<(u64, usize)>,
+    units: VecDeque<Queued>,
     /// How many bytes of the first request in `units` have already been given to QUIC.
     begun: usize,
 }
 
+#[derive(Debug)]
+struct Queued {
+    /// `None` for the preamble of the stream.
+    request: Option<u64>,
+    /// The size with all headers.
+    bytes: usize,
+}
+
 impl Line {
-    pub(crate) fn push(&mut self, id: u64, bytes: usize) {
-        self.units.push_back((id, bytes));
+    pub(crate) fn push(&mut self, request: Option<u64>, bytes: usize) {
+        self.units.push_back(Queued { request, bytes });
     }
 
     /// Notes that QUIC has taken `bytes` bytes from the start of the waiting data.
     pub(crate) fn take(&mut self, bytes: usize) {
         self.begun += bytes;
-        while let Some(&(_, first)) = self.units.front() {
-            if self.begun < first {
+        while let Some(first) = self.units.front() {
+            if self.begun < first.bytes {
                 return;
             }
-            self.begun -= first;
+            self.begun -= first.bytes;
             self.units.pop_front();
         }
     }
@@ -95,12 +104,15 @@ impl Line {
     /// Returns `None` if QUIC has already taken a part of the request, or if the list does not contain the
     /// request.
     pub(crate) fn withdraw(&mut self, id: u64) -> Option<Range<usize>> {
-        let at = self.units.iter().position(|(other, _)| *other == id)?;
+        let at = self
+            .units
+            .iter()
+            .position(|unit| unit.request == Some(id))?;
         if at == 0 && self.begun > 0 {
             return None;
         }
-        let before: usize = self.units.iter().take(at).map(|(_, bytes)| bytes).sum();
-        let (_, bytes) = self.units.remove(at)?;
+        let before: usize = self.units.iter().take(at).map(|unit| unit.bytes).sum();
+        let bytes = self.units.remove(at)?.bytes;
         let start = before - self.begun;
         Some(start..start + bytes)
     }
@@ -135,7 +147,7 @@ mod tests {
     fn a_request_is_taken_out_wherever_it_waits_but_not_once_it_is_begun() {
         let mut line = Line::default();
         for (id, bytes) in [(0, 9), (1, 10), (2, 20), (3, 30)] {
-            line.push(id, bytes);
+            line.push(Some(id), bytes);
         }
         line.take(9);
         assert_eq!(line.withdraw(2), Some(10..30));
@@ -144,7 +156,7 @@ mod tests {
         assert_eq!(line.withdraw(1), None, "four bytes of it have left");
         assert_eq!(line.withdraw(3), Some(6..36));
         line.take(6);
-        line.push(4, 5);
+        line.push(Some(4), 5);
         assert_eq!(line.withdraw(4), Some(0..5));
         assert_eq!(line.withdraw(1), None, "all of it has left");
     }
