@@ -22,7 +22,7 @@ use crate::{
     error::{DatagramError, RegisterError, RequestError, SendError, SendErrorKind},
     names::NodeId,
     sys::waker::{deadline_after, now},
-    transport::{self, Connection, Terms, Then, Untaken, must_not_wait},
+    transport::{self, Callback, Connection, Rejected, RequestOptions, must_not_wait},
     wire::framing::is_app_name,
 };
 
@@ -208,7 +208,7 @@ impl App {
         payload: &[u8],
         connect_by: Option<Instant>,
         deadline: Instant,
-        send: impl Fn(&Connection, &Arc<str>, &[u8], Instant) -> Result<(), Untaken<SendErrorKind>>,
+        send: impl Fn(&Connection, &Arc<str>, &[u8], Instant) -> Result<(), Rejected<SendErrorKind>>,
     ) -> Result<(), SendErrorKind> {
         let name = &self.inbox().name;
         if *to == self.context().node {
@@ -315,8 +315,8 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<Vec<u8>, RequestError> {
-        let terms = Terms::new(self.inbox(), timeout);
-        self.ask(to, payload.as_ref(), &terms, terms.deadline)
+        let options = RequestOptions::new(self.inbox(), timeout);
+        self.ask(to, payload.as_ref(), &options, options.deadline)
     }
 
     /// Sends a request and waits for the reply until `terms.deadline`. If there is no connection to
@@ -325,7 +325,7 @@ impl App {
         &self,
         to: &NodeId,
         payload: &[u8],
-        terms: &Terms<'_>,
+        options: &RequestOptions<'_>,
         connect_by: Instant,
     ) -> Result<Vec<u8>, RequestError> {
         let context = self.context();
@@ -333,13 +333,13 @@ impl App {
             if must_not_wait() {
                 return Err(RequestError::WouldDeadlock(to.clone()));
             }
-            return context.loopback.request(payload, terms)?.wait();
+            return context.loopback.request(payload, options)?.wait();
         }
 
         context
             .snapshot
-            .on_current(to, Some(connect_by), terms.deadline, |connection| {
-                connection.request(payload, terms)
+            .on_current(to, Some(connect_by), options.deadline, |connection| {
+                connection.request(payload, options)
             })?
     }
 
@@ -417,8 +417,8 @@ impl App {
                 Failover::Always => share,
             };
 
-            let terms = Terms::new(self.inbox(), reply_timeout);
-            match self.ask(candidate, payload, &terms, terms.started_at + share) {
+            let options = RequestOptions::new(self.inbox(), reply_timeout);
+            match self.ask(candidate, payload, &options, options.started_at + share) {
                 Ok(reply) => return Ok((candidate.clone(), reply)),
                 Err(error) if failover == Failover::IfNotRun && error.may_have_run() => {
                     return Err(error);
@@ -443,10 +443,10 @@ impl App {
     ) -> Result<PendingReply, RequestError> {
         let payload = payload.as_ref();
         let context = self.context();
-        let terms = Terms::new(self.inbox(), timeout);
+        let options = RequestOptions::new(self.inbox(), timeout);
 
         let pending = if *to == context.node {
-            Pending::OfSelf(context.loopback.request(payload, &terms)?)
+            Pending::OfSelf(context.loopback.request(payload, &options)?)
         } else if context.deferred.should_defer(to, timeout) {
             let (reply, caller) = DeferredReply::new(to);
             context
@@ -456,9 +456,9 @@ impl App {
         } else {
             let sent = context.snapshot.on_current(
                 to,
-                Some(terms.deadline),
-                terms.deadline,
-                |connection| connection.request_async(payload, &terms),
+                Some(options.deadline),
+                options.deadline,
+                |connection| connection.request_async(payload, &options),
             )?;
             Pending::OfPeer(sent)
         };
@@ -490,14 +490,14 @@ impl App {
     ) -> Result<(), RequestError> {
         let payload = payload.as_ref();
         let context = self.context();
-        let terms = Terms::new(self.inbox(), timeout);
+        let options = RequestOptions::new(self.inbox(), timeout);
         let inbox = Arc::clone(self.inbox());
-        let then: Then = Box::new(move |outcome| {
+        let then: Callback = Box::new(move |outcome| {
             catch_panic(&inbox, || callback(outcome));
         });
 
         if *to == context.node {
-            return context.loopback.request_then(payload, &terms, then);
+            return context.loopback.request_then(payload, &options, then);
         }
         if context.deferred.should_defer(to, timeout) {
             let caller = Caller::Callback(Some(then));
@@ -510,8 +510,8 @@ impl App {
         let mut then = Some(then);
         context
             .snapshot
-            .on_current(to, Some(terms.deadline), terms.deadline, |connection| {
-                connection.request_then(payload, &terms, &mut then)
+            .on_current(to, Some(options.deadline), options.deadline, |connection| {
+                connection.request_then(payload, &options, &mut then)
             })
     }
 

@@ -22,7 +22,7 @@ use crate::{
     names::NodeId,
     published::Snapshot,
     sys::waker::{deadline_after, now},
-    transport::{SentRequest, Terms, Then, must_not_wait, run_inline},
+    transport::{Callback, RequestOptions, SentRequest, must_not_wait, run_inline},
 };
 
 /// The maximum memory for all requests that wait for a connection. At this limit, a new request is not queued. Instead,
@@ -69,7 +69,7 @@ struct Waiting {
 /// Who gets the outcome of a waiting request.
 pub(super) enum Caller {
     /// A callback. The connection takes it out when it accepts the request.
-    Callback(Option<Then>),
+    Callback(Option<Callback>),
     /// A [`DeferredReply`], which gets the sent request and then waits for the reply itself.
     Pending(Sender<Result<SentRequest, RequestError>>),
 }
@@ -158,14 +158,14 @@ impl DeferredRequests {
         timeout: Duration,
         then: impl Fn(Result<Vec<u8>, RequestError>) + Clone + Send + 'static,
     ) {
-        let terms = Terms::new(inbox, timeout);
-        let mut callback: Option<Then> = Some(Box::new(then.clone()));
+        let options = RequestOptions::new(inbox, timeout);
+        let mut callback: Option<Callback> = Some(Box::new(then.clone()));
         let mut outcome = Ok(());
         run_inline(|| {
             outcome = self
                 .snapshot
-                .on_current(to, None, terms.deadline, |connection| {
-                    connection.request_then(payload, &terms, &mut callback)
+                .on_current(to, None, options.deadline, |connection| {
+                    connection.request_then(payload, &options, &mut callback)
                 });
         });
 
@@ -301,7 +301,7 @@ impl Waiting {
 
     /// Offers the request to the current connection, and does not wait for one.
     fn send(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
-        let terms = Terms {
+        let options = RequestOptions {
             app: &self.inbox,
             started_at: self.started_at,
             timeout: self.timeout,
@@ -311,12 +311,12 @@ impl Waiting {
         match &mut self.caller {
             Caller::Callback(then) => {
                 snapshot.on_current(&self.to, None, self.deadline, |connection| {
-                    connection.request_then(&self.payload, &terms, then)
+                    connection.request_then(&self.payload, &options, then)
                 })
             }
             Caller::Pending(handover) => {
                 let sent = snapshot.on_current(&self.to, None, self.deadline, |connection| {
-                    connection.request_async(&self.payload, &terms)
+                    connection.request_async(&self.payload, &options)
                 })?;
                 // If the caller has dropped its handle, this drops the request and so withdraws it.
                 let _ = handover.try_send(Ok(sent));

@@ -28,7 +28,7 @@ use crate::{
     names::NodeId,
     published::Snapshot,
     sys::waker::now,
-    transport::{MAX_RAW_STREAMS, Terms, Then, end_of, must_not_wait, run_inline},
+    transport::{Callback, MAX_RAW_STREAMS, RequestOptions, end_of, must_not_wait, run_inline},
 };
 
 /// The maximum size of a datagram from a node to itself. A datagram of this size also fits the usual network path
@@ -55,7 +55,7 @@ enum Job {
     Watch(Instant, Weak<Call>),
     /// Calls an application's callback with the outcome of its request. The replying thread does not
     /// call the callback itself, because that thread may hold a lock that the callback needs.
-    Outcome(Then, Outcome, InFlight),
+    Outcome(Callback, Outcome, InFlight),
 }
 
 pub(crate) struct Loopback {
@@ -225,18 +225,21 @@ impl Loopback {
     fn ask(
         &self,
         payload: &[u8],
-        terms: &Terms<'_>,
+        options: &RequestOptions<'_>,
         callback: impl FnOnce(Outcome, InFlight) + Send + 'static,
     ) -> Result<Arc<Call>, RequestError> {
-        let app = &terms.app.name;
+        let app = &options.app.name;
         let inbox = self
             .inbox(app)
             .filter(|inbox| inbox.takes_requests.load(Relaxed))
             .ok_or_else(|| self.no_application(app))?;
-        let room = Self::await_room(&inbox, &inbox.request_budget, payload, terms.deadline)?;
+        let room = Self::await_room(&inbox, &inbox.request_budget, payload, options.deadline)?;
         let permit = room.ok_or_else(|| RequestError::Busy(self.node.clone()))?;
 
-        let flight = self.snapshot.registry.flight(terms.app, terms.started_at);
+        let flight = self
+            .snapshot
+            .registry
+            .flight(options.app, options.started_at);
         let token = Arc::clone(&self.tokens.lock().current);
         let callback = move |outcome| {
             if let Some(flight) = flight {
@@ -246,11 +249,11 @@ impl Loopback {
         };
         let call = Arc::new(Call {
             node: self.node.clone(),
-            timeout: terms.timeout,
+            timeout: options.timeout,
             callback: Mutex::new(Some(Box::new(callback))),
         });
 
-        let request = Request::inline(self.node.clone(), payload.to_vec(), terms.deadline);
+        let request = Request::inline(self.node.clone(), payload.to_vec(), options.deadline);
         let replier = Arc::clone(&call) as Arc<dyn Replier>;
         let pending = PendingRequest::new(request, app, replier, 0, permit);
         match inbox.inline_requests() {
@@ -266,32 +269,32 @@ impl Loopback {
     pub(super) fn request(
         &self,
         payload: &[u8],
-        terms: &Terms<'_>,
+        options: &RequestOptions<'_>,
     ) -> Result<OwnRequest, RequestError> {
         let (sender, outcome) = crossbeam_channel::bounded(1);
         // The channel has room, because it gets only this outcome.
-        let call = self.ask(payload, terms, move |outcome, _| {
+        let call = self.ask(payload, options, move |outcome, _| {
             drop(sender.try_send(outcome))
         })?;
         Ok(OwnRequest {
             call,
             outcome,
-            deadline: terms.deadline,
+            deadline: options.deadline,
         })
     }
 
     pub(super) fn request_then(
         &self,
         payload: &[u8],
-        terms: &Terms<'_>,
-        then: Then,
+        options: &RequestOptions<'_>,
+        then: Callback,
     ) -> Result<(), RequestError> {
         let jobs = self.jobs()?;
         let outcomes = jobs.clone();
-        let call = self.ask(payload, terms, move |outcome, token| {
+        let call = self.ask(payload, options, move |outcome, token| {
             submit(&outcomes, Job::Outcome(then, outcome, token));
         })?;
-        submit(&jobs, Job::Watch(terms.deadline, Arc::downgrade(&call)));
+        submit(&jobs, Job::Watch(options.deadline, Arc::downgrade(&call)));
         Ok(())
     }
 
@@ -421,7 +424,7 @@ struct Call {
     node: NodeId,
     timeout: Duration,
     /// Gives the outcome to the requester. `None` after the reply, or after the requester has stopped waiting.
-    callback: Mutex<Option<Then>>,
+    callback: Mutex<Option<Callback>>,
 }
 
 impl Call {

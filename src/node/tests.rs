@@ -89,8 +89,8 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let far = link(1, 0);
     let standstill = far.hold();
     assert!(first.send(&app, b"sold", soon()).is_ok());
-    second.inherit(first.past());
-    third.inherit(second.past());
+    second.inherit(first.history());
+    third.inherit(second.history());
     let successor = Arc::downgrade(&second);
     drop(second);
     nodes[2].abort();

@@ -12,7 +12,7 @@ use crate::{
     names::{ConnectionId, NodeId},
     observe::rows::{ConnectionInfo, ConnectionState, MemberStatus, SeedInfo},
     sys::waker::now,
-    transport::{Connection, Past},
+    transport::{Connection, History},
 };
 
 /// A function that reads the statistics of a connection: either `Connection::info` or `Connection::last_info`. `info`
@@ -58,12 +58,12 @@ impl Snapshot {
     }
 
     /// Notes that the last connection to a member was evicted. The note holds until the next connection.
-    pub(crate) fn note_evicted(&self, node: &NodeId, past: Past) {
+    pub(crate) fn note_evicted(&self, node: &NodeId, past: History) {
         self.evicted.lock().insert(node.clone(), past);
     }
 
     /// Returns the history of the member's connections, if the last one was evicted.
-    pub(crate) fn evicted(&self, node: &NodeId) -> Option<Past> {
+    pub(crate) fn evicted(&self, node: &NodeId) -> Option<History> {
         self.evicted.lock().get(node).cloned()
     }
 

@@ -32,7 +32,7 @@ use crate::{
     names::{ConnectionId, NodeId},
     observe::rows::SeedInfo,
     sys::waker::{Waker, now},
-    transport::{Connection, Past},
+    transport::{Connection, History},
 };
 
 /// A waiting thread checks the published state at least this often, because some changes do not wake it. For example,
@@ -74,7 +74,7 @@ pub(crate) struct Snapshot {
     /// The connection on which this node sends to each peer.
     peers: RwLock<BTreeMap<NodeId, Arc<Connection>>>,
     /// The members whose last connection was evicted, each with what `flush` must know about it.
-    evicted: Mutex<BTreeMap<NodeId, Past>>,
+    evicted: Mutex<BTreeMap<NodeId, History>>,
     limits: Mutex<ConnectionLimits>,
     /// When an application last chose the receivers of a broadcast.
     pub(crate) broadcast_at: Mutex<Option<Instant>>,

@@ -13,7 +13,7 @@ use crate::{
     names::{ConnectionId, NodeId},
     observe::rows::ConnectionState,
     sys::waker::{deadline_after, now},
-    transport::{Connection, Untaken, must_not_wait},
+    transport::{Connection, Rejected, must_not_wait},
 };
 
 /// When an application needs a connection to an on-demand member, this node tries to connect for at
@@ -42,7 +42,7 @@ impl Snapshot {
         to: &NodeId,
         connect_by: Option<Instant>,
         deadline: Instant,
-        mut act: impl FnMut(&Arc<Connection>) -> Result<T, Untaken<E>>,
+        mut act: impl FnMut(&Arc<Connection>) -> Result<T, Rejected<E>>,
     ) -> Result<T, E> {
         loop {
             // An inline handler must not wait for the connection: its own thread may be needed to establish it.
@@ -52,8 +52,8 @@ impl Snapshot {
             };
             match act(&connection) {
                 Ok(value) => return Ok(value),
-                Err(Untaken::Failed(error)) => return Err(error),
-                Err(Untaken::Gone) => {
+                Err(Rejected::Failed(error)) => return Err(error),
+                Err(Rejected::Gone) => {
                     if !self.await_other(to, connection.id, deadline) {
                         return Err(SendErrorKind::NotConnected(to.clone()).into());
                     }

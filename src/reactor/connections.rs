@@ -343,7 +343,7 @@ impl Reactor {
                     return;
                 };
 
-                let old = self.shared.snapshot.peer(&node).map(|old| old.past());
+                let old = self.shared.snapshot.peer(&node).map(|old| old.history());
                 let name = full_name(&node, &self.shared.cluster);
                 // Uses INFO only for a peer that this node keeps connected, and only if it was not connected
                 // already. On-demand connections come and go all the time.
@@ -372,9 +372,9 @@ impl Reactor {
                     && self.cluster.swim.member(&node).is_some()
                 {
                     if reason.kind() == "evicted" {
-                        self.shared.snapshot.note_evicted(&node, old.past());
+                        self.shared.snapshot.note_evicted(&node, old.history());
                     }
-                    self.pasts.insert(node.clone(), old.past());
+                    self.pasts.insert(node.clone(), old.history());
                 }
 
                 self.shared.snapshot.set_peer(&node, None);

@@ -76,7 +76,7 @@ use crate::{
         udp::BoundSocket,
         waker::{Interest, sleep},
     },
-    transport::{Command as WorkerCommand, Endpoint, Notice, Past, run_inline},
+    transport::{Command as WorkerCommand, Endpoint, History, Notice, run_inline},
     trust::{Identity, Keyring, Opener, Sealer, Verifier},
     wire::close::CloseCode,
 };
@@ -143,7 +143,7 @@ pub(crate) struct Reactor {
     rekey: Option<Rekey>,
     /// For each disconnected member, the history of its earlier connections. The next connection
     /// inherits it, so that [`App::flush`](crate::App::flush) can still report lost messages.
-    pasts: BTreeMap<NodeId, Past>,
+    pasts: BTreeMap<NodeId, History>,
     /// The members that this node has considered dead, and that have not acknowledged this news yet.
     given_up: BTreeMap<NodeId, gaps::GivenUp>,
     /// The members for which this node has already logged "disconnected", "dead" or "left" at level

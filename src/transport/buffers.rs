@@ -59,12 +59,12 @@ pub(super) fn lent(bytes: Bytes) -> Bytes {
 }
 
 /// Wraps the last bytes that this node sends on a stream, so that the caller can tell when they have arrived. The
-/// wrapper holds a clone of `under_way`. When the peer has acknowledged all bytes of the stream, quiche drops the
-/// wrapper. The caller then sees the reference count of `under_way` fall.
-pub(super) fn end(bytes: &'static [u8], under_way: &Arc<()>) -> Bytes {
+/// wrapper holds a clone of `in_flight`. When the peer has acknowledged all bytes of the stream, quiche drops the
+/// wrapper. The caller then sees the reference count of `in_flight` fall.
+pub(super) fn end(bytes: &'static [u8], in_flight: &Arc<()>) -> Bytes {
     Bytes::from_owner(Wrapper {
         bytes: bytes.into(),
-        _in_flight: Some(Arc::clone(under_way)),
+        _in_flight: Some(Arc::clone(in_flight)),
     })
 }
 

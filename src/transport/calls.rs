@@ -37,10 +37,10 @@ use crate::{
 
 /// The maximum time that a handler's thread waits for room in the outbox for its reply. The outbox fills up if the peer
 /// does not read the earlier replies.
-const REPLY_PATIENCE: Duration = Duration::from_secs(15);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The reason why a connection did not accept a message, a request or a stream.
-pub(crate) enum Untaken<E> {
+pub(crate) enum Rejected<E> {
     /// The connection has ended or is being replaced. The caller must try again on the next connection
     /// to the peer.
     Gone,
@@ -49,29 +49,29 @@ pub(crate) enum Untaken<E> {
 }
 
 /// The result of a call that sends a message or opens a stream.
-type Sent<T> = Result<T, Untaken<SendErrorKind>>;
+type Sent<T> = Result<T, Rejected<SendErrorKind>>;
 
 /// The result of a call that sends a request.
-type Requested<T> = Result<T, Untaken<RequestError>>;
+type Requested<T> = Result<T, Rejected<RequestError>>;
 
-impl<E> From<E> for Untaken<E> {
+impl<E> From<E> for Rejected<E> {
     fn from(error: E) -> Self {
         Self::Failed(error)
     }
 }
 
 /// The application that sends a request, and the request's time limit.
-pub(crate) struct Terms<'a> {
+pub(crate) struct RequestOptions<'a> {
     pub(crate) app: &'a Inbox,
     pub(crate) started_at: Instant,
-    /// The request carries this time-out to the peer. So the peer does not start to handle a request whose caller has
+    /// The request carries this timeout to the peer. So the peer does not start to handle a request whose caller has
     /// stopped waiting.
     pub(crate) timeout: Duration,
     pub(crate) deadline: Instant,
 }
 
-impl<'a> Terms<'a> {
-    /// Starts the time-out of a request that `app` sends now.
+impl<'a> RequestOptions<'a> {
+    /// Starts the timeout of a request that `app` sends now.
     pub(crate) fn new(app: &'a Inbox, timeout: Duration) -> Self {
         let started_at = clock();
         Self {
@@ -97,25 +97,25 @@ impl<'a> Terms<'a> {
 pub(super) type Outcome = Result<Vec<u8>, RequestError>;
 
 /// A function that the connection calls with the outcome of a request.
-pub(crate) type Then = Box<dyn FnOnce(Outcome) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Outcome) + Send>;
 
 /// The place to which the connection delivers the outcome of a request.
 pub(super) enum Waiter {
     Slot(Arc<Slot<Outcome>>),
-    Then {
-        then: Then,
+    Callback {
+        then: Callback,
         expires_at: Instant,
         timeout: Duration,
     },
 }
 
 impl Waiter {
-    /// Returns the time at which the connection must fail the request with a time-out. Returns `None` if a thread waits
+    /// Returns the time at which the connection must fail the request with a timeout. Returns `None` if a thread waits
     /// for the reply, because that thread checks the deadline itself.
     pub(super) fn expires_at(&self) -> Option<Instant> {
         match self {
             Self::Slot(_) => None,
-            Self::Then { expires_at, .. } => Some(*expires_at),
+            Self::Callback { expires_at, .. } => Some(*expires_at),
         }
     }
 }
@@ -163,23 +163,23 @@ impl Connection {
     /// Waits until applications may use the connection and `take` returns a value. Returns that value
     /// and the lock guard. If `deadline` passes first, returns the error that `late` creates.
     ///
-    /// Returns `Untaken::Gone` if the connection is draining or has ended. Nothing was queued, so the
+    /// Returns `Rejected::Gone` if the connection is draining or has ended. Nothing was queued, so the
     /// caller can try another connection. But if the connection has ended and this thread must not wait
-    /// (as in an inline handler), returns `Untaken::Failed`.
+    /// (as in an inline handler), returns `Rejected::Failed`.
     fn await_open<T, E: From<SendErrorKind>>(
         &self,
         deadline: Instant,
         late: impl FnOnce(NodeId) -> E,
         mut take: impl FnMut(&mut Outbox) -> Result<Option<T>, E>,
-    ) -> Result<(T, Guard<'_>), Untaken<E>> {
+    ) -> Result<(T, Guard<'_>), Rejected<E>> {
         let taken = self.await_session(deadline, |session| match session.phase {
             Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => None,
             Phase::InUse if session.is_paused() => None,
             Phase::InUse => take(&mut session.outbox)
-                .map_err(Untaken::Failed)
+                .map_err(Rejected::Failed)
                 .transpose(),
             Phase::Ended if must_not_wait() => Some(Err(E::from(self.lost(session, "")).into())),
-            Phase::Draining | Phase::Ended => Some(Err(Untaken::Gone)),
+            Phase::Draining | Phase::Ended => Some(Err(Rejected::Gone)),
         });
 
         let (taken, state) = taken.ok_or_else(|| late(self.peer_name()))?;
@@ -190,7 +190,7 @@ impl Connection {
     /// data consists of messages, the peer must also have acknowledged them. So new data on this connection cannot
     /// overtake older data. Returns `false` if `deadline` passes first.
     fn await_predecessor(&self, kind: StreamKind, app: &Arc<str>, deadline: Instant) -> bool {
-        let replaced = self.past.lock().replaced.clone();
+        let replaced = self.history.lock().replaced.clone();
         replaced.iter().filter_map(Weak::upgrade).all(|connection| {
             connection.await_condition(deadline, |session| {
                 session.phase == Phase::Ended || session.outbox.has_written_out(kind, app)
@@ -332,14 +332,14 @@ impl Connection {
         let unit = Unit::new(&[], payload);
         let mut outcome = self.send_and_await_confirmation(app, &unit, deadline)?;
         if outcome == Some(Confirmation::Dropped) {
-            self.state.lock().session.outbox.tell_one_refused(app);
+            self.state.lock().session.outbox.report_one_refused(app);
             outcome = self.send_and_await_confirmation(app, &unit, deadline)?;
         }
 
         let error = match outcome {
             Some(Confirmation::Received) => return Ok(()),
             Some(Confirmation::Refused | Confirmation::Dropped) => {
-                self.state.lock().session.outbox.tell_one_refused(app);
+                self.state.lock().session.outbox.report_one_refused(app);
                 self.no_application(app)
             }
             Some(Confirmation::Lost) => {
@@ -371,17 +371,26 @@ impl Connection {
     /// replaced connections. Returns an error if a connection ended before the peer had
     /// acknowledged all messages. Later calls do not report the same loss again.
     pub(crate) fn flush(&self, app: &Arc<str>, deadline: Instant) -> Result<(), SendErrorKind> {
-        let told = self.losses().lock().get(app).map_or(0, |loss| loss.told);
-        let replaced = self.past.lock().replaced.clone();
+        let reported = self
+            .losses()
+            .lock()
+            .get(app)
+            .map_or(0, |loss| loss.reported);
+        let replaced = self.history.lock().replaced.clone();
         for connection in replaced.iter().filter_map(Weak::upgrade) {
-            connection.flush_own(app, told, deadline)?;
+            connection.flush_own(app, reported, deadline)?;
         }
-        self.flush_own(app, told, deadline)
+        self.flush_own(app, reported, deadline)
     }
 
-    /// Does the same as [`flush`](Self::flush), but only for this connection. `told` is the number of lost messages
+    /// Does the same as [`flush`](Self::flush), but only for this connection. `reported` is the number of lost messages
     /// that the application already knows about. These losses cause no second error.
-    fn flush_own(&self, app: &Arc<str>, told: u64, deadline: Instant) -> Result<(), SendErrorKind> {
+    fn flush_own(
+        &self,
+        app: &Arc<str>,
+        reported: u64,
+        deadline: Instant,
+    ) -> Result<(), SendErrorKind> {
         let losses = self.losses();
         let mut awaited = None;
         let outcome = self.await_session(deadline, |session| {
@@ -391,9 +400,9 @@ impl Connection {
             // threads could prolong the wait by sending more.
             let awaited = *awaited.get_or_insert(sent);
             if let Some(loss) = losses.lock().get_mut(app)
-                && loss.messages > told
+                && loss.messages > reported
             {
-                loss.told = loss.messages;
+                loss.reported = loss.messages;
                 let otherwise = "earlier messages were lost with their connection";
                 return Some(Err(if loss.was_refused {
                     self.no_application(app)
@@ -409,7 +418,7 @@ impl Connection {
             // `flush` fails if the peer has refused messages because it lacks this application. A draining
             // connection reports each refused message only once (`count` is the number of unreported ones).
             // Otherwise, a later `flush` could not succeed on the new connection.
-            let refused = session.outbox.tell_refused(app);
+            let refused = session.outbox.report_refused(app);
             if refused.is_some_and(|count| count > 0 || session.phase != Phase::Draining) {
                 return Some(Err(self.no_application(app)));
             }
@@ -429,24 +438,24 @@ impl Connection {
     fn submit(
         &self,
         payload: &[u8],
-        terms: &Terms<'_>,
+        options: &RequestOptions<'_>,
         mut waiter: impl FnMut() -> Waiter,
     ) -> Requested<(u64, Guard<'_>)> {
-        let app = &terms.app.name;
+        let app = &options.app.name;
         self.check_size(payload.len()).map_err(RequestError::from)?;
-        let late = |peer| terms.late(peer);
-        if !self.await_predecessor(StreamKind::Requests, app, terms.deadline) {
+        let late = |peer| options.late(peer);
+        if !self.await_predecessor(StreamKind::Requests, app, options.deadline) {
             return Err(late(self.peer_name()).into());
         }
 
         self.note_use();
         let id = self.next_request.fetch_add(1, Relaxed);
-        // Rounds up, so that a tiny time-out does not become 0 ms. The peer would skip such a request.
-        let timeout_ms = u32::try_from(terms.timeout.as_millis() + 1).unwrap_or(u32::MAX);
+        // Rounds up, so that a tiny timeout does not become 0 ms. The peer would skip such a request.
+        let timeout_ms = u32::try_from(options.timeout.as_millis() + 1).unwrap_or(u32::MAX);
         let head = framing::request_head(id, timeout_ms);
         let unit = Unit::new(&head, payload);
-        self.await_open(terms.deadline, late, |outbox| {
-            if outbox.told_unanswered.is_some() {
+        self.await_open(options.deadline, late, |outbox| {
+            if outbox.reported_unanswered.is_some() {
                 return Err(RequestError::NotConnected(self.peer_name()));
             }
 
@@ -457,7 +466,10 @@ impl Connection {
                 return Ok(None);
             }
 
-            let flight = self.context.registry.flight(terms.app, terms.started_at);
+            let flight = self
+                .context
+                .registry
+                .flight(options.app, options.started_at);
             let waiter = waiter();
             outbox.expect_reply(Awaited { id, waiter, flight });
             Ok(Some(id))
@@ -465,16 +477,20 @@ impl Connection {
     }
 
     /// Sends a request and waits for the reply.
-    pub(crate) fn request(&self, payload: &[u8], terms: &Terms<'_>) -> Requested<Outcome> {
+    pub(crate) fn request(
+        &self,
+        payload: &[u8],
+        options: &RequestOptions<'_>,
+    ) -> Requested<Outcome> {
         if must_not_wait() {
             return Err(RequestError::WouldDeadlock(self.peer_name()).into());
         }
         let slot = Arc::new(Slot::default());
-        let (id, state) = self.submit(payload, terms, || Waiter::Slot(Arc::clone(&slot)))?;
-        self.send_and_wait(state, &slot, terms.deadline, |_| ());
+        let (id, state) = self.submit(payload, options, || Waiter::Slot(Arc::clone(&slot)))?;
+        self.send_and_wait(state, &slot, options.deadline, |_| ());
         Ok(slot.take().unwrap_or_else(|| {
-            self.give_up(id, terms.deadline);
-            Err(terms.late(self.peer_name()))
+            self.give_up(id, options.deadline);
+            Err(options.late(self.peer_name()))
         }))
     }
 
@@ -482,18 +498,18 @@ impl Connection {
     pub(crate) fn request_async(
         &self,
         payload: &[u8],
-        terms: &Terms<'_>,
+        options: &RequestOptions<'_>,
     ) -> Requested<SentRequest> {
         let slot = Arc::new(Slot::default());
-        let (id, state) = self.submit(payload, terms, || Waiter::Slot(Arc::clone(&slot)))?;
+        let (id, state) = self.submit(payload, options, || Waiter::Slot(Arc::clone(&slot)))?;
         self.send_queued(state);
         Ok(SentRequest {
             connection: self.weak(),
             peer: self.peer_name(),
             id,
             slot,
-            deadline: terms.deadline,
-            timeout: terms.timeout,
+            deadline: options.deadline,
+            timeout: options.timeout,
         })
     }
 
@@ -502,15 +518,15 @@ impl Connection {
     pub(crate) fn request_then(
         &self,
         payload: &[u8],
-        terms: &Terms<'_>,
-        then: &mut Option<Then>,
+        options: &RequestOptions<'_>,
+        then: &mut Option<Callback>,
     ) -> Requested<()> {
-        let waiter = || Waiter::Then {
+        let waiter = || Waiter::Callback {
             then: then.take().unwrap_or_else(|| Box::new(drop)),
-            expires_at: terms.deadline,
-            timeout: terms.timeout,
+            expires_at: options.deadline,
+            timeout: options.timeout,
         };
-        self.send_queued(self.submit(payload, terms, waiter)?.1);
+        self.send_queued(self.submit(payload, options, waiter)?.1);
         Ok(())
     }
 
@@ -668,9 +684,9 @@ impl Connection {
     /// Sends the reply to a request whose handler ran on another thread.
     fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
         // Limits the wait for room in the outbox. A reply after `expires_at` is useless, because the
-        // requester has stopped waiting. `REPLY_PATIENCE` also limits the wait, because other requests need
+        // requester has stopped waiting. `REPLY_TIMEOUT` also limits the wait, because other requests need
         // this thread.
-        let deadline = expires_at.min(clock() + REPLY_PATIENCE);
+        let deadline = expires_at.min(clock() + REPLY_TIMEOUT);
         let (status, payload) = self.reply_of(app, answer);
         let head = framing::reply_head(id, status);
         let unit = Unit::new(&head, &payload);

@@ -29,7 +29,7 @@ pub struct Config {
     ///
     /// - The interval grows with the cluster: it is 100 ms per other member, but at most 400 ms per connection of the
     ///   node, and at least `ping_interval`.
-    /// - The node lengthens the interval while the host is short of processor time.
+    /// - The node lengthens the interval while the host is short of CPU time.
     /// - The node limits the interval to a third of [`idle_timeout`](Self::idle_timeout), so that idle connections do
     ///   not time out between two pings.
     ///

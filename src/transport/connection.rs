@@ -25,7 +25,7 @@ use super::{
     Command, Context, MIN_DATAGRAM_BYTES,
     delivery::Delivery,
     due::Due,
-    past::Past,
+    history::History,
     reader::Reading,
     role::{holds_lock, must_not_wait},
     sender::{Path, Sender},
@@ -53,12 +53,12 @@ const INJECT_CAPACITY: usize = COMMAND_CAPACITY / 2;
 /// While a thread waits for room in the outbox, it checks at this interval whether there is room. The check is
 /// necessary because all connections of the process share one memory limit, and nobody wakes the thread if another
 /// connection frees memory.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a call keeps waiting for a connection's lock after the call's deadline has passed. A
 /// thread holds the lock that long only if application code blocks, such as a logger that quiche
 /// calls.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How late a ping may be before the peer counts as out of contact. This covers several retransmissions, and is shorter
 /// than any suspicion, so that a node notices its isolation before the others declare it dead.
@@ -115,7 +115,7 @@ pub(crate) struct Connection {
     /// Says which counters include this connection's traffic. A thread that locks both `counted` and
     /// [`Snapshot`](crate::published::Snapshot) must lock `Snapshot` first.
     pub(crate) counted: Mutex<Counted>,
-    pub(super) past: Mutex<Past>,
+    pub(super) history: Mutex<History>,
     /// The names of the peer's applications. `None` if the peer has not sent them. Nodes with protocol version 1
     /// never send them.
     pub(super) apps: Mutex<Option<Arc<[String]>>>,
@@ -143,9 +143,9 @@ pub(super) struct State {
     /// True after a panic has stopped a turn. No thread uses QUIC after that, because its state may be wrong.
     pub(super) is_broken: bool,
     /// The datagram with this node's CONNECTION_CLOSE, kept so that the timer can repeat it. Empty until it is sent.
-    pub(super) farewell: Vec<u8>,
+    pub(super) close_datagram: Vec<u8>,
     /// How many times the timer has fired since the connection ended. From the second time on, it
-    /// resends `farewell`. `None` until the callers and the reactor have been told that the connection
+    /// resends `close_datagram`. `None` until the callers and the reactor have been told that the connection
     /// has ended.
     pub(super) looks_after_end: Option<usize>,
 }
@@ -214,7 +214,7 @@ pub(super) fn new(
         has_more: false,
         poller,
         is_broken: false,
-        farewell: Vec::new(),
+        close_datagram: Vec::new(),
         looks_after_end: None,
     };
 
@@ -235,7 +235,7 @@ pub(super) fn new(
         info: Mutex::new(Arc::new(info)),
         wants_info: AtomicBool::new(false),
         counted: Mutex::default(),
-        past: Mutex::default(),
+        history: Mutex::default(),
         apps: Mutex::default(),
         unused_for: AtomicU64::new(0),
         due: Due::never(),
@@ -342,7 +342,7 @@ impl Connection {
     #[cold]
     pub(super) fn publish_info(&self, session: &Session) {
         self.wants_info.store(false, Relaxed);
-        let info = Arc::new(session.figures(clock()));
+        let info = Arc::new(session.info(clock()));
         *self.info.lock() = info;
     }
 
@@ -383,7 +383,7 @@ impl Connection {
     }
 
     /// Calls `look` until it returns `Some`, and returns that value and the lock's guard. Between two
-    /// calls, waits until the outbox changes, but at most for [`LOOK_AGAIN`].
+    /// calls, waits until the outbox changes, but at most for [`RECHECK_INTERVAL`].
     ///
     /// Returns `None` at `deadline`. A thread that [`must_not_wait`] tries at most once.
     pub(super) fn await_session<T>(
@@ -395,7 +395,7 @@ impl Connection {
             return None;
         }
 
-        let mut state = self.state.try_lock_until(deadline + LOCK_PATIENCE)?;
+        let mut state = self.state.try_lock_until(deadline + LOCK_TIMEOUT)?;
         loop {
             if let Some(found) = look(&mut state.session) {
                 return Some((found, state));
@@ -410,7 +410,7 @@ impl Connection {
             // the socket, `reading.look` hands it to the worker at once.
             state.reading.look(now, true);
             self.watch(&mut state);
-            let until = deadline.min(now + LOOK_AGAIN);
+            let until = deadline.min(now + RECHECK_INTERVAL);
             self.changed.wait_until(&mut state, until);
         }
     }

@@ -16,7 +16,7 @@ use std::{
 
 use super::{
     Connection,
-    calls::{Awaited, Outcome, Then, Waiter},
+    calls::{Awaited, Callback, Outcome, Waiter},
     connection::Guard,
     raw::RawPipe,
     role::Role,
@@ -51,7 +51,7 @@ const MAX_SPARE_EFFECTS: usize = 64;
 /// application code.
 pub(super) enum Effect {
     /// The outcome of a request, and the application's function that receives this outcome.
-    Reply { then: Then, outcome: Outcome },
+    Reply { then: Callback, outcome: Outcome },
     /// A request for an *inline* handler, which runs on the thread that has received the request.
     Request {
         handler: Arc<InlineRequests>,
@@ -175,13 +175,13 @@ impl Effect {
 
 /// Gives the session of one connection access to the rest of the node, for example to the
 /// applications.
-pub(super) struct Here<'a> {
+pub(super) struct NodeHost<'a> {
     connection: &'a Connection,
     delivery: &'a mut Delivery,
     now: Instant,
 }
 
-impl<'a> Here<'a> {
+impl<'a> NodeHost<'a> {
     pub(super) fn new(
         connection: &'a Connection,
         delivery: &'a mut Delivery,
@@ -221,7 +221,7 @@ impl<'a> Here<'a> {
     }
 }
 
-impl Host for Here<'_> {
+impl Host for NodeHost<'_> {
     fn hello(&self) -> Hello {
         let context = &self.connection.context;
         Hello {
@@ -309,7 +309,7 @@ impl Host for Here<'_> {
             let (id, ..) = framing::split_request(unit).map_err(protocol)?;
             let head = framing::reply_head(id, ReplyStatus::NoHandler);
             let app = app.into();
-            if !outbox.has_room_for_stranger(&app, head.len()) {
+            if !outbox.has_room_for_no_handler(&app, head.len()) {
                 // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
                 // replies. So this node closes the connection.
                 return Err(refusal(CloseCode::Overloaded));
@@ -357,7 +357,7 @@ impl Host for Here<'_> {
     fn take_reply(&mut self, awaited: Awaited, outcome: Outcome) {
         match awaited.over(&outcome, self.now) {
             Waiter::Slot(slot) => slot.fill(outcome),
-            Waiter::Then { then, .. } => {
+            Waiter::Callback { then, .. } => {
                 let effect = Effect::Reply { then, outcome };
                 self.delivery.effects.push_back(effect);
             }

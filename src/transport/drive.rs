@@ -26,7 +26,7 @@ use crossbeam_channel::TrySendError;
 use super::{
     Change, Command, Connection, Notice, buffers,
     connection::{Guard, State, clock},
-    delivery::Here,
+    delivery::NodeHost,
     reader::Reader,
     role::{Role, holds_lock},
     sender::Sender,
@@ -71,7 +71,7 @@ const LOOK_FOR_MORE: u32 = 16;
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 
 /// The maximum time between two checks of a connection by the timer.
-const IDLE_LOOK: Duration = Duration::from_secs(60);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timer tries again after this time if the socket has no room for a datagram, or the reactor's queue has no room
 /// for a notice.
@@ -213,7 +213,7 @@ impl Connection {
         let session = &mut state.session;
         let phase = session.phase;
         let mut turn = Turn {
-            host: &mut Here::new(self, &mut state.delivery, now),
+            host: &mut NodeHost::new(self, &mut state.delivery, now),
             piece: buffer,
             now,
         };
@@ -280,7 +280,7 @@ impl Connection {
         buffer: &mut [u8],
         mut now: Instant,
     ) {
-        if state.session.is_closing() && state.farewell.is_empty() {
+        if state.session.is_closing() && state.close_datagram.is_empty() {
             // The connection is closing, so the unsent datagrams are dropped. Otherwise, they could fill the
             // socket's send buffer again, and the loop below would never send CONNECTION_CLOSE.
             sender.unsent = Vec::new();
@@ -294,7 +294,7 @@ impl Connection {
                 break;
             }
             if state.session.is_closing() {
-                state.farewell = datagrams.to_vec();
+                state.close_datagram = datagrams.to_vec();
             }
 
             if Guard::unlocked(state, || sender.send(&self.path, datagrams, batch.segment)) {
@@ -323,14 +323,14 @@ impl Connection {
     /// Sends pending notices to the reactor, makes sure that some thread reads the socket, and tells
     /// the timer when the connection needs its next turn.
     fn plan_next_turn(&self, state: &mut State, now: Instant) {
-        let is_untold = self.tell_reactor(&mut state.session);
+        let has_unsent_notices = self.send_notices(&mut state.session);
         let is_awaited = !state.session.outbox.requests.is_empty();
         state.reading.look(now, is_awaited);
 
         // The timer retries soon if packets or notices to the reactor are still unsent, or if `watch` has failed. The
         // retry cannot rely on the worker, which may be busy or may not be watching the socket.
         let must_retry =
-            !self.watch(state) || is_untold || state.is_socket_full() || state.has_more;
+            !self.watch(state) || has_unsent_notices || state.is_socket_full() || state.has_more;
         let retry = must_retry.then(|| now + RETRY_AFTER);
         let session = &state.session;
 
@@ -352,7 +352,7 @@ impl Connection {
             Precision::Normal
         };
 
-        let latest = urgent.unwrap_or(now + IDLE_LOOK);
+        let latest = urgent.unwrap_or(now + IDLE_CHECK_INTERVAL);
         let due = match state.reading.by {
             // No thread reads the socket now, so `latest` is at most a few milliseconds away. The turn at that
             // time also checks the session's deadlines, so the timer can ignore them.
@@ -376,7 +376,7 @@ impl Connection {
 
     /// Moves the connection's notices to the queue of the reactor. Returns `true` if the queue has no room for some of
     /// them.
-    fn tell_reactor(&self, session: &mut Session) -> bool {
+    fn send_notices(&self, session: &mut Session) -> bool {
         let was_crowded = session.notices.len() > MAX_KEPT_NOTICES;
         let mut is_urgent = false;
         while let Some(notice) = session.notices.pop_front() {
@@ -552,7 +552,7 @@ impl Connection {
             return false;
         };
 
-        let is_curious = state.reading.trusted_turns == 0;
+        let must_verify = state.reading.trusted_turns == 0;
         let mut bytes = 0;
         let mut count = 0;
         while count < MAX_RECEIVES && !state.is_over() {
@@ -563,14 +563,14 @@ impl Connection {
                 Ok(it) => {
                     count += 1;
                     bytes += it.bytes;
-                    let mut host = Here::new(self, &mut state.delivery, now);
+                    let mut host = NodeHost::new(self, &mut state.delivery, now);
                     let datagrams = &mut buffer[..it.bytes];
                     state
                         .session
                         .receive(datagrams, it.segment, it.from, &mut host, now);
                     // If only a few bytes have arrived, the socket is probably empty now. Checking this with another
                     // system call would take as much time as handling the data.
-                    let is_empty = bytes <= LITTLE_BYTES && !is_curious;
+                    let is_empty = bytes <= LITTLE_BYTES && !must_verify;
                     let is_enough = bytes >= MAX_URGENT_BYTES && !state.is_quiet(now);
                     if is_empty || is_enough || bytes >= MAX_RECEIVED_BYTES {
                         break;
@@ -590,9 +590,9 @@ impl Connection {
             }
         }
 
-        // Most turns assume that a small read has emptied the socket. A turn with `is_curious` reads again
+        // Most turns assume that a small read has emptied the socket. A turn with `must_verify` reads again
         // to check. If it found more data, the next turn checks too.
-        state.reading.trusted_turns = if !is_curious {
+        state.reading.trusted_turns = if !must_verify {
             state.reading.trusted_turns - 1
         } else if count > 1 {
             0
@@ -611,7 +611,7 @@ impl Connection {
         state.session.on_quic_time(now);
         self.begin_turn(state, buffer, now, |session, turn| {
             for command in commands {
-                session.obey(turn, command);
+                session.handle_command(turn, command);
             }
             session.proceed(turn);
         });
@@ -619,11 +619,11 @@ impl Connection {
 
     // ---- the worker
 
-    /// Runs one turn on the worker thread. `woken` says what woke the thread. `is_guest` is true on an
+    /// Runs one turn on the worker thread. `woken` says what woke the thread. `on_idle_thread` is true on an
     /// `nd-idle` thread, which must not run application code.
-    pub(super) fn serve(&self, woken: Woken, is_guest: bool) -> AfterTurn {
+    pub(super) fn serve(&self, woken: Woken, on_idle_thread: bool) -> AfterTurn {
         let next = self
-            .contain(|| self.work(woken, is_guest))
+            .contain(|| self.work(woken, on_idle_thread))
             .unwrap_or(AfterTurn::Ended);
         if next == AfterTurn::Ended {
             // Usually `work` has already ended the connection. But after a panic or the command `Abandon`, the
@@ -633,7 +633,7 @@ impl Connection {
         next
     }
 
-    fn work(&self, woken: Woken, is_guest: bool) -> AfterTurn {
+    fn work(&self, woken: Woken, on_idle_thread: bool) -> AfterTurn {
         let now = clock();
         let mut state = self.state.lock();
         if state.is_over() {
@@ -657,15 +657,15 @@ impl Connection {
         }
 
         self.react(&mut state, buffer, now, commands);
-        if !is_guest {
+        if !on_idle_thread {
             state = self.run_effects(state, buffer, now);
         }
 
         self.finish_turn(&mut state, buffer, now);
-        // `is_guest` is true if a shared `nd-idle` thread runs this turn. That thread must not run
+        // `on_idle_thread` is true if a shared `nd-idle` thread runs this turn. That thread must not run
         // application code, so a connection that an application has used needs its own thread. Even a
         // closed connection needs one, because `end` runs the callbacks of unanswered requests.
-        let needs_thread = is_guest && (state.delivery.is_used() || state.session.is_used());
+        let needs_thread = on_idle_thread && (state.delivery.is_used() || state.session.is_used());
         if needs_thread {
             return AfterTurn::NeedsThread;
         }
@@ -714,7 +714,7 @@ impl Connection {
         };
 
         if state.is_over() {
-            return self.repeat_farewell(&mut state, now);
+            return self.repeat_close(&mut state, now);
         }
 
         self.forget_gone();

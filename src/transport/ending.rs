@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How long the timer thread waits for room in the reactor's queue when it sends `Notice::Gone`.
-const GONE_PATIENCE: Duration = Duration::from_secs(1);
+const GONE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The datagram with CONNECTION_CLOSE can be lost. This node would not notice, because QUIC does not acknowledge that
 /// frame. So this node sends the datagram again after each of these pauses.
@@ -92,11 +92,11 @@ impl Connection {
         all
     }
 
-    /// Resends the CONNECTION_CLOSE datagram (`state.farewell`), in case it was lost. The first call
+    /// Resends the CONNECTION_CLOSE datagram (`state.close_datagram`), in case it was lost. The first call
     /// only sets the timer, because the datagram has just been sent. Returns `true` if the timer must
     /// call this function again.
     #[cold]
-    pub(super) fn repeat_farewell(&self, state: &mut State, now: Instant) -> bool {
+    pub(super) fn repeat_close(&self, state: &mut State, now: Instant) -> bool {
         let looks = match state.looks_after_end {
             Some(looks) if !self.context.notices.is_full() => looks,
             // Tries again later. Either another thread is still ending the connection, or the reactor's queue has no
@@ -110,11 +110,11 @@ impl Connection {
         };
 
         state.looks_after_end = Some(looks + 1);
-        if state.farewell.is_empty() {
+        if state.close_datagram.is_empty() {
             return false;
         }
         if looks > 0 {
-            let _ = self.path.send(&state.farewell);
+            let _ = self.path.send(&state.close_datagram);
         }
 
         let next = CLOSE_REPEATS.get(looks);
@@ -134,7 +134,7 @@ impl Connection {
         drop(self);
         // Ignores a send error: if the reactor has ended, nobody needs the notice.
         let gone = Box::new((connection, Notice::Gone));
-        let _ = context.notices.send_timeout(gone, GONE_PATIENCE);
+        let _ = context.notices.send_timeout(gone, GONE_TIMEOUT);
         context.reactor.wake();
     }
 }

@@ -8,7 +8,7 @@
 //! Other threads can use the socket without the worker. A thread that sends data usually writes the
 //! datagrams to the socket itself. A thread that waits for a reply can read the socket itself. The
 //! module `drive` describes both cases. The worker handles all other data that arrives. The module
-//! `timer` handles the deadlines of QUIC, for example the idle time-out.
+//! `timer` handles the deadlines of QUIC, for example the idle timeout.
 //!
 //! The *reactor* is the thread that decides when to open and when to close a connection. The reactor sends a `Command`
 //! to a connection, and a connection sends a `Notice` to the reactor. Each connection has a `Session`, which contains
@@ -41,8 +41,8 @@ mod drive;
 mod due;
 mod ending;
 pub(crate) mod endpoint;
+mod history;
 mod memory;
-mod past;
 mod quic;
 mod raw;
 mod reader;
@@ -69,12 +69,12 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-pub(crate) use calls::{SentRequest, Terms, Then, Untaken, end_of};
+pub(crate) use calls::{Callback, Rejected, RequestOptions, SentRequest, end_of};
 use config::MIN_DATAGRAM_BYTES;
 pub use config::{Config, MAX_WORKERS};
 pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
-pub(crate) use past::Past;
+pub(crate) use history::History;
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
 use session::withdrawal::Withdrawal;
@@ -131,7 +131,7 @@ impl Counters {
     fn note_given_up(&self, withdrawal: Withdrawal) {
         self.count(|counts| match withdrawal {
             Withdrawal::Unsent => counts.requests_unsent += 1,
-            Withdrawal::UnderWay => counts.requests_given_up += 1,
+            Withdrawal::InFlight => counts.requests_given_up += 1,
         });
     }
 }

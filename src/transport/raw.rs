@@ -19,7 +19,7 @@ use crate::{
     delivery::stream::{Given, Pipe},
     names::NodeId,
     transport::{
-        connection::{Connection, Guard, LOOK_AGAIN, State, clock},
+        connection::{Connection, Guard, RECHECK_INTERVAL, State, clock},
         role::must_not_wait,
         session::{Phase, RawRead, Session},
         slot::Slot,
@@ -156,7 +156,7 @@ impl Pipe for RawPipe {
 
             let slot = Arc::new(Slot::default());
             state.session.outbox.writers.push(Arc::clone(&slot));
-            connection.send_and_wait(state, &slot, deadline.min(now + LOOK_AGAIN), |_| ());
+            connection.send_and_wait(state, &slot, deadline.min(now + RECHECK_INTERVAL), |_| ());
             state = self.lock()?;
             let writers = &mut state.session.outbox.writers;
             writers.retain(|other| !Arc::ptr_eq(other, &slot));

@@ -1,8 +1,8 @@
 //! The TLS settings of a node.
 //!
-//! quiche can create a TLS context itself, but that context trusts all certificate authorities of
+//! quiche can create a TLS context itself, but that context trusts all CAs of
 //! the operating system. It also accepts clients without a certificate. So this module creates its
-//! own context. This context allows only TLS 1.3, trusts only the certificate authority of the
+//! own context. This context allows only TLS 1.3, trusts only the CA of the
 //! cluster, and requires a certificate from both nodes.
 //!
 //! The context creates no *session tickets*. With such a ticket, a client could resume an earlier
@@ -24,7 +24,7 @@ use crate::trust::Identity;
 /// QUIC also limits the number of received packets that fail authentication (the integrity limit). quiche does not
 /// count them, so this node does not enforce that limit. An attacker would have to send very many: at a million forged
 /// packets per second, an AES-GCM key is safe for 142 years, and a ChaCha20 key for 19 hours.
-pub(super) fn wears_out(quic: &mut Quic) -> bool {
+pub(super) fn has_key_limit(quic: &mut Quic) -> bool {
     let tls: &mut SslRef = quic.as_mut();
     let cipher = tls.current_cipher();
     cipher.is_none_or(|cipher| !cipher.name().contains("CHACHA20"))

@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// When a node ends, it waits at most this long for the worker threads that serve several connections.
-const END_PATIENCE: Duration = Duration::from_millis(250);
+const END_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The number of threads that unused connections share if `Config::workers` is 0. They mostly do
 /// handshakes. With two threads, a slow signature check delays only half of the handshakes.
@@ -89,10 +89,10 @@ impl Workers {
             .expect("there is at least one worker")
     }
 
-    /// Waits at most [`END_PATIENCE`] for the threads to end. Returns the names of the threads that still run. A thread
+    /// Waits at most [`END_TIMEOUT`] for the threads to end. Returns the names of the threads that still run. A thread
     /// ends by itself soon after it has no connections left.
     pub(super) fn end(&self) -> Vec<String> {
-        let deadline = Instant::now() + END_PATIENCE;
+        let deadline = Instant::now() + END_TIMEOUT;
         self.0
             .iter()
             .filter_map(|it| it.served.lock().thread.take())

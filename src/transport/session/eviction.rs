@@ -82,7 +82,7 @@ impl Session {
     }
 
     fn may_be_evicted(&self, now: Instant) -> bool {
-        let is_unused = self.pace.talked_at.is_none();
+        let is_unused = self.pace.app_sent_at.is_none();
         let is_reserved = is_unused && self.eviction.reserved_until.is_some_and(|at| now < at);
         self.phase == Phase::InUse && !is_reserved && !self.has_work_in_flight()
     }

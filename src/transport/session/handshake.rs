@@ -161,8 +161,8 @@ impl Session {
     fn come_up(&mut self, now: Instant) {
         self.phase = Phase::Up;
         self.up_at = Some(now);
-        if tls::wears_out(&mut self.quic) {
-            self.worn_at = Some(self.config.max_packets / 32);
+        if tls::has_key_limit(&mut self.quic) {
+            self.check_key_at = Some(self.config.max_packets / 32);
         }
         let left = self.deadline.take().unwrap_or(now).duration_since(now);
         let took = self.config.dial_timeout.saturating_sub(left);

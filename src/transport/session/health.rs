@@ -29,7 +29,7 @@ use crate::{
 /// After an ICMP "port unreachable" or a stateless reset with a wrong token, the connection closes
 /// unless a datagram from the peer arrives within this time. It does not close at once, because
 /// anybody can forge these packets.
-const REFUSED_PATIENCE: Duration = Duration::from_secs(1);
+const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// After this number of unanswered health pings in a row, the peer may be gone.
 const PINGS_MISSED: u64 = 3;
@@ -177,7 +177,7 @@ impl Session {
     /// there is no sign that the peer has lost the connection, such as an ICMP "port unreachable".
     pub(super) fn refused_until(&self) -> Option<Instant> {
         let refused = self.health.refused.as_ref();
-        refused.map(|(at, _)| *at + REFUSED_PATIENCE)
+        refused.map(|(at, _)| *at + REFUSED_TIMEOUT)
     }
 
     /// Returns when this node must send its next health ping, or `None` before the connection is up.
@@ -202,7 +202,7 @@ impl Session {
     /// Closes the connection if the peer is gone. Otherwise, sends a health ping if it is time for one.
     pub(super) fn look_after_peer(&mut self, stretched: Duration, now: Instant) {
         // `health.refused` holds a sign that the peer is gone, such as an ICMP "port unreachable". Anybody
-        // can forge it. So the connection closes only after `REFUSED_PATIENCE`, or at once if the cluster
+        // can forge it. So the connection closes only after `REFUSED_TIMEOUT`, or at once if the cluster
         // also considers the peer dead.
         let is_over = self.refused_until().is_some_and(|at| now >= at);
         if (is_over || self.health.is_doubtful)
@@ -329,7 +329,7 @@ impl Session {
     ///   derives its tokens from its private key, so its tokens change if it restarts with a new key.
     ///
     /// Anybody can forge both signs. So this node sends an ack-eliciting packet, and closes the connection for `reason`
-    /// only if nothing arrives within [`REFUSED_PATIENCE`]. In two cases, the connection closes at once: this node is
+    /// only if nothing arrives within [`REFUSED_TIMEOUT`]. In two cases, the connection closes at once: this node is
     /// still dialling the peer, or the cluster considers the peer dead.
     #[cold]
     pub(crate) fn note_refused(&mut self, now: Instant, reason: CloseReason) {

@@ -207,7 +207,7 @@ pub(super) struct Session {
     early_refusals: BTreeSet<u64>,
     early_withdrawals: Early,
     /// The version of the application list that this node last sent to the peer.
-    told_apps: Option<u64>,
+    advertised_apps: Option<u64>,
     /// The number of datagrams that this node has delivered to applications or has counted as dropped.
     datagrams_seen: usize,
     /// The number of stream bytes that applications have read since this node last built packets to send. Reading makes
@@ -223,10 +223,10 @@ pub(super) struct Session {
     was_in_use: bool,
     eviction: Eviction,
     drain: Drain,
-    /// When [`wear_of`] reaches this number of packets, this node checks whether it needs a new
+    /// When [`key_usage`] reaches this number of packets, this node checks whether it needs a new
     /// connection with fresh keys. A key may encrypt only a limited amount of data (the AEAD
     /// confidentiality limit). `None` if the key has no such limit.
-    worn_at: Option<u64>,
+    check_key_at: Option<u64>,
     /// The number of streams that the peer has reset, when this node last looked for their ends.
     resets_seen: u64,
     black_hole: BlackHole,
@@ -263,7 +263,7 @@ impl Session {
             unacknowledged: Vec::new(),
             early_refusals: BTreeSet::new(),
             early_withdrawals: Early::default(),
-            told_apps: None,
+            advertised_apps: None,
             datagrams_seen: 0,
             read_bytes: 0,
             refusal: None,
@@ -271,7 +271,7 @@ impl Session {
             was_in_use: false,
             eviction: Eviction::default(),
             drain: Drain::default(),
-            worn_at: None,
+            check_key_at: None,
             resets_seen: 0,
             black_hole: BlackHole::default(),
             windows: Windows::default(),
@@ -369,13 +369,13 @@ impl Session {
 
     /// Carries out a command from the reactor.
     #[cold]
-    pub(super) fn obey(&mut self, turn: &Turn<'_>, command: Command) {
+    pub(super) fn handle_command(&mut self, turn: &Turn<'_>, command: Command) {
         match command {
             Command::Controls(frames) => {
                 for frame in frames {
                     if let Control::LeaveAck(_) = frame {
-                        self.outbox.told_unanswered.get_or_insert(0);
-                        self.outbox.tell_unanswered();
+                        self.outbox.reported_unanswered.get_or_insert(0);
+                        self.outbox.report_unanswered();
                     }
                     self.outbox.push_control(frame);
                 }
@@ -453,9 +453,9 @@ impl Session {
     /// afterwards.
     pub(super) fn proceed(&mut self, turn: &mut Turn<'_>) {
         let stats = self.quic.stats();
-        let wear = wear_of(&stats);
-        if self.worn_at.is_some_and(|at| wear >= at) {
-            self.on_worn(wear);
+        let usage = key_usage(&stats);
+        if self.check_key_at.is_some_and(|at| usage >= at) {
+            self.check_key_usage(usage);
         }
 
         let streams = self.streams.len() + self.outbox.streams.len();
@@ -481,9 +481,9 @@ impl Session {
         // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
         // is complete, because the peer would treat an earlier list as a protocol error.
         if matches!(self.phase, Phase::Up | Phase::InUse | Phase::Draining)
-            && let Some((version, names)) = turn.host.new_apps(self.told_apps)
+            && let Some((version, names)) = turn.host.new_apps(self.advertised_apps)
         {
-            self.told_apps = Some(version);
+            self.advertised_apps = Some(version);
             self.outbox.push_control(Control::Apps(Apps { names }));
         }
 
@@ -506,7 +506,7 @@ impl Session {
         self.look_after_peer(turn.host.ping_interval(), turn.now);
         for (awaited, withdrawal) in self.outbox.expire(now) {
             self.counters.note_given_up(withdrawal);
-            if let (Some(peer), Waiter::Then { timeout, .. }) = (&self.peer, &awaited.waiter) {
+            if let (Some(peer), Waiter::Callback { timeout, .. }) = (&self.peer, &awaited.waiter) {
                 let outcome = Err(RequestError::Timeout {
                     peer: peer.clone(),
                     timeout: *timeout,
@@ -515,7 +515,7 @@ impl Session {
             }
         }
 
-        self.outbox.tell_unanswered();
+        self.outbox.report_unanswered();
         if self.phase == Phase::Draining {
             self.continue_drain(now);
         }
@@ -570,26 +570,26 @@ impl Session {
         self.incoming().any(|(_, it)| it.is_open_raw()) || self.outbox.has_raws()
     }
 
-    /// Keeps the connection's keys from encrypting too much data. `wear` is the number of packets that
+    /// Keeps the connection's keys from encrypting too much data. `usage` is the number of packets that
     /// the send key or the receive key has encrypted, whichever is more.
     ///
     /// Below `max_packets`, asks the reactor for a new connection, which has new keys. At
     /// `max_packets`, closes this connection.
     ///
-    /// While raw streams are open, does not ask before `wear` reaches half of `max_packets`. Such
+    /// While raw streams are open, does not ask before `usage` reaches half of `max_packets`. Such
     /// streams keep a replaced connection open, so frequent replacements would pile up connections.
     #[cold]
-    fn on_worn(&mut self, wear: u64) {
+    fn check_key_usage(&mut self, usage: u64) {
         let max = self.config.max_packets;
-        if wear >= max {
-            self.worn_at = None;
+        if usage >= max {
+            self.check_key_at = None;
             self.pace.must_send = true;
             // `close` returns an error if the connection has already ended. Then there is nothing to do.
             let _ = self.quic.close(false, AEAD_LIMIT_REACHED, b"");
             return;
         }
-        self.worn_at = Some(max.min(wear + max / 64));
-        let may_wait = wear < max / 2 && self.has_raws();
+        self.check_key_at = Some(max.min(usage + max / 64));
+        let may_wait = usage < max / 2 && self.has_raws();
         if self.phase == Phase::InUse && !may_wait {
             self.notices.push_back(Notice::Worn);
         }
@@ -671,7 +671,7 @@ impl Session {
 
     /// Returns true if an application of this node has used the connection.
     pub(super) fn is_used(&self) -> bool {
-        self.pace.talked_at.is_some() || !self.outbox.requests.is_empty()
+        self.pace.app_sent_at.is_some() || !self.outbox.requests.is_empty()
     }
 
     /// Returns whether this node has paused reading a stream, for example because an application's inbox is full.
@@ -697,7 +697,7 @@ impl Session {
         } else if quic.is_timed_out() {
             CloseReason::Idle
         } else {
-            // There was no error and no time-out. So the peer has sent a *stateless reset*, which means that
+            // There was no error and no timeout. So the peer has sent a *stateless reset*, which means that
             // the peer does not know the connection.
             CloseReason::Reset
         };
@@ -744,7 +744,7 @@ impl Session {
 
     /// Returns the connection's state and statistics for the public API.
     #[cold]
-    pub(super) fn figures(&self, now: Instant) -> ConnectionInfo {
+    pub(super) fn info(&self, now: Instant) -> ConnectionInfo {
         let state = match self.phase {
             Phase::Handshaking | Phase::Hello | Phase::Ready | Phase::Up => {
                 ConnectionState::Handshaking
@@ -788,7 +788,7 @@ impl Session {
 ///
 /// A key may encrypt only a limited amount, and only a new connection brings new keys. Received
 /// data counts too, because the peer may be unable to dial that new connection itself.
-fn wear_of(stats: &quiche::Stats) -> u64 {
+fn key_usage(stats: &quiche::Stats) -> u64 {
     // AES encrypts blocks of 16 bytes. A packet's last block may be incomplete, so this adds 16 bytes to the length of
     // each packet.
     let sealed = |packets: usize, bytes: u64| (16 * packets as u64 + bytes) / FULL_PACKET_BYTES;

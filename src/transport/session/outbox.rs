@@ -86,7 +86,7 @@ pub(crate) const MAX_LARGE_STREAMS: usize = 8;
 
 /// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. These frames are
 /// optional: they only save the peer some work, by telling it that a caller no longer waits for a reply.
-pub(super) const MAX_COURTESY_BYTES: usize = MAX_CONTROL_QUEUED_BYTES / 4;
+pub(super) const MAX_BYTES_FOR_OPTIONAL: usize = MAX_CONTROL_QUEUED_BYTES / 4;
 
 /// The id of the control stream, which carries the protocol between the nodes. This is always the first stream of the
 /// node that has opened the connection (RFC 9000 §2.1).
@@ -174,7 +174,7 @@ pub(crate) struct Outbox {
     /// This node's requests that wait for a reply. The peer normally answers the oldest ones first.
     pub(crate) requests: VecDeque<Awaited>,
     /// The earliest deadline in `requests`. Blocking requests are left out, because their callers
-    /// handle the time-out themselves.
+    /// handle the timeout themselves.
     pub(crate) next_expiry: Option<Instant>,
     /// Counts the peer's requests that an *inline* handler has yet to answer. An inline handler runs on the thread that
     /// has read the request.
@@ -184,7 +184,7 @@ pub(crate) struct Outbox {
     pub(crate) asked: BTreeSet<u64>,
     /// How many replies this node still expects from the peer, as last reported to the peer. `Some`
     /// only if the peer is leaving the cluster. This node then sends it no new requests.
-    pub(crate) told_unanswered: Option<usize>,
+    pub(crate) reported_unanswered: Option<usize>,
     /// The number of replies that the peer still expects from this node. The peer reports this number while this node
     /// is leaving the cluster. `None` if the peer has not reported it.
     pub(crate) peer_awaits: Option<u64>,
@@ -261,10 +261,13 @@ impl Outbox {
     /// If the peer is leaving the cluster, tells it how many replies this node still expects. The peer
     /// delays its leave until it has sent them, up to a time limit. Sends nothing if the number has not
     /// changed.
-    pub(crate) fn tell_unanswered(&mut self) {
+    pub(crate) fn report_unanswered(&mut self) {
         let count = self.requests.len();
-        if self.told_unanswered.is_some_and(|told| told != count) {
-            self.told_unanswered = Some(count);
+        if self
+            .reported_unanswered
+            .is_some_and(|reported| reported != count)
+        {
+            self.reported_unanswered = Some(count);
             let requests = count as u64;
             self.push_control(Control::Unanswered(requests));
         }
@@ -325,16 +328,16 @@ impl Outbox {
     /// yet, or `None` if the peer has not refused the stream.
     pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
         let id = self.refused(app)?.id;
-        let untold = self.remove(id)?.unacknowledged();
-        self.refused += untold;
-        Some(untold)
+        let unreported = self.remove(id)?.unacknowledged();
+        self.refused += unreported;
+        Some(unreported)
     }
 
     /// Returns how many messages of the local application `app` the peer has refused. The caller must
     /// report them to `app`, because the next call does not count them again. Returns `None` if the
     /// peer has not refused the message stream of `app`.
     #[cold]
-    pub(crate) fn tell_refused(&mut self, app: &Arc<str>) -> Option<u64> {
+    pub(crate) fn report_refused(&mut self, app: &Arc<str>) -> Option<u64> {
         let stream = self.refused(app)?;
         let messages = stream.unacknowledged();
         stream.sent = stream.acknowledged;
@@ -345,16 +348,16 @@ impl Outbox {
     /// Marks one message of `app` that the peer has refused as reported to `app`. If it was the last
     /// unreported one, removes the refused stream, so that the next message opens a new stream.
     #[cold]
-    pub(crate) fn tell_one_refused(&mut self, app: &Arc<str>) {
+    pub(crate) fn report_one_refused(&mut self, app: &Arc<str>) {
         let Some(stream) = self.refused(app) else {
             return;
         };
-        let untold = stream.unacknowledged();
-        if untold > 0 {
+        let unreported = stream.unacknowledged();
+        if unreported > 0 {
             stream.sent -= 1;
             self.refused += 1;
         }
-        if untold <= 1 {
+        if unreported <= 1 {
             self.take_refusal(app);
         }
     }
@@ -507,7 +510,7 @@ impl Outbox {
     /// Even if the process is at its memory limit, the queue may hold 1/16 of `MAX_QUEUED_BYTES`. So
     /// this peer still gets an answer when other peers have used up the memory.
     #[cold]
-    pub(crate) fn has_room_for_stranger(&mut self, app: &Arc<str>, bytes: usize) -> bool {
+    pub(crate) fn has_room_for_no_handler(&mut self, app: &Arc<str>, bytes: usize) -> bool {
         let max = if fits_process(bytes) {
             MAX_QUEUED_BYTES
         } else {
@@ -753,7 +756,7 @@ impl Outbox {
 
             written.pieces += 1;
             written.bytes += datagram.len();
-            written.has_spoken = true;
+            written.has_app_data = true;
             if datagram.len() > self.max_datagram || quic.dgram_send_buf(datagram).is_err() {
                 // The datagram no longer fits into a packet on this network path.
                 written.lost_datagrams += 1;
@@ -863,7 +866,7 @@ impl Outbox {
         written.pieces += 1;
         written.bytes += bytes;
         if !matches!(stream.kind, StreamKind::Control | StreamKind::Sync) {
-            written.has_spoken = true;
+            written.has_app_data = true;
         }
 
         // Waiting threads must be woken in two cases: the stream's queue is now empty, or a thread waits to write and
@@ -945,7 +948,7 @@ impl Outbox {
     }
 
     /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply, because that thread
-    /// handles the time-out itself.
+    /// handles the timeout itself.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {
         if self.next_expiry.is_none_or(|at| now < at) {
             return Vec::new();
@@ -983,7 +986,7 @@ pub(crate) struct Written {
     /// The number of datagrams and chunks of stream data that QUIC has taken.
     pub(crate) pieces: usize,
     /// True if some of the data came from an application.
-    pub(crate) has_spoken: bool,
+    pub(crate) has_app_data: bool,
     /// The number of datagrams that were dropped because they no longer fit into a packet on this
     /// network path.
     pub(crate) lost_datagrams: u64,

@@ -82,10 +82,10 @@ pub(crate) struct Pace {
     lone_ack_at: Option<Instant>,
     /// True if delaying the previous ACK was useless: for [`ACK_AFTER`], this node had no data to send
     /// in the same packet. That would probably happen again, so this node sends the next ACK at once.
-    is_lonely: bool,
+    acks_at_once: bool,
     wrote_much_at: Option<Instant>,
     /// When this node last sent application data.
-    pub(super) talked_at: Option<Instant>,
+    pub(super) app_sent_at: Option<Instant>,
     /// The number of packets that QUIC has declared lost, plus the number that it has retransmitted.
     repairs: usize,
     /// How many times `fill` calls quiche's `send` again if it returns no packet. After a packet loss,
@@ -114,7 +114,7 @@ impl Pace {
     /// time is over, this function makes the current turn send the ACK, even without data.
     pub(crate) fn on_time(&mut self, now: Instant) {
         if self.ack_due.is_some_and(|due| now >= due) {
-            self.is_lonely = true;
+            self.acks_at_once = true;
             self.must_send = true;
         }
     }
@@ -153,7 +153,10 @@ impl Session {
     /// - The configured ping interval is at least five times as long as [`IDLE_AFTER`].
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_slow = self.config.ping_interval >= 5 * IDLE_AFTER;
-        let is_silent = self.pace.talked_at.is_none_or(|at| now >= at + IDLE_AFTER);
+        let is_silent = self
+            .pace
+            .app_sent_at
+            .is_none_or(|at| now >= at + IDLE_AFTER);
         let is_calm = !self.pace.is_after_much(now) && !self.health.is_in_doubt();
         self.phase == Phase::InUse && is_slow && is_silent && is_calm && self.closing.is_none()
     }
@@ -161,7 +164,7 @@ impl Session {
     /// Returns true if this node has just sent application data, and nothing has arrived from the peer since then.
     pub(crate) fn is_in_burst(&self, now: Instant) -> bool {
         self.pace
-            .talked_at
+            .app_sent_at
             .is_some_and(|at| at > self.health.heard_at && now < at + BURST)
     }
 
@@ -185,14 +188,14 @@ impl Session {
                 .take()
                 .is_some_and(|at| now < at + ACK_AFTER);
             if has_received || self.pace.ack_due.is_some() || could_have_waited {
-                self.pace.is_lonely = false;
+                self.pace.acks_at_once = false;
             }
         } else if is_quiet && !self.pace.must_send && !self.is_closing() {
             if !has_received {
                 return;
             }
 
-            if !self.pace.is_lonely && !self.is_idle(now) {
+            if !self.pace.acks_at_once && !self.is_idle(now) {
                 self.pace.ack_due.get_or_insert(now + ACK_AFTER);
                 return;
             }
@@ -200,8 +203,8 @@ impl Session {
             self.pace.lone_ack_at = Some(now);
         }
         let written = self.outbox.write(&mut self.quic);
-        if written.has_spoken {
-            self.pace.talked_at = Some(now);
+        if written.has_app_data {
+            self.pace.app_sent_at = Some(now);
         }
         if written.lost_datagrams > 0 {
             self.count(|counts| counts.datagrams_dropped += written.lost_datagrams);
@@ -271,7 +274,7 @@ impl Session {
         // - After that, `size` is `None`, and QUIC probes the MTU. The datagrams then differ in size, so
         //   each needs its own system call.
         let size = match self.quic.pmtu() {
-            None if self.pace.talked_at.is_none() => Some(MIN_DATAGRAM_BYTES),
+            None if self.pace.app_sent_at.is_none() => Some(MIN_DATAGRAM_BYTES),
             size => size,
         };
 

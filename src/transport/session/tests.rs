@@ -203,7 +203,9 @@ mod of_two {
     /// from the reactor, and they exchange datagrams again.
     fn settle(ends: &mut [End; 2], now: Instant) {
         exchange(ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Accept));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Accept)
+        });
         exchange(ends, now);
     }
 
@@ -274,7 +276,7 @@ mod of_two {
         exchange(&mut ends, now);
         assert_eq!(ends[0].session.notices.len(), 1, "it knows who answered");
         let close = Command::Close(CloseCode::Duplicate);
-        ends[0].turn(now, |session, turn| session.obey(turn, close));
+        ends[0].turn(now, |session, turn| session.handle_command(turn, close));
         exchange(&mut ends, now);
         assert!(ends[1].session.quic.peer_error().is_some());
         assert!(ends[1].session.notices.is_empty());
@@ -342,7 +344,7 @@ mod of_two {
         let second = Duration::from_secs(1);
         ends[0].session.look_after_peer(second, now + 2 * second);
         assert_eq!(ends[0].session.health.pings.len(), 1, "the next ping");
-        assert_eq!(ends[0].session.figures(now).ping_failures_total, 0);
+        assert_eq!(ends[0].session.info(now).ping_failures_total, 0);
     }
 
     #[test]
@@ -355,7 +357,9 @@ mod of_two {
         ends[0].turn(now, |session, turn| session.ping(turn.now, None));
         settle(&mut ends, now);
         assert_eq!(ends.each_ref().map(|end| end.session.phase), [Phase::Up; 2]);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
         assert_eq!(
             ends.each_ref().map(|end| end.session.phase),
@@ -416,7 +420,7 @@ mod of_two {
         first.session.close(CloseCode::Shutdown);
         let sent = lose(&mut first, later);
         assert!((1..10).contains(&sent), "{sent} datagrams");
-        assert!(first.session.quic.is_draining(), "the peer was told");
+        assert!(first.session.quic.is_draining(), "the peer was reported");
     }
 
     #[test]
@@ -425,7 +429,9 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
         // The dialler opens a raw stream to an application that does not exist. The acknowledgement of the
@@ -466,7 +472,9 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
         let id = first.session.outbox.open_raw(&"none".into()).unwrap();
@@ -478,7 +486,7 @@ mod of_two {
         first.session.stop_raw(id);
         assert!(lose(first, now) > 0);
         second.carry(first, now);
-        // Fires QUIC's retransmission timers. A time-out of 5 s or more is the idle time-out, which means
+        // Fires QUIC's retransmission timers. A timeout of 5 s or more is the idle timeout, which means
         // that nothing is left to retransmit.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
         while let Some(timeout) = first.session.quic.timeout().filter(repeats_soon) {
@@ -497,7 +505,9 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
         let id = first.session.outbox.open_raw(&"none".into()).unwrap();
@@ -512,7 +522,7 @@ mod of_two {
         first.session.outbox.finish_raw(id);
         assert!(lose(first, later) > 0);
         // The loop below fires QUIC's timers until nothing is left to retransmit. Then only the idle
-        // time-out remains, which is at least 5 s away.
+        // timeout remains, which is at least 5 s away.
         let repeats_soon = |timeout: &Duration| *timeout < Duration::from_secs(5);
         second.carry(first, later);
         while let Some(timeout) = first.session.quic.timeout().filter(repeats_soon) {
@@ -536,7 +546,9 @@ mod of_two {
         };
         let mut ends = pair_with(config, 7, now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         let id = ends[0].session.outbox.open_raw(&"orders".into()).unwrap();
         ends[0].session.expect(id, StreamKind::Raw, "orders", 0);
         settle(&mut ends, now);
@@ -601,7 +613,9 @@ mod of_two {
         let now = Instant::now();
         let (mut ends, id) = with_a_stream(now);
         for end in &mut ends {
-            end.turn(now, |session, turn| session.obey(turn, Command::Drain));
+            end.turn(now, |session, turn| {
+                session.handle_command(turn, Command::Drain)
+            });
         }
         settle(&mut ends, now);
         let mut hours = 0;
@@ -644,7 +658,9 @@ mod of_two {
         let is_over = [0, 1].map(|end| {
             let mut ends = pair(now);
             settle(&mut ends, now);
-            ends[end].turn(now, |session, turn| session.obey(turn, Command::Drain));
+            ends[end].turn(now, |session, turn| {
+                session.handle_command(turn, Command::Drain)
+            });
             [0, 999, 1_000, 10_000].map(|millis| {
                 let later = now + Duration::from_millis(millis);
                 ends[end].on_time(later);
@@ -656,7 +672,7 @@ mod of_two {
         assert_eq!(
             is_over[1],
             [false, false, false, true],
-            "USE may be under way"
+            "USE may be in flight"
         );
     }
 
@@ -668,10 +684,12 @@ mod of_two {
         settle(&mut ends, now);
         let frames = || vec![SyncFrame::Keyring(Vec::new()).encode()];
         for end in &mut ends {
-            end.turn(now, |session, turn| session.obey(turn, Command::Drain));
+            end.turn(now, |session, turn| {
+                session.handle_command(turn, Command::Drain)
+            });
         }
         let question = Command::StartSync(frames());
-        ends[0].turn(now, |session, turn| session.obey(turn, question));
+        ends[0].turn(now, |session, turn| session.handle_command(turn, question));
         let ended = |end: &mut End| {
             let notices = end.session.notices.drain(..);
             let mut ends = notices.filter_map(|notice| match notice {
@@ -688,7 +706,7 @@ mod of_two {
         assert!(!is_over(&ends));
         let frames = frames();
         let answer = Command::AnswerSync { stream, frames };
-        ends[1].turn(now, |session, turn| session.obey(turn, answer));
+        ends[1].turn(now, |session, turn| session.handle_command(turn, answer));
         settle(&mut ends, now);
         assert_eq!(ended(&mut ends[0]), Some((stream, true)));
         for end in &mut ends {
@@ -730,7 +748,9 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair(now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
         let [first, second] = &mut ends;
         let app: Arc<str> = "orders".into();
@@ -781,7 +801,9 @@ mod of_two {
             end.node.hello.protocol = (1, version);
         }
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
         ends
     }
@@ -792,7 +814,9 @@ mod of_two {
         let now = Instant::now();
         let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
         settle(&mut ends, now);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Use)
+        });
         settle(&mut ends, now);
 
         // The session's clock is far behind quiche's. So only the few packets of the first burst are due.
@@ -959,7 +983,9 @@ mod of_two {
         let now = Instant::now();
         let mut ends = in_use(3, now);
         let id = open_stream(&mut ends[1]);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Evict));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Evict)
+        });
         assert!(ends[0].session.is_paused(), "it cannot see the stream yet");
         exchange(&mut ends, now);
         assert_eq!(eviction_outcome(&mut ends[0]), Some(false));
@@ -970,7 +996,9 @@ mod of_two {
             end.session.stop_raw(id);
         }
         repair(&mut ends);
-        ends[0].turn(now, |session, turn| session.obey(turn, Command::Evict));
+        ends[0].turn(now, |session, turn| {
+            session.handle_command(turn, Command::Evict)
+        });
         exchange(&mut ends, now);
         assert_eq!(eviction_outcome(&mut ends[0]), Some(true));
         assert!(ends.iter().all(|end| end.session.is_paused()));
@@ -986,7 +1014,9 @@ mod of_two {
         let outbox = &mut ends[0].session.outbox;
         assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
         for end in &mut ends {
-            end.turn(now, |session, turn| session.obey(turn, Command::Drain));
+            end.turn(now, |session, turn| {
+                session.handle_command(turn, Command::Drain)
+            });
         }
         exchange(&mut ends, now);
 
@@ -1100,15 +1130,15 @@ mod of_two {
         lost_percent: usize,
         chance: Chance,
         /// The datagrams in transit: the arrival time, the index of the receiving end, and the bytes.
-        under_way: VecDeque<(Instant, usize, Vec<u8>)>,
+        in_flight: VecDeque<(Instant, usize, Vec<u8>)>,
     }
 
     impl Wire {
         #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
         fn turn(&mut self, ends: &mut [End; 2], mut act: impl FnMut(usize, &mut Session, Instant)) {
             let now = Instant::now();
-            while self.under_way.front().is_some_and(|it| it.0 <= now)
-                && let Some((_, to, mut bytes)) = self.under_way.pop_front()
+            while self.in_flight.front().is_some_and(|it| it.0 <= now)
+                && let Some((_, to, mut bytes)) = self.in_flight.pop_front()
             {
                 let End { session, node, .. } = &mut ends[to];
                 let (length, from) = (bytes.len(), session.addr);
@@ -1125,7 +1155,7 @@ mod of_two {
                     while let Some((bytes, _)) = end.next_batch(false, now) {
                         if self.chance.below(100) >= self.lost_percent {
                             let at = now + self.delay;
-                            self.under_way.push_back((at, 1 - index, bytes));
+                            self.in_flight.push_back((at, 1 - index, bytes));
                         }
                     }
                 }
@@ -1142,7 +1172,9 @@ mod of_two {
             let now = Instant::now();
             let mut ends = pair(now);
             settle(&mut ends, now);
-            ends[0].turn(now, |session, turn| session.obey(turn, Command::Use));
+            ends[0].turn(now, |session, turn| {
+                session.handle_command(turn, Command::Use)
+            });
             settle(&mut ends, now);
             let mut scripts: BTreeMap<u64, [Script; 2]> = BTreeMap::new();
             for number in 0..40 {
@@ -1178,7 +1210,7 @@ mod of_two {
                 delay: Duration::from_millis(chance.below(26) as u64),
                 lost_percent: [0, 5][chance.below(2)],
                 chance,
-                under_way: VecDeque::new(),
+                in_flight: VecDeque::new(),
             };
             let opened_by = |id: u64| usize::from(id & 1 == 1);
             let (app, large): (Arc<str>, _) = ("orders".into(), vec![0; 60_000]);

@@ -16,7 +16,7 @@ use std::{
     ops::Range,
 };
 
-use super::outbox::{MAX_COURTESY_BYTES, Outbox};
+use super::outbox::{MAX_BYTES_FOR_OPTIONAL, Outbox};
 use crate::{transport::calls::Awaited, wire::control::Control};
 
 /// The error code with which this node aborts the stream of a large request if the caller no longer
@@ -34,7 +34,7 @@ pub(crate) enum Withdrawal {
     /// This node has sent no part of the request and will send none.
     Unsent,
     /// The peer may have received the request and carried it out.
-    UnderWay,
+    InFlight,
 }
 
 impl Outbox {
@@ -46,7 +46,7 @@ impl Outbox {
         if let Some(id) = large {
             if let Some(stream) = self.get(id) {
                 let withdrawal = if stream.opened {
-                    Withdrawal::UnderWay
+                    Withdrawal::InFlight
                 } else {
                     Withdrawal::Unsent
                 };
@@ -57,10 +57,10 @@ impl Outbox {
             return Some((awaited, Withdrawal::Unsent));
         }
 
-        if self.control_bytes() <= MAX_COURTESY_BYTES {
+        if self.control_bytes() <= MAX_BYTES_FOR_OPTIONAL {
             self.push_control(Control::Withdrawn(request));
         }
-        Some((awaited, Withdrawal::UnderWay))
+        Some((awaited, Withdrawal::InFlight))
     }
 }
 

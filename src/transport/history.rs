@@ -1,5 +1,5 @@
-//! What a connection must know about earlier connections to the same peer: which of them still have messages under
-//! way, and which messages they have lost.
+//! What a connection must know about earlier connections to the same peer: which of them still have messages in
+//! flight, and which messages they have lost.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use crate::observe::rows::ConnectionState;
 pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 
 /// The number of lost messages from one application to one peer. The application learns about a
-/// loss when it calls `flush`. `told` is the number of lost messages that `flush` has already
+/// loss when it calls `flush`. `reported` is the number of lost messages that `flush` has already
 /// reported.
 ///
 /// If several threads are waiting in `flush` when messages are lost, each call reports the loss. If
@@ -31,14 +31,14 @@ pub(crate) type Losses = Arc<Mutex<BTreeMap<Arc<str>, Loss>>>;
 #[derive(Debug, Default)]
 pub(crate) struct Loss {
     pub(super) messages: u64,
-    pub(super) told: u64,
+    pub(super) reported: u64,
     /// True if the most recent loss happened because the peer had no such application.
     pub(super) was_refused: bool,
 }
 
 /// The information that a new connection needs about earlier connections to the same peer.
 #[derive(Default, Clone)]
-pub(crate) struct Past {
+pub(crate) struct History {
     /// Counts the lost messages. A message is lost if the peer refuses it, or if its connection ends
     /// before the peer has acknowledged it. Later connections to the same peer share this map.
     losses: Losses,
@@ -48,11 +48,11 @@ pub(crate) struct Past {
     pub(super) replaced: Vec<Weak<Connection>>,
 }
 
-/// The maximum length of `Past::replaced`. Beyond it, this node forgets the oldest connection. New messages could then
+/// The maximum length of `History::replaced`. Beyond it, this node forgets the oldest connection. New messages could then
 /// overtake that connection's messages, but so old a connection rarely still carries messages.
 const MAX_REPLACED: usize = 16;
 
-impl Past {
+impl History {
     /// Returns true if all messages of `app` on the earlier connections are acknowledged, or reported as lost. Waits
     /// until `deadline` for the connections that are still draining.
     pub(crate) fn is_flushed(&self, app: &Arc<str>, deadline: Instant) -> bool {
@@ -64,7 +64,7 @@ impl Past {
         let losses = self.losses.lock();
         losses
             .get(app)
-            .is_none_or(|loss| loss.told == loss.messages)
+            .is_none_or(|loss| loss.reported == loss.messages)
     }
 }
 
@@ -77,37 +77,37 @@ impl Connection {
         })
     }
 
-    /// Returns the `Past` that the next connection to the same peer inherits. Its list `replaced`
+    /// Returns the `History` that the next connection to the same peer inherits. Its list `replaced`
     /// contains the earlier connections and, unless it is down, this one. They may still carry
     /// messages, which must arrive before those on the next connection.
     #[cold]
-    pub(crate) fn past(&self) -> Past {
+    pub(crate) fn history(&self) -> History {
         self.forget_gone();
-        let mut past = self.past.lock().clone();
+        let mut history = self.history.lock().clone();
         if self.last_info().state != ConnectionState::Down {
-            past.replaced.push(self.weak());
+            history.replaced.push(self.weak());
         }
-        let excess = past.replaced.len().saturating_sub(MAX_REPLACED);
-        past.replaced.drain(..excess);
-        past
+        let excess = history.replaced.len().saturating_sub(MAX_REPLACED);
+        history.replaced.drain(..excess);
+        history
     }
 
     /// Stores the information about earlier connections to the peer. The caller must do this before
     /// any thread sends data on this connection.
     #[cold]
-    pub(crate) fn inherit(&self, past: Past) {
-        *self.past.lock() = past;
+    pub(crate) fn inherit(&self, history: History) {
+        *self.history.lock() = history;
     }
 
-    /// Removes dropped connections from `Past::replaced`. This frees their memory, which stays
+    /// Removes dropped connections from `History::replaced`. This frees their memory, which stays
     /// allocated as long as a weak reference exists.
     pub(super) fn forget_gone(&self) {
-        let replaced = &mut self.past.lock().replaced;
+        let replaced = &mut self.history.lock().replaced;
         replaced.retain(|connection| connection.strong_count() > 0);
     }
 
     pub(super) fn losses(&self) -> Losses {
-        Arc::clone(&self.past.lock().losses)
+        Arc::clone(&self.history.lock().losses)
     }
 
     #[cold]
