@@ -277,7 +277,7 @@ fn to_wait_where_replies_are_read_is_refused_at_once() {
     });
     let answer = here.request(nodes[1].id(), "?", PATIENCE).unwrap();
     let answer = String::from_utf8(answer).unwrap();
-    assert!(answer.contains("would wait for ever"), "{answer}");
+    assert!(answer.contains("would deadlock"), "{answer}");
     shut_down(&nodes);
 }
 
@@ -299,7 +299,7 @@ fn a_wait_for_acknowledgements_or_for_a_pong_is_refused_there_too() {
         Err(errors.join("\n"))
     });
     let error = here.request(nodes[1].id(), "?", PATIENCE).unwrap_err();
-    let refusals = error.to_string().matches("would wait for ever").count();
+    let refusals = error.to_string().matches("would deadlock").count();
     assert_eq!(refusals, 3, "{error}");
     for payload in ["first", "second"] {
         let message = here.messages().recv_timeout(PATIENCE).unwrap();
