@@ -186,12 +186,12 @@ fn much_passes_through_small_windows_whole_although_the_reader_pauses() {
 
 #[test]
 fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody() {
-    // With windows of a 32nd of the default, the streams that stall could fill the connection five times.
+    // The windows are a 32nd of the default.
     const WINDOW: u64 = 16 << 10;
     const READ_BYTES: u64 = 8 * WINDOW;
     let config = || Config {
         stream_window: WINDOW,
-        connection_window: 400 * WINDOW,
+        connection_window: 800 * WINDOW,
         ..Config::default()
     };
 
@@ -224,10 +224,19 @@ fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody
 
     // Windows of a fixed size would have let this much pass, with a tenth for the headers of packets.
     let with_fixed_windows = 64 * (READ_BYTES + WINDOW) * 11 / 10;
-    eventually("some windows have grown", || {
+    let received = || -> u64 {
         let connections = pair.nodes[1].connections();
-        connections.iter().map(|it| it.received_bytes).sum::<u64>() > with_fixed_windows
+        connections.iter().map(|it| it.received_bytes).sum()
+    };
+    eventually("some windows have grown", || {
+        received() > with_fixed_windows
     });
+    // quiche stops renewing the connection's window when half of it is unread.
+    assert!(
+        received() < with_fixed_windows + 400 * WINDOW,
+        "{}",
+        received()
+    );
 
     // The first stream has stalled with a large window, and the last one with a throttled window.
     for (opened, mut accepted) in [stalled.remove(0), stalled.pop().unwrap()] {

@@ -62,11 +62,11 @@ pub struct Config {
     /// the connection or in the process, all streams return to the initial window until applications read again.
     pub stream_window: u64,
     /// The flow-control window of a connection: the maximum number of unread bytes from the peer on all streams
-    /// together. Default: 200 MiB.
+    /// together. Default: 400 MiB.
     ///
-    /// It must have room for 204 initial windows, so that it does not fill even if no application reads any of its
-    /// streams. So an application that does not read never blocks another one. The rest is for windows that grow. With
-    /// exactly 204 times [`stream_window`](Self::stream_window), they keep their size.
+    /// It must have room for 204 initial windows, the most that applications can leave unread. quiche renews the window
+    /// only while less than half of it is unread. So from 408 times [`stream_window`](Self::stream_window) on, an
+    /// application that does not read never blocks another one. What exceeds that is for windows that grow.
     pub connection_window: u64,
     /// The maximum number of bidirectional streams that a peer can have open at the same time.
     /// Default: 1,024.
@@ -150,7 +150,7 @@ impl Default for Config {
             drain_timeout: Duration::from_secs(10),
             max_datagram_bytes: 1_452,
             stream_window: 512 << 10,
-            connection_window: 200 << 20,
+            connection_window: 400 << 20,
             max_bidi_streams: 1_024,
             max_uni_streams: 256,
             max_message_bytes: 16 << 20,
@@ -181,9 +181,8 @@ impl Config {
     /// Returns how many bytes may be unread beyond the initial windows, before the peer is throttled. This is a third
     /// of the spare room, because what the peer has queued and what it sends in the next round trip still arrive.
     pub(super) fn max_excess(&self) -> u64 {
-        self.connection_window
-            .saturating_sub(self.min_connection_window())
-            / 3
+        let renewable = self.connection_window / 2;
+        renewable.saturating_sub(self.min_connection_window()) / 3
     }
 
     /// Returns the size up to which the window of a stream can grow. Two such streams can stall without throttling

@@ -365,8 +365,10 @@ impl Connection {
     /// Sets the socket events that wake the worker. The worker waits for such events only while it is
     /// the thread that reads the socket (`Reader::Worker`). Returns `false` if the kernel refuses.
     pub(super) fn watch(&self, state: &mut State) -> bool {
+        // During a pause of pacing, room in the socket would wake the worker again and again in vain.
+        let needs_room = state.is_socket_full() && state.session.pace.paused_until.is_none();
         let interest = match state.reading.by {
-            Reader::Worker if state.is_socket_full() => Interest::IN | Interest::OUT,
+            Reader::Worker if needs_room => Interest::IN | Interest::OUT,
             Reader::Worker => Interest::IN,
             Reader::Caller { .. } | Reader::Vacant(_) => Interest::empty(),
         };

@@ -47,29 +47,51 @@ impl Budget {
         }
     }
 
-    /// Counts `bytes` until the result is dropped.
-    pub(super) fn charge(&'static self, bytes: usize) -> Charge {
-        self.used.fetch_add(bytes, Relaxed);
-        Charge {
-            budget: self,
-            bytes,
-        }
-    }
-
     pub(super) fn is_used_up(&self) -> bool {
         self.used.load(Relaxed) > limit()
     }
 }
 
+/// The share of one connection in a budget. Dropping it gives the share back.
 #[derive(Debug)]
 pub(super) struct Charge {
     budget: &'static Budget,
-    bytes: usize,
+    bytes: AtomicUsize,
+}
+
+impl Charge {
+    pub(super) fn on(budget: &'static Budget) -> Self {
+        Self {
+            budget,
+            bytes: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    pub(super) fn add(&self, bytes: usize) {
+        self.budget.used.fetch_add(bytes, Relaxed);
+        self.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Gives back `bytes`, but no more than the share has.
+    pub(super) fn release(&self, bytes: usize) {
+        let (Ok(before) | Err(before)) = self
+            .bytes
+            .fetch_update(Relaxed, Relaxed, |held| Some(held.saturating_sub(bytes)));
+        self.budget.used.fetch_sub(before.min(bytes), Relaxed);
+    }
+
+    pub(super) fn release_all(&self) {
+        self.release(usize::MAX);
+    }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.bytes, Relaxed);
+        self.release_all();
     }
 }
 
@@ -87,13 +109,20 @@ mod tests {
     #[test]
     fn a_budget_is_used_up_until_charges_are_dropped() {
         static BUDGET: Budget = Budget::new();
-        let _all = BUDGET.charge(limit());
+        let all = Charge::on(&BUDGET);
+        all.add(limit());
         assert!(!BUDGET.is_used_up());
 
-        let more = BUDGET.charge(1);
+        let more = Charge::on(&BUDGET);
+        more.add(1);
         assert!(BUDGET.is_used_up());
 
         drop(more);
         assert!(!BUDGET.is_used_up());
+
+        // quiche drops the last pieces of a connection after its end has released them.
+        all.release_all();
+        all.release(1);
+        assert_eq!(BUDGET.used.load(Relaxed), 0);
     }
 }

@@ -660,6 +660,7 @@ impl Session {
         }
 
         self.stalled.clear();
+        self.windows.excess.release_all();
         // Dropping the pings closes their channels, so callers stop waiting for the answers.
         self.health.pings.clear();
     }

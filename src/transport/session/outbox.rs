@@ -698,9 +698,12 @@ impl Outbox {
     /// Returns true if this node has finished writing to some raw stream, and the peer has not yet
     /// acknowledged all of its data. The stream's last buffer holds a clone of `ending` until then.
     ///
-    /// In protocol version 1, that buffer is empty, so there is nothing to acknowledge. The result is
-    /// then false as soon as QUIC has taken all data.
+    /// In protocol version 1, that buffer is empty, so there is nothing to acknowledge. Any bulk data
+    /// that quiche still holds counts instead.
     pub(crate) fn is_ending(&self) -> bool {
+        if !self.marks_ends && self.had_raws && !self.send_buffer.is_empty() {
+            return true;
+        }
         Arc::strong_count(&self.ending) > 1
     }
 
@@ -940,6 +943,7 @@ impl Outbox {
         self.has_room = true;
         // Drops the waiting data now, because it counts towards the memory limit of the process.
         self.streams = Vec::new();
+        self.send_buffer.close();
         self.large.clear();
         self.aborts.clear();
         self.datagrams.clear();

@@ -7,10 +7,7 @@
 //! quiche does not tell how much it holds. But it drops each piece when the peer has acknowledged it, so the pieces
 //! count themselves.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -26,18 +23,27 @@ const MIN_BYTES: usize = 512 << 10;
 /// the peer has asked for smaller windows.
 const MAX_BYTES: usize = 32 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SendBuffer {
-    bytes: Arc<AtomicUsize>,
+    held: Arc<Charge>,
     /// The last limit that followed from the congestion window. Asking quiche for each piece would be slow.
     limit: usize,
+}
+
+impl Default for SendBuffer {
+    fn default() -> Self {
+        Self {
+            held: Arc::new(Charge::on(&SENDING)),
+            limit: MIN_BYTES,
+        }
+    }
 }
 
 impl SendBuffer {
     /// Follows the congestion window. Call this before each series of pieces.
     pub(super) fn resize(&mut self, quic: &Quic) {
         self.limit = MIN_BYTES;
-        if self.bytes.load(Relaxed) < MIN_BYTES / 2 || SENDING.is_used_up() {
+        if self.held.bytes() < MIN_BYTES / 2 || SENDING.is_used_up() {
             return;
         }
 
@@ -47,24 +53,32 @@ impl SendBuffer {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes.load(Relaxed) >= self.limit
+        self.held.bytes() >= self.limit
     }
 
     /// Returns the same bytes. They count as part of this buffer until quiche drops them.
     pub(super) fn count(&self, piece: Bytes) -> Bytes {
-        self.bytes.fetch_add(piece.len(), Relaxed);
+        self.held.add(piece.len());
         Bytes::from_owner(Counted {
-            _charge: SENDING.charge(piece.len()),
-            buffer_bytes: Arc::clone(&self.bytes),
             piece,
+            held: Arc::clone(&self.held),
         })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.bytes() == 0
+    }
+
+    /// Stops counting, because the connection has ended. An application can keep it in memory by keeping a stream, and
+    /// that must not slow the other connections down.
+    pub(super) fn close(&self) {
+        self.held.release_all();
     }
 }
 
 struct Counted {
     piece: Bytes,
-    buffer_bytes: Arc<AtomicUsize>,
-    _charge: Charge,
+    held: Arc<Charge>,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -75,6 +89,6 @@ impl AsRef<[u8]> for Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.buffer_bytes.fetch_sub(self.piece.len(), Relaxed);
+        self.held.release(self.piece.len());
     }
 }

@@ -420,7 +420,7 @@ mod of_two {
         first.session.close(CloseCode::Shutdown);
         let sent = lose(&mut first, later);
         assert!((1..10).contains(&sent), "{sent} datagrams");
-        assert!(first.session.quic.is_draining(), "the peer was reported");
+        assert!(first.session.quic.is_draining(), "the peer was told");
     }
 
     #[test]

@@ -18,14 +18,23 @@ use crate::{
     wire::control::{Control, Window},
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Windows {
     /// The bytes that the connection had received when the excess was last measured.
     measured_at_bytes: u64,
-    /// `None` if there was no excess.
-    excess: Option<Charge>,
+    pub(super) excess: Charge,
     /// True if this node has asked the peer to keep to the initial windows.
     pub(super) is_throttling: bool,
+}
+
+impl Default for Windows {
+    fn default() -> Self {
+        Self {
+            measured_at_bytes: 0,
+            excess: Charge::on(&UNREAD),
+            is_throttling: false,
+        }
+    }
 }
 
 /// How far this node has read a stream.
@@ -47,7 +56,7 @@ impl Session {
 
     /// Gives back to the process what applications have read since the last bytes arrived.
     pub(super) fn refresh_excess(&mut self) {
-        if self.windows.excess.is_some() {
+        if self.windows.excess.bytes() > 0 {
             self.measure_excess();
         }
     }
@@ -65,7 +74,8 @@ impl Session {
             .map(|id| self.quic.stream_readable_len(id, usize::MAX))
             .map(|unread| unread.saturating_sub(initial))
             .sum();
-        self.windows.excess = (excess > 0).then(|| UNREAD.charge(excess));
+        self.windows.excess.release_all();
+        self.windows.excess.add(excess);
 
         let must_throttle = excess as u64 > self.config.max_excess() || UNREAD.is_used_up();
         if must_throttle != self.windows.is_throttling {
