@@ -699,6 +699,10 @@ mod tests {
         assert!(probes.nack(seq, &id("h")));
         assert!(!probes.nack(seq, &id("h")), "a second nack counts twice");
         assert!(!probes.nack(seq, &id("t")));
-        assert_eq!(probes.next_seq(), 0, "numbers wrap");
+        assert_eq!(
+            probes.next_seq(),
+            1,
+            "numbers wrap, and skip the reserved one"
+        );
     }
 }

@@ -114,9 +114,13 @@ fn what_an_event_says_can_be_read_when_it_arrives_in_a_large_cluster_too() {
     let events = node.events();
     for record in records {
         on_reactor(&node, |reactor, now| hear(reactor, now, record));
-        let event = events.recv_timeout(PATIENCE).unwrap();
-        let EventKind::MemberUp { node: newcomer } = event.kind else {
-            panic!("{event:?}");
+        // The members do not exist. On a busy host, the node has the time to notice that.
+        let newcomer = loop {
+            match events.recv_timeout(PATIENCE).unwrap().kind {
+                EventKind::MemberUp { node } => break node,
+                EventKind::MemberSuspect { .. } | EventKind::MemberDead { .. } => {}
+                other => panic!("{other:?}"),
+            }
         };
         let members = node.members();
         let found = members.iter().find(|member| member.node == newcomer);
