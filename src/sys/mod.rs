@@ -38,9 +38,7 @@ macro_rules! lend_socket {
 mod backend;
 
 pub(crate) mod address;
-#[allow(dead_code, unreachable_pub)]
 pub(crate) mod clock;
-#[allow(dead_code, unused_imports)]
 pub(crate) mod files;
 pub mod group;
 pub(crate) mod interfaces;
@@ -62,7 +60,6 @@ pub(crate) mod udp;
 pub(crate) mod waker;
 
 /// A socket or a waker that a thread can wait for. On Unix, this is the trait of the standard library.
-#[allow(unused_imports)]
 pub(crate) use rustix::fd::AsFd;
 
 /// Returns cryptographically secure random bytes.

@@ -124,7 +124,6 @@ pub(crate) fn is_srv(_seed: &str) -> bool {
 /// nothing in other builds.
 ///
 /// This affects the whole process, so only the program calls it, before its first lookup.
-#[allow(dead_code, unreachable_pub)]
 pub fn avoid_nss_modules() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[expect(unsafe_code, reason = "these functions of glibc have no safe wrapper")]
