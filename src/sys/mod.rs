@@ -38,6 +38,7 @@ macro_rules! lend_socket {
 mod backend;
 
 pub(crate) mod address;
+#[allow(unreachable_pub, reason = "it is exported only for the program")]
 pub(crate) mod clock;
 pub(crate) mod files;
 pub mod group;

@@ -124,6 +124,7 @@ pub(crate) fn is_srv(_seed: &str) -> bool {
 /// nothing in other builds.
 ///
 /// This affects the whole process, so only the program calls it, before its first lookup.
+#[cfg(feature = "node")]
 pub fn avoid_nss_modules() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[expect(unsafe_code, reason = "these functions of glibc have no safe wrapper")]

@@ -59,25 +59,25 @@ impl Offload {
         connected_accept: true,
     };
 
-    /// Returns a copy in which `gso` and `gro` are false if the system does not support them.
+    /// Returns a copy without the features that the system does not support.
     #[doc(hidden)]
     pub fn granted(self) -> Self {
         Self {
             gso: self.gso && backend::has_gso(),
             gro: self.gro && backend::has_gro(),
-            ..self
+            connected_accept: self.connected_accept && backend::CAN_SHARE_PORTS,
         }
     }
 }
 
 impl Default for Offload {
     /// Turns all features on, except those that the environment variable `NODOSUM_WITHOUT` lists. The
-    /// variable can contain `gso`, `gro` and `connected`.
+    /// variable can contain `gso`, `gro` and `connected`. `connected_accept` is on only on Linux.
     fn default() -> Self {
         Self {
             gso: !is_without("gso"),
             gro: !is_without("gro"),
-            connected_accept: !is_without("connected"),
+            connected_accept: backend::CAN_SHARE_PORTS && !is_without("connected"),
         }
     }
 }

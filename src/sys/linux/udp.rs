@@ -42,6 +42,9 @@ use crate::{
     },
 };
 
+/// Accepted connections can have their own sockets, unless a sandbox forbids BPF.
+pub(crate) const CAN_SHARE_PORTS: bool = true;
+
 pub(crate) fn has_gso() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     is_sound(&release) && accepts_option(libc::UDP_SEGMENT, 1_200)

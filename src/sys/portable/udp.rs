@@ -21,6 +21,8 @@ use crate::{
     sys::udp::{BUFFER_BYTES, BoundSocket, Offload, RECEIVE_BYTES, RECEIVE_PATIENCE, Received},
 };
 
+pub(crate) const CAN_SHARE_PORTS: bool = false;
+
 pub(crate) fn has_gso() -> bool {
     false
 }
