@@ -91,6 +91,42 @@ fn the_handler_pool_answers_many_threads_in_both_directions_at_once() {
     shut_down(&nodes);
 }
 
+/// After a series of requests, a handler thread reads the connection itself, and replies wait for each other.
+#[test]
+fn handlers_that_block_hold_up_no_other_request_or_reply() {
+    const THREADS: usize = 4;
+    let (nodes, here, there) = pair("blocked");
+    let peer = nodes[1].id();
+    let gate = Gate::default();
+    let passing = gate.clone();
+    there
+        .on_request(THREADS, move |request| {
+            if request.payload == b"block" {
+                passing.pass();
+                return Ok(Vec::new());
+            }
+            square(&request.payload)
+        })
+        .unwrap();
+
+    let mut blocked = Vec::new();
+    for _ in 0..THREADS {
+        ask_from_many_threads(&here, peer, 1, 100);
+        let before = here.request_async(peer, 7_u64.to_be_bytes(), PATIENCE);
+        blocked.push(here.request_async(peer, "block", 10 * PATIENCE).unwrap());
+        check(7, before.unwrap().wait());
+    }
+
+    // All threads are busy or about to be, and the connection is still read.
+    here.send_confirmed(peer, "hello", PATIENCE).unwrap();
+    assert!(blocked.iter().all(|reply| !reply.is_ready()));
+    gate.open();
+    for reply in blocked {
+        assert_eq!(reply.wait(), Ok(Vec::new()));
+    }
+    shut_down(&nodes);
+}
+
 /// A connection has room for about a hundred applications at the same time. An application that ends makes room for
 /// another one. So the total number has no limit.
 #[test]

@@ -5,15 +5,13 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use crossbeam_channel::Receiver;
-
 use super::{app::App, workers::catch_panic};
 #[cfg(doc)]
 use crate::{delivery::stream::Stream, error::RequestError};
 use crate::{
     delivery::{
         inbox::{Inbox, Message},
-        request::{Answer, PendingRequest, Request, Responder},
+        request::{Answer, Request, Responder},
     },
     error::RegisterError,
 };
@@ -39,13 +37,20 @@ impl App {
         workers: usize,
         handler: impl Fn(Message) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.serve(workers, move |inbox: &Inbox, message| {
-            catch_panic(inbox, || handler(message));
+        self.serve(workers, &self.inbox().takes_messages, move |inbox| {
+            while !inbox.is_gone()
+                && let Ok(message) = inbox.messages.recv()
+            {
+                catch_panic(inbox, || handler(message));
+            }
         })
     }
 
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
+    ///
+    /// Two or more threads answer faster than one, even for a single caller. While one of them is idle, another may read
+    /// the next request from the connection itself, and replies may share a datagram.
     ///
     /// The handler returns the reply. If it returns an `Err` or panics, the requester gets [`RequestError::Remote`],
     /// and must assume that the request may have been executed. So if your handler refuses a request before it does
@@ -62,14 +67,19 @@ impl App {
         workers: usize,
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.serve(workers, move |inbox: &Inbox, pending: PendingRequest| {
-            if let Some((request, responder)) = pending.begin() {
+        self.serve(workers, &self.inbox().takes_requests, move |inbox| {
+            let mut unsent = None;
+            while let Some(pending) = inbox.requests.next(unsent.take()) {
+                let Some((request, responder)) = pending.begin() else {
+                    continue;
+                };
+
                 // `catch_panic` catches a panic of the handler and counts it. This happens before the reply, so the
                 // panic is already counted when the requester gets the error.
                 let outcome = catch_panic(inbox, || handler(&request));
-                // Frees the request's memory first, because `reply` can block if the requester reads slowly.
+                // Frees the request's memory first, because the reply can block if the requester reads slowly.
                 drop(request);
-                responder.reply(reply_of(outcome));
+                unsent = Some(responder.queue_reply(reply_of(outcome)));
             }
         })
     }
@@ -104,9 +114,11 @@ impl App {
         workers: usize,
         handler: impl Fn(Request, Responder) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.serve(workers, move |inbox: &Inbox, pending: PendingRequest| {
-            if let Some((request, responder)) = pending.begin() {
-                catch_panic(inbox, || handler(request, responder));
+        self.serve(workers, &self.inbox().takes_requests, move |inbox| {
+            while let Some(pending) = inbox.requests.next(None) {
+                if let Some((request, responder)) = pending.begin() {
+                    catch_panic(inbox, || handler(request, responder));
+                }
             }
         })
     }
@@ -153,34 +165,29 @@ impl App {
         self.inbox().handler_panics.load(Relaxed)
     }
 
-    /// Starts the threads that pass each `T` in the inbox to `handle`. If one thread cannot start, stops the others.
-    fn serve<T: Queued>(
+    /// Starts the threads that run `work`, and sets `has_handler`. If one thread cannot start, stops the others.
+    fn serve(
         &self,
         workers: usize,
-        handle: impl Fn(&Inbox, T) + Send + Sync + 'static,
+        has_handler: &AtomicBool,
+        work: impl Fn(&Inbox) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        let has_handler = T::has_handler(self.inbox());
         if has_handler.swap(true, Relaxed) {
             return Err(RegisterError::HasHandler(self.name().to_owned()));
         }
 
         let workers = workers.clamp(1, MAX_WORKERS);
-        let handle = Arc::new(handle);
+        let work = Arc::new(work);
         // Either all threads run or none does. Each thread first waits for a signal from `begin`. If one
         // thread cannot start, this function returns and drops `begin`, which ends the others.
         let (begin, begun) = crossbeam_channel::bounded(workers);
         for _ in 0..workers {
             let inbox = Arc::clone(self.inbox());
-            let handle = Arc::clone(&handle);
+            let work = Arc::clone(&work);
             let begun = begun.clone();
             let started = self.context().workers.start(move || {
-                if begun.recv().is_err() {
-                    return;
-                }
-                while !inbox.is_gone()
-                    && let Ok(item) = T::queue(&inbox).recv()
-                {
-                    handle(&inbox, item);
+                if begun.recv().is_ok() {
+                    work(&inbox);
                 }
             });
             if started.is_err() {
@@ -193,32 +200,6 @@ impl App {
             let _ = begin.send(());
         }
         Ok(())
-    }
-}
-
-/// What waits in an inbox for a handler: a message or a request.
-trait Queued: Sized + 'static {
-    fn queue(inbox: &Inbox) -> &Receiver<Self>;
-    fn has_handler(inbox: &Inbox) -> &AtomicBool;
-}
-
-impl Queued for Message {
-    fn queue(inbox: &Inbox) -> &Receiver<Self> {
-        &inbox.messages
-    }
-
-    fn has_handler(inbox: &Inbox) -> &AtomicBool {
-        &inbox.takes_messages
-    }
-}
-
-impl Queued for PendingRequest {
-    fn queue(inbox: &Inbox) -> &Receiver<Self> {
-        &inbox.requests
-    }
-
-    fn has_handler(inbox: &Inbox) -> &AtomicBool {
-        &inbox.takes_requests
     }
 }
 

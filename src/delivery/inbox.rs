@@ -29,6 +29,7 @@ use crate::{
     delivery::{
         order::NewestStreams,
         request::{Answer, PendingRequest, Request},
+        request_queue::RequestQueue,
         stream::Stream,
     },
     error::RegisterError,
@@ -287,7 +288,6 @@ pub(crate) type InlineMessages = dyn Fn(Message) + Send + Sync;
 
 struct Senders {
     messages: Sender<Message>,
-    requests: Sender<PendingRequest>,
     streams: Sender<Stream>,
     datagrams: Sender<Datagram>,
 }
@@ -301,7 +301,7 @@ pub(crate) struct Inbox {
     pub(crate) request_budget: Arc<Budget>,
     pub(crate) message_streams: NewestStreams,
     pub(crate) messages: Receiver<Message>,
-    pub(crate) requests: Receiver<PendingRequest>,
+    pub(crate) requests: RequestQueue,
     pub(crate) streams: Receiver<Stream>,
     pub(crate) datagrams: Receiver<Datagram>,
     pub(crate) dropped_datagrams: AtomicU64,
@@ -368,7 +368,7 @@ impl Inbox {
         for stream in self.streams.try_iter() {
             stream.reset(NOBODY_TAKES_IT);
         }
-        for request in self.requests.try_iter() {
+        for request in self.requests.close() {
             request.refuse();
         }
 
@@ -433,10 +433,9 @@ impl Inbox {
 
     pub(crate) fn deliver_request(&self, pending: PendingRequest) {
         self.figures.requests_received.fetch_add(1, Relaxed);
-        if let Some(senders) = &*self.senders.read() {
-            let _ = senders.requests.send(pending);
+        let Err(pending) = self.requests.push(pending) else {
             return;
-        }
+        };
 
         // Another thread has just closed this inbox, so the request must be refused. Sending the
         // refusal needs locks that the caller holds, so a new thread sends it. If that thread
@@ -500,16 +499,14 @@ impl Registry {
     /// Creates an inbox, but does not register it. Nobody can send to the inbox until the caller registers it.
     #[expect(
         clippy::disallowed_methods,
-        reason = "both are bounded in bytes by their budgets"
+        reason = "the budget limits the bytes of the messages"
     )]
     pub(crate) fn inbox(&self, name: &str, is_internal: bool) -> Arc<Inbox> {
         let (message_sender, messages) = crossbeam_channel::unbounded();
-        let (request_sender, requests) = crossbeam_channel::unbounded();
         let (stream_sender, streams) = crossbeam_channel::bounded(MAX_WAITING_STREAMS);
         let (datagram_sender, datagrams) = crossbeam_channel::bounded(MAX_WAITING_DATAGRAMS);
         let senders = Senders {
             messages: message_sender,
-            requests: request_sender,
             streams: stream_sender,
             datagrams: datagram_sender,
         };
@@ -521,7 +518,7 @@ impl Registry {
             request_budget: Arc::default(),
             message_streams: NewestStreams::default(),
             messages,
-            requests,
+            requests: RequestQueue::new(),
             streams,
             datagrams,
             dropped_datagrams: AtomicU64::new(0),

@@ -4,4 +4,5 @@ pub(crate) mod inbox;
 pub(crate) mod order;
 pub(crate) mod pipe;
 pub(crate) mod request;
+pub(crate) mod request_queue;
 pub(crate) mod stream;

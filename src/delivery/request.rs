@@ -86,6 +86,20 @@ pub(crate) trait Replier: Send + Sync {
     /// Sends the answer. The requester stops waiting at `expires_at`.
     fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant);
 
+    /// Does the same as [`reply`](Self::reply), but may leave the answer unsent until [`flush`](Self::flush).
+    fn queue_reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
+        self.reply(app, id, answer, expires_at);
+    }
+
+    /// Sends the queued answers.
+    fn flush(&self) {}
+
+    /// Sends the queued answers. If the next request will probably come soon, the calling thread then receives from the
+    /// requester until `is_done` returns true or the requester pauses.
+    fn flush_and_read(&self, _is_done: &dyn Fn() -> bool) {
+        self.flush();
+    }
+
     /// Returns false if this node knows that the requester has stopped waiting.
     fn is_awaited(&self, id: u64) -> bool;
 
@@ -177,6 +191,16 @@ impl Responder {
         self.answer(Answer::Reply(outcome));
     }
 
+    /// Does the same as [`reply`](Self::reply), but the reply may stay unsent until the result is flushed.
+    #[must_use]
+    pub(crate) fn queue_reply(mut self, outcome: Result<Vec<u8>, String>) -> Arc<dyn Replier> {
+        self.permit = None;
+        let path = &self.reply_path;
+        path.replier
+            .queue_reply(&path.app, path.id, Answer::Reply(outcome), path.expires_at);
+        Arc::clone(&path.replier)
+    }
+
     pub(crate) fn answer(&mut self, answer: Answer) {
         if let Some(permit) = self.permit.take() {
             // Frees the room in the inbox first, so that another request can use it while this reply waits to be sent.
@@ -188,6 +212,10 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
+        if self.permit.is_none() {
+            return;
+        }
+
         let why = if thread::panicking() {
             "the handler panicked"
         } else {
