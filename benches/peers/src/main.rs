@@ -9,7 +9,7 @@ mod certificates;
 mod cost;
 mod frames;
 mod job;
-#[path = "../../scaling/machine.rs"]
+#[path = "../../../bin/nodosum/local/bench/machine.rs"]
 mod machine;
 mod measure;
 mod paths;

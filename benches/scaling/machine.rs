@@ -1,1 +1,0 @@
-../../bin/nodosum/local/bench/machine.rs
