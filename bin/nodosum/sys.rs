@@ -6,6 +6,7 @@ use std::{
 };
 
 use rustix::{
+    event::PollFlags,
     net::{self, AddressFamily, SendFlags, SocketType},
     process::{Resource, getrlimit, setrlimit},
 };
@@ -42,6 +43,9 @@ mod linux {
 
     /// The flags of a send that neither waits nor raises SIGPIPE.
     pub(crate) const SEND_NOW: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
+
+    /// The event by which `poll` reports that the other end of a socket sends no more.
+    pub(crate) const PEER_CLOSED: PollFlags = PollFlags::RDHUP;
 
     /// Returns a non-blocking Unix stream socket that is not bound yet.
     pub(crate) fn unix_socket() -> io::Result<OwnedFd> {
@@ -85,6 +89,8 @@ mod other {
 
     /// The flags of a send that does not wait. Rust programs ignore SIGPIPE.
     pub(crate) const SEND_NOW: SendFlags = SendFlags::DONTWAIT;
+
+    pub(crate) const PEER_CLOSED: PollFlags = PollFlags::HUP;
 
     pub(crate) fn unix_socket() -> io::Result<OwnedFd> {
         let socket = net::socket(AddressFamily::UNIX, SocketType::STREAM, None)?;

@@ -36,7 +36,7 @@ use std::{
 
 use nodosum::NodeId;
 use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
+    event::{PollFd, Timespec, poll},
     net::{self, SocketAddrUnix},
     process::geteuid,
 };
@@ -314,7 +314,7 @@ fn connect_in(dirs: [&Path; 2]) -> Result<UnixStream, Failure> {
 
 /// Returns true if the client has closed the connection and no longer waits for an answer.
 pub(crate) fn is_gone(stream: &UnixStream) -> bool {
-    let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
+    let mut fds = [PollFd::new(stream, sys::PEER_CLOSED)];
     poll(&mut fds, Some(&Timespec::default())).is_ok() && !fds[0].revents().is_empty()
 }
 
