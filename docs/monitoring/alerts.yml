@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: "Its process, its host or the way there is down. `nodosum members` on another node tells whether that one still sees it."
+          description: "Its process, its host or the network path is down. `nodosum members` on another node shows whether the cluster still sees it."
 
       - alert: NodosumNobodyWatched
         expr: absent(up{job=~".*nodosum.*"})
@@ -18,7 +18,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Prometheus watches no node"
+          summary: "Prometheus scrapes no node"
           description: "No target has a job with nodosum in its name: look at the scrape configuration."
 
       - alert: NodosumNodeNotReady
@@ -28,7 +28,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "Its first join round is not over, or it is leaving. /readyz?verbose of the node says which."
+          description: "Its first join round is still in progress, or it is leaving. /readyz?verbose of the node says which."
 
       - alert: NodosumNodeAlone
         expr: nodosum_alone == 1
@@ -36,7 +36,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has seeds and is connected to nobody"
+          summary: "{{ $labels.instance }} has seeds but no connected peer"
           description: "It is a cluster of its own, and ready as such. `nodosum status` has a reason for each seed."
 
       - alert: NodosumPeerDown
@@ -67,7 +67,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} sees {{ $value }} dead members"
-          description: "They have neither come back nor left. `nodosum members NODE --explain` tells why; `nodosum force-leave` forgets who will not return."
+          description: "They have neither come back nor left. `nodosum members NODE --explain` shows why; `nodosum force-leave` removes a member that will not return."
 
       - alert: NodosumNodeUnwell
         expr: nodosum_gossip_health_score >= 3
@@ -76,23 +76,23 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} itself is slow or cut off"
-          description: "Its probes fail although others answer: look for a starved processor, a full socket buffer or a firewall."
+          description: "Its probes fail although others answer: look for CPU starvation, a full socket buffer or a firewall."
 
       - alert: NodosumFlapping
         expr: increase(nodosum_gossip_refutations_total[15m]) > 3
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} had to say {{ printf \"%.0f\" $value }} times that it is alive"
-          description: "Others suspect it again and again: it is slow, or datagrams to it are lost."
+          summary: "{{ $labels.instance }} had to refute {{ printf \"%.0f\" $value }} suspicions"
+          description: "Others suspect it repeatedly: it is slow, or datagrams to it are lost."
 
       - alert: NodosumConnectionFaults
         expr: sum by (job, instance, kind) (increase(nodosum_quic_connection_errors_total{kind=~"tls|identity|transport"}[10m])) > 5
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: connections fail by {{ $labels.kind }}"
-          description: "tls and identity: a certificate is wrong, or a stranger knocks. The log has a WARN line with the address."
+          summary: "{{ $labels.instance }}: connections fail ({{ $labels.kind }})"
+          description: "tls and identity: a certificate is wrong, or an unknown client connects. The log has a WARN line with the address."
 
       - alert: NodosumPacketLoss
         expr: |
@@ -112,7 +112,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.queue }} is nearly full"
-          description: "Its application handles less than it is sent, so that senders wait."
+          description: "Its application is slower than its senders, so they get backpressure."
 
       - alert: NodosumNotDelivered
         expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total[10m])) > 0
@@ -120,7 +120,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.app }} lost messages ({{ $labels.reason }})"
-          description: "inbox_full: nobody takes datagrams in time. unacknowledged: a connection ended with messages under way. no_application: peers send to a name that is not registered here."
+          description: "inbox_full: nobody takes datagrams in time. unacknowledged: a connection closed with messages in flight. no_application: peers send to a name that is not registered here."
 
       - alert: NodosumRequestsFail
         expr: |
@@ -131,7 +131,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the requests of {{ $labels.app }} fail"
-          description: "The label outcome tells how: timeout, error, disconnected, abandoned."
+          description: "The label outcome shows how: timeout, error, disconnected, abandoned."
 
       - alert: NodosumCertificateEnds
         expr: |
@@ -142,5 +142,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Issue a new one with `nodosum tls cert create`."
