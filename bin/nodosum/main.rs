@@ -98,8 +98,11 @@ fn report(failure: &Failure) {
 /// Changes an error message from clap to the format of all other nodosum errors. In this format, advice follows the
 /// word `hint:` on a separate line.
 fn in_our_words(text: &str) -> String {
-    let text = text.strip_prefix("error: ").unwrap_or(text).trim_end();
-    let text = text.replace("\n\n  tip: ", "\nhint: ");
+    let text = text
+        .strip_prefix("error: ")
+        .unwrap_or(text)
+        .trim_end()
+        .replace("\n\n  tip: ", "\nhint: ");
     let more = "\n\nFor more information, try '--help'.";
     if text.contains("\nhint: ") {
         text.replace(more, "")

@@ -33,7 +33,7 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
             "ca.pem needs the CA, and node.pem the intermediate certificates after its own; \
              'nodosum tls inspect FILE' shows the issuers"
         }
-        _ => "docs/OPERATING.md lists the requirements, under 'Certificates of another CA'",
+        _ => "docs/OPERATING.md lists the requirements, under 'Certificates of another authority'",
     }
 }
 

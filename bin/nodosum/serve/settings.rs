@@ -284,14 +284,15 @@ pub(crate) fn check_values(arg: &Arg, values: Vec<String>) -> Result<Vec<String>
 fn reason(error: &clap::Error) -> String {
     let text = error.to_string();
     let lines = text.lines().take_while(|line| !line.is_empty());
-    let told = lines.map(str::trim).collect::<Vec<_>>().join(" ");
-    let told = told.strip_prefix("error: ").unwrap_or(&told);
-    match told.split_once(" for '--") {
+    let message = lines.map(str::trim).collect::<Vec<_>>().join(" ");
+    let message = message.strip_prefix("error: ").unwrap_or(&message);
+
+    match message.split_once(" for '--") {
         Some((before, flag)) => {
             let after = flag.split_once('\'').map_or("", |(_, after)| after);
             format!("{before}{after}")
         }
-        None => told.to_owned(),
+        None => message.to_owned(),
     }
 }
 

@@ -111,8 +111,10 @@ impl Children {
         let listed = fs::read_to_string(CHILDREN_FILE).unwrap_or_default();
         // `/proc` can belong to an outer PID namespace, in which processes have other ids than they have for us.
         let depth = ids_by_namespace(Path::new("/proc/self")).len();
-        let children = listed.split_whitespace();
-        children.filter_map(|id| Child::find(id, depth)).collect()
+        listed
+            .split_whitespace()
+            .filter_map(|id| Child::find(id, depth))
+            .collect()
     }
 
     /// Sends a signal. Warns the user once about each child that refuses signals.
@@ -205,8 +207,9 @@ fn ids_by_namespace(dir: &Path) -> Vec<i32> {
     let Some(ids) = status.lines().find_map(|line| line.strip_prefix("NSpid:")) else {
         return Vec::new();
     };
-    let ids = ids.split_whitespace();
-    ids.filter_map(|id| id.parse().ok()).collect()
+    ids.split_whitespace()
+        .filter_map(|id| id.parse().ok())
+        .collect()
 }
 
 /// Returns the exit code that a shell would report for a process.

@@ -46,8 +46,10 @@ impl Signals {
 
     /// Takes the signals that have arrived, and returns the numbers of those that are meant for the job.
     pub(super) fn pending(&mut self) -> BTreeSet<i32> {
-        let pending = self.delivery.pending();
-        pending.filter(|signal| *signal != SIGCHLD).collect()
+        self.delivery
+            .pending()
+            .filter(|signal| *signal != SIGCHLD)
+            .collect()
     }
 
     /// Sleeps until a signal is pending, one of `sources` is readable, or `timeout` has passed. May return earlier.

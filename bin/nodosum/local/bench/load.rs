@@ -34,12 +34,12 @@ use super::histogram::Histogram;
 const APP: &str = "bench";
 
 /// How long the cluster may take to form. A small machine needs time for a thousand handshakes.
-const FORMING: Duration = Duration::from_secs(120);
+const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// If a request takes longer, the measurement has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-const SHUTDOWN: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the certificates are valid. This is longer than any measurement.
 const VALID_FOR: Duration = Duration::from_secs(86_400);
@@ -60,8 +60,8 @@ pub(crate) struct Load {
     pub(crate) payload_bytes: usize,
 }
 
-/// The measured figures, each with its name.
-pub(crate) type Figures = Vec<(&'static str, f64)>;
+/// The measured results, each with its name.
+pub(crate) type Results = Vec<(&'static str, f64)>;
 
 const WARMING: u8 = 0;
 const COUNTING: u8 = 1;
@@ -92,21 +92,22 @@ pub(crate) fn pairs(nodes: usize, connections: usize) -> Vec<(usize, usize)> {
     pairs
 }
 
-/// Runs one measurement. `tell` is called with the name of each phase when it begins.
-pub(crate) fn measure(load: Load, tell: impl Fn(&str)) -> Result<Figures, String> {
+/// Runs one measurement. `announce` is called with the name of each phase when it begins.
+pub(crate) fn measure(load: Load, announce: impl Fn(&str)) -> Result<Results, String> {
     raise_descriptor_limit();
     let before = rss_bytes()?;
     let count = nodes_for(load.peers);
-    tell(&format!("forming a cluster of {count} nodes"));
+    announce(&format!("forming a cluster of {count} nodes"));
     let nodes = start(count, load.workers)?;
     let apps: Vec<App> = nodes.iter().map(register).collect::<Result<_, _>>()?;
+
     let phase = Arc::new(AtomicU8::new(WARMING));
     let gate = Arc::new(Mutex::new(()));
     let closed = gate.lock();
     let begun_at = Instant::now();
     let mut threads = Vec::new();
     for (number, (from, to)) in pairs(count, load.peers).into_iter().enumerate() {
-        let asker = Asker {
+        let client = Client {
             app: apps[from].clone(),
             to: nodes[to].id().clone(),
             payload: vec![0x5a; load.payload_bytes],
@@ -117,12 +118,14 @@ pub(crate) fn measure(load: Load, tell: impl Fn(&str)) -> Result<Figures, String
                 interval: Duration::from_secs_f64(load.peers as f64 / rate),
             }),
         };
-        threads.push(spawn(move || asker.run())?);
+        threads.push(spawn(move || client.run())?);
     }
+
     let warm_up = (load.measured / 5).clamp(Duration::from_millis(100), Duration::from_secs(2));
-    tell("warming up");
+    announce("warming up");
     thread::sleep(warm_up);
-    tell("measuring");
+
+    announce("measuring");
     phase.store(COUNTING, Relaxed);
     let from = Instant::now();
     // The measured time has just begun, and the CPU time must count from the same moment. So
@@ -133,31 +136,35 @@ pub(crate) fn measure(load: Load, tell: impl Fn(&str)) -> Result<Figures, String
     phase.store(OVER, Relaxed);
     let seconds = from.elapsed().as_secs_f64();
     let end = Used::now()?;
+
     drop(closed);
     let mut took = Histogram::new();
     for thread in threads {
         let result = thread.join().map_err(|_| "a thread panicked".to_owned())?;
         took.add(&result?);
     }
-    let figures = figures(load, &took, seconds, (&begin, &end), before)?;
-    tell("shutting down");
+    let results = results(load, &took, seconds, &begin, &end, before)?;
+
+    announce("shutting down");
     drop(apps);
     shut_down(nodes)?;
-    Ok(figures)
+    Ok(results)
 }
 
-fn figures(
+fn results(
     load: Load,
     took: &Histogram,
     seconds: f64,
-    (begin, end): (&Used, &Used),
+    begin: &Used,
+    end: &Used,
     rss_before: f64,
-) -> Result<Figures, String> {
+) -> Result<Results, String> {
     let quantile = |part| {
         took.quantile(part)
-            .ok_or_else(|| "nothing was answered while it counted".to_owned())
+            .ok_or_else(|| "no request was answered during the measurement".to_owned())
     };
     let requests = took.count() as f64;
+
     Ok(vec![
         ("throughput", requests / seconds),
         ("p50", quantile(0.5)?),
@@ -176,38 +183,39 @@ fn figures(
             "rss_per_connection",
             (end.rss_bytes - rss_before) / load.peers as f64,
         ),
-        // Counts the threads at the beginning, because some may have ended later.
+        // Counts the threads at the beginning, because some may have exited later.
         ("threads", begin.threads),
     ])
 }
 
 fn start(count: usize, workers: usize) -> Result<Vec<Node>, String> {
-    let authority = CertificateAuthority::new(&name("bench")?, VALID_FOR).map_err(words)?;
+    let authority = CertificateAuthority::new(&name("bench")?, VALID_FOR).map_err(to_text)?;
     let mut nodes: Vec<Node> = Vec::new();
     for number in 1..=count {
         let identity = authority
             .identity(&name(&format!("n{number}"))?, VALID_FOR)
-            .map_err(words)?;
+            .map_err(to_text)?;
         let seed = nodes.first().map(|first| first.quic_addr().to_string());
         let node = Node::builder(identity)
             .profile(Profile::Local)
             .seeds(seed)
             .workers(workers)
             .start()
-            .map_err(words)?;
+            .map_err(to_text)?;
         nodes.push(node);
     }
-    let deadline = Instant::now() + FORMING;
+
+    let deadline = Instant::now() + FORMING_TIMEOUT;
     for node in &nodes {
         let left = deadline.saturating_duration_since(Instant::now());
         node.wait_ready(Ready::Peers(count - 1), left)
-            .map_err(words)?;
+            .map_err(to_text)?;
     }
     Ok(nodes)
 }
 
 fn register(node: &Node) -> Result<App, String> {
-    let app = node.register(APP).map_err(words)?;
+    let app = node.register(APP).map_err(to_text)?;
     app.on_request_inline(|request| Ok(request.payload.clone()));
     Ok(app)
 }
@@ -217,7 +225,7 @@ fn register(node: &Node) -> Result<App, String> {
 fn shut_down(nodes: Vec<Node>) -> Result<(), String> {
     let leaving: Vec<JoinHandle<_>> = nodes
         .into_iter()
-        .map(|node| spawn(move || drop(node.shutdown(SHUTDOWN))))
+        .map(|node| spawn(move || drop(node.shutdown(SHUTDOWN_TIMEOUT))))
         .collect::<Result<_, _>>()?;
     for thread in leaving {
         thread
@@ -234,28 +242,31 @@ struct Schedule {
     interval: Duration,
 }
 
-struct Asker {
+struct Client {
     app: App,
     to: NodeId,
     payload: Vec<u8>,
     phase: Arc<AtomicU8>,
     /// Locked until `measure` has read the counters of all threads. Each thread waits for this lock
-    /// before it ends, because the system deletes the counters of a thread that has ended.
+    /// before it ends, because the system deletes the counters of a thread that has exited.
     gate: Arc<Mutex<()>>,
     schedule: Option<Schedule>,
 }
 
-impl Asker {
+impl Client {
     fn run(mut self) -> Result<Histogram, String> {
         let mut took = Histogram::new();
         while self.phase.load(Relaxed) != OVER {
             let from = self.next_due();
             let reply = self
                 .app
-                .request(&self.to, &self.payload, PATIENCE)
-                .map_err(words)?;
+                .request(&self.to, &self.payload, REQUEST_TIMEOUT)
+                .map_err(to_text)?;
             if reply != self.payload {
-                return Err(format!("{} did not answer what it was asked", self.to));
+                return Err(format!(
+                    "{} sent a reply that differs from the request",
+                    self.to
+                ));
             }
             if self.phase.load(Relaxed) == COUNTING {
                 took.record(from.elapsed());
@@ -279,18 +290,21 @@ impl Asker {
 fn spawn<T: Send + 'static>(
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<T>, String> {
-    let builder = thread::Builder::new().name("bench".to_owned());
-    builder.stack_size(STACK_BYTES).spawn(body).map_err(words)
+    thread::Builder::new()
+        .name("bench".to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(body)
+        .map_err(to_text)
 }
 
 fn name<T: std::str::FromStr>(text: &str) -> Result<T, String>
 where
     T::Err: ToString,
 {
-    text.parse().map_err(words)
+    text.parse().map_err(to_text)
 }
 
-fn words(error: impl ToString) -> String {
+fn to_text(error: impl ToString) -> String {
     error.to_string()
 }
 
@@ -334,9 +348,9 @@ fn rss_bytes() -> Result<f64, String> {
 /// Returns the context switches of all threads.
 fn context_switches() -> Result<f64, String> {
     let mut total = 0.0;
-    for entry in fs::read_dir("/proc/self/task").map_err(words)? {
-        let path = entry.map_err(words)?.path().join("status");
-        // The thread may have ended since the directory was read.
+    for entry in fs::read_dir("/proc/self/task").map_err(to_text)? {
+        let path = entry.map_err(to_text)?.path().join("status");
+        // The thread may have exited since the directory was read.
         let Ok(text) = fs::read_to_string(path) else {
             continue;
         };

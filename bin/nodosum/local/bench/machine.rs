@@ -1,4 +1,4 @@
-//! Describes the machine, because figures from different machines cannot be compared.
+//! Describes the machine, because results from different machines cannot be compared.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Machine {
@@ -14,7 +14,7 @@ impl Machine {
             .lines()
             .find_map(|line| line.strip_prefix("model name"))
             .map(|rest| rest.trim_start_matches([' ', '\t', ':']).to_owned());
-        let told = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let unknown = |value: Option<String>| value.unwrap_or_else(|| "unknown".to_owned());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mtu = read("/sys/class/net/lo/mtu");
@@ -28,8 +28,8 @@ impl Machine {
                 ),
                 ("loopback_mtu", mtu.trim().to_owned()),
                 ("offloads", offloads),
-                ("rustc", unknown(told("NODOSUM_RUSTC"))),
-                ("commit", unknown(told("NODOSUM_COMMIT"))),
+                ("rustc", unknown(variable("NODOSUM_RUSTC"))),
+                ("commit", unknown(variable("NODOSUM_COMMIT"))),
             ],
         }
     }

@@ -27,7 +27,7 @@ use nodosum::program::Offload;
 use serde_json::{Map, Value, json};
 
 use host::Crowd;
-use load::{Figures, Load};
+use load::{Load, Results};
 use machine::Machine;
 use report::Point;
 
@@ -69,8 +69,8 @@ fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
         let [workers] = &scale.workers[..] else {
             return Err("--point wants one of --workers".to_owned());
         };
-        let figures = load::measure(scale.load(peers, *workers), tell)?;
-        return print(out, &format!("{}\n", json_of(&figures)));
+        let results = load::measure(scale.load(peers, *workers), show_phase)?;
+        return print(out, &format!("{}\n", json_of(&results)));
     }
 
     let Offload { gso, gro, .. } = Offload::default();
@@ -108,8 +108,8 @@ fn print(out: &mut dyn Write, text: &str) -> Result<(), String> {
     }
 }
 
-fn json_of(figures: &Figures) -> Value {
-    let members = figures
+fn json_of(results: &Results) -> Value {
+    let members = results
         .iter()
         .map(|(key, value)| ((*key).to_owned(), Value::from(*value)));
     Value::Object(members.collect())
@@ -194,7 +194,7 @@ impl Bench {
 
 /// Appends the current phase to the progress line of the parent process, if standard error is a
 /// terminal.
-fn tell(phase: &str) {
+fn show_phase(phase: &str) {
     let mut stderr = io::stderr();
     if stderr.is_terminal() {
         // Saves the cursor's position, writes, and restores the position. Errors do not matter

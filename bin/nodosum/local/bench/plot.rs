@@ -51,10 +51,12 @@ impl Axis {
     fn log(values: &[f64]) -> Self {
         let least = values.iter().copied().fold(f64::INFINITY, f64::min);
         let most = values.iter().copied().fold(0.0, f64::max);
-        let (from, to) = (least.log10().floor() as i32, most.log10().ceil() as i32);
+        let from = least.log10().floor() as i32;
+        let to = most.log10().ceil() as i32;
         let steps: Vec<f64> = (from..=to)
             .flat_map(|power| [1.0, 2.0, 5.0].map(|part| part * 10_f64.powi(power)))
             .collect();
+
         let low = steps
             .iter()
             .copied()
@@ -63,6 +65,7 @@ impl Axis {
         let low = if low > 0.0 { low } else { least };
         let above = steps.iter().copied().find(|step| *step >= most);
         let high = above.filter(|high| *high > low).unwrap_or(low * 10.0);
+
         let mut ticks: Vec<f64> = steps
             .into_iter()
             .filter(|step| (low..=high).contains(step))
@@ -127,8 +130,10 @@ fn across(points: &[Point]) -> impl Fn(usize) -> f64 {
     let logs: Vec<f64> = if is_over_workers(points) {
         (0..points.len()).map(|place| place as f64).collect()
     } else {
-        let peers = points.iter().map(|point| point.peers as f64);
-        peers.map(f64::log2).collect()
+        points
+            .iter()
+            .map(|point| (point.peers as f64).log2())
+            .collect()
     };
     let low = logs.iter().copied().fold(f64::INFINITY, f64::min);
     let high = logs.iter().copied().fold(f64::NEG_INFINITY, f64::max);
@@ -160,8 +165,11 @@ pub(crate) fn svg(points: &[Point], subtitle: &[String]) -> String {
             escaped(text)
         );
     }
+
     let x = across(points);
-    let (first, second) = (HEAD, HEAD + PANEL + BETWEEN);
+    let first = HEAD;
+    let second = HEAD + PANEL + BETWEEN;
+
     let rates: Vec<f64> = values(points, &["throughput"]);
     let rate = Axis::linear(&rates);
     frame(
@@ -174,6 +182,7 @@ pub(crate) fn svg(points: &[Point], subtitle: &[String]) -> String {
         count,
     );
     line(&mut out, points, &x, &rate, first, "throughput", "#0b5fa5");
+
     let times = values(points, &["p50", "p99", "p999"]);
     let late = Axis::log(&times);
     frame(
@@ -185,6 +194,7 @@ pub(crate) fn svg(points: &[Point], subtitle: &[String]) -> String {
         "time to the answer",
         time,
     );
+
     // Writes each name at the end of its line, and moves it up if it would cover another name.
     let mut lowest = f64::INFINITY;
     for (key, name, colour) in QUANTILES {
@@ -247,12 +257,14 @@ fn frame(
     title: &str,
     label: fn(f64) -> String,
 ) {
-    let (right, bottom) = (WIDTH - RIGHT, top + PANEL);
+    let right = WIDTH - RIGHT;
+    let bottom = top + PANEL;
     let _ = writeln!(
         out,
         "<text x=\"16\" y=\"{:.1}\" font-weight=\"bold\">{title}</text>",
         top - 14.0
     );
+
     for tick in &axis.ticks {
         let y = axis.place(*tick, top);
         let _ = writeln!(
@@ -299,10 +311,13 @@ fn line(
         let Some(spread) = point.spread(key).filter(|spread| spread.median > 0.0) else {
             continue;
         };
-        let (x, y) = (x(index), axis.place(spread.median, top));
+        let x = x(index);
+        let y = axis.place(spread.median, top);
         let step = if path.is_empty() { 'M' } else { 'L' };
         let _ = write!(path, "{step}{x:.1} {y:.1}");
-        let (low, high) = (axis.place(spread.min, top), axis.place(spread.max, top));
+
+        let low = axis.place(spread.min, top);
+        let high = axis.place(spread.max, top);
         let _ = writeln!(
             out,
             "<path d=\"M{x:.1} {low:.1}V{high:.1}\" stroke=\"{colour}\" stroke-width=\"6\" \
