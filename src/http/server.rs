@@ -289,6 +289,7 @@ impl Sockets {
                 let (head, length) = parsed?;
                 client.input.drain(..length);
                 client.keep_alive = head.keep_alive;
+
                 let answered = threads::catch(|| self.watch.answer(&head));
                 let response = answered.unwrap_or_else(|why| {
                     log::error!(target: "http", path = head.path.as_str(), panic = why.as_str();
@@ -307,6 +308,7 @@ impl Sockets {
                 (Response::text(status, why), is_head)
             }
         };
+
         Some(response.encode(is_head, client.keep_alive))
     }
 }

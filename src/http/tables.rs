@@ -165,6 +165,7 @@ impl Page<'_> {
                 td class="wrap" { (reasons(explained)) }
             }
         });
+
         let columns = [
             Text("Suspected or dead"),
             Text("Status"),
@@ -196,6 +197,7 @@ impl Page<'_> {
             (rank, natural(member.node.as_str()))
         });
         let remark = plural(members.len(), "member");
+
         let rows = members.into_iter().map(|member| {
             html! {
                 th scope="row" {
@@ -210,6 +212,7 @@ impl Page<'_> {
                 }
             }
         });
+
         let columns = [
             Text("Member"),
             Text("Status"),
@@ -263,6 +266,7 @@ impl Page<'_> {
                 td class="n" data-l="Fencing token" { (lease.fencing_token) }
             }
         });
+
         let columns = [
             Text("Lease"),
             Text("Node"),
@@ -345,6 +349,7 @@ impl Page<'_> {
                 td class="n" data-l="total" { (duration(busy.thread.cpu)) }
             }
         });
+
         let columns = [
             Text("Thread"),
             Text("For"),
@@ -362,6 +367,7 @@ impl Page<'_> {
     pub(super) fn events(&self) -> Markup {
         let events = self.events.iter().rev().take(MAX_EVENTS);
         let evicted = CloseCode::EVICTED.to_string();
+
         let rows = events.map(|event| {
             let class = match &event.kind {
                 EventKind::Disconnected { reason, .. } if reason.ends_with(&evicted) => "",
@@ -382,8 +388,7 @@ impl Page<'_> {
             };
             let what = match &event.kind {
                 EventKind::UserEvent { name, payload, .. } => {
-                    let text = String::from_utf8_lossy(payload);
-                    let text: String = text.chars().take(120).collect();
+                    let text: String = String::from_utf8_lossy(payload).chars().take(120).collect();
                     format!("{name}: {text}")
                 }
                 EventKind::Lagged { missed } => plural(*missed, "missed event"),
@@ -396,6 +401,7 @@ impl Page<'_> {
                 td class="wrap" { (what) }
             }
         });
+
         let columns = [Text("At"), Text("Event"), Text("Node"), Text("Details")];
         let table = self.table(&columns, rows, "Nothing has happened yet.");
         let remark = "times in UTC, the latest first";
@@ -422,6 +428,7 @@ impl Page<'_> {
                 td class="n" data-l="Unacknowledged" { (count(closed.unacknowledged)) }
             }
         });
+
         let columns = [
             Text("Peer"),
             Text("At"),
