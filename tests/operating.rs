@@ -418,16 +418,19 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
     n2.wait(2, 1, PATIENCE);
     let view = examined();
     assert_eq!(level(&view, "seeds"), ["warn"], "n2 makes up for the seed");
-    eventually("questions to n2 are lost", || {
-        let view = examined().to_string();
-        view.contains("no other node reports its time") && view.contains("--gossip-bind")
+    // Queries also travel over connections, so n2 reports its time although it gets no gossip.
+    eventually("the clock of n2 is compared", || {
+        examined().to_string().contains("n2 has the largest offset")
     });
     eventually("the roster is not saved", || {
         n2.json(&["status"])["roster_failures"] != 0
     });
     eventually("the closed port is noticed", || {
         let view = n2.json(&["doctor"]);
-        level(&view, "node") == ["warn"] && view.to_string().contains("no gossip gets through")
+        let text = view.to_string();
+        level(&view, "node") == ["warn"]
+            && text.contains("no gossip gets through")
+            && text.contains("--gossip-bind")
     });
     let good = n2.json(&["doctor", "--tls-dir", "n2", "--seed", &n1.quic]);
     let seed = format!("seed {}", n1.quic);
@@ -768,8 +771,10 @@ rm -r ca
 {install}
 settled=; for n in n1 n2 n3; do ssh root@$n . ../../$n.sh > $n.told & settled="$settled $!"; done
 for one in $settled; do wait $one; done
-# A cluster that has just come up is in order.
-[ "$(cat n?.told | grep -c '^\[ok\]   node ')" = 3 ]
+# A cluster that has just come up is in order. Only a busy host may cause a warning, which then passes.
+[ "$(cat n?.told | grep -cE '^\[ok\]   node |^\[warn\] node .*the scheduling lag is')" = 3 ]
+is_in_order() {{ (ssh root@$1 nodosum doctor || true) | grep '^\[ok\]   node '; }}
+for n in n1 n2 n3; do soon is_in_order $n; done
 
 certificate() {{ nodosum tls inspect at/$1/tls/node.pem | grep -o '[0-9a-f]\{{64\}}'; }}
 is_known() {{ nodosum members $1 -o wide | grep "$(certificate $1)"; }}
