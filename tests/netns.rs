@@ -243,7 +243,7 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
     eventually("the address is named", || told(&n3, "add --bind"));
     let doctor = n3.client(&["doctor"]);
     let doctor = String::from_utf8(doctor.stdout).unwrap();
-    assert!(doctor.contains("mend: add --bind"), "{doctor}");
+    assert!(doctor.contains("hint: add --bind"), "{doctor}");
     // The doctor also finds that in the settings, before a node runs.
     let file = lab.path("n3.toml");
     let settings = format!("bind = \"127.0.0.1:{PORT}\"\nseeds = [\"{seed}\"]\n");
@@ -252,7 +252,7 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
     let program = env!("CARGO_BIN_EXE_nodosum");
     let doctor = ["netns", "exec", &host, program, "doctor", "--config", &file];
     let doctor = String::from_utf8(system("ip", &doctor).stdout).unwrap();
-    assert!(doctor.contains("mend: add --bind"), "{doctor}");
+    assert!(doctor.contains("hint: add --bind"), "{doctor}");
     network.remove_address("n2", &address(2));
     eventually("the lost address is named", || {
         told(&n2, "bring the address back")

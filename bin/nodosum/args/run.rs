@@ -73,7 +73,7 @@ pub(crate) struct Run {
     /// How long to keep dialling a vanished member
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     pub(crate) remember_for: Duration,
-    /// Threads that connections share; 0 = one per connection
+    /// Shared worker threads; 0 = one per connection
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = value_parser!(u16).range(0..=256))]
     pub(crate) workers: u16,

@@ -161,7 +161,7 @@ impl Upkeep {
             return;
         };
         if self.wrong_address != Some(wrong.hint) {
-            log::warn!(target: "node", error = wrong.problem.as_str(), hint = wrong.hint;
+            log::warn!(target: "node", error = wrong.problem.as_str(), mend = wrong.hint;
                 "others cannot reach this node");
             self.wrong_address = Some(wrong.hint);
         }
