@@ -136,8 +136,12 @@ pub use observe::{
 /// The types inside an [`Explanation`], which tells why this node considered a member dead or alive.
 pub mod explain {
     pub use crate::membership::{
-        Accused, Case, Doubt, Ending, Evidence, Explanation as Membership, ProbeReport, Verdict,
+        Accused as Accusation, Case as Suspicion, Doubt as FailureSign, Ending as OutcomeKind,
+        Evidence, Explanation as Membership, ProbeReport, Verdict as Outcome,
     };
+    // Old names, which existing programs use.
+    #[doc(hidden)]
+    pub use crate::membership::{Accused, Case, Doubt, Ending, Verdict};
 }
 
 /// All that the program `nodosum` needs beyond the public interface. Any new version of the library can change it.

@@ -3,8 +3,7 @@
 use std::time::Instant;
 
 use nodosum::{
-    MemberStatus, NodeId,
-    explain::{self, Doubt, Ending},
+    MemberStatus, NodeId, explain,
     program::json::{self, Connection, SCHEMA, Seconds},
 };
 use serde::{Deserialize, Serialize};
@@ -96,7 +95,7 @@ pub(crate) struct Evidence {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FailureSign {
     #[serde(rename = "doubt")]
-    pub(crate) kind: Doubt,
+    pub(crate) kind: explain::FailureSign,
     pub(crate) at: String,
 }
 
@@ -151,7 +150,7 @@ pub(crate) struct Probe {
 }
 
 impl Suspicion {
-    fn new(case: &explain::Case, clock: Clock<'_>) -> Self {
+    fn new(case: &explain::Suspicion, clock: Clock<'_>) -> Self {
         let accusations = case.accusations.iter().map(|accusation| Accusation {
             by: accusation.by.clone(),
             at: clock(accusation.at),
@@ -211,18 +210,20 @@ pub(crate) enum OutcomeKind {
 }
 
 impl Outcome {
-    fn new(verdict: &explain::Verdict, clock: Clock<'_>) -> Self {
+    fn new(verdict: &explain::Outcome, clock: Clock<'_>) -> Self {
         let (kind, from) = match &verdict.ending {
-            Ending::Refuted => (OutcomeKind::Refuted, None),
-            Ending::Left => (OutcomeKind::Left, None),
-            Ending::Dead { .. } => (OutcomeKind::Dead, None),
-            Ending::TakenOver { from } => (OutcomeKind::TakenOver, Some(from.clone())),
+            explain::OutcomeKind::Refuted => (OutcomeKind::Refuted, None),
+            explain::OutcomeKind::Left => (OutcomeKind::Left, None),
+            explain::OutcomeKind::Dead { .. } => (OutcomeKind::Dead, None),
+            explain::OutcomeKind::TakenOver { from } => {
+                (OutcomeKind::TakenOver, Some(from.clone()))
+            }
         };
 
         Self {
             at: clock(verdict.at),
             kind,
-            fast: matches!(verdict.ending, Ending::Dead { fast: true }),
+            fast: matches!(verdict.ending, explain::OutcomeKind::Dead { fast: true }),
             from,
             health_score: verdict.health_score,
             evidence: Evidence::new(&verdict.evidence, clock),

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use nodosum::{
     ConnectionState, MemberStatus, NodeId,
-    explain::Doubt,
+    explain::FailureSign,
     program::json::{self, Connection},
 };
 
@@ -141,10 +141,10 @@ fn evidence(out: &mut String, evidence: &Evidence) {
     }
     for failure in &evidence.failures {
         let what = match failure.kind {
-            Doubt::Refused => "its host reported that the port is closed",
-            Doubt::Lost => "the connection was lost",
-            Doubt::Stalled => "sent data was not acknowledged",
-            Doubt::Unanswered => "pings were not answered",
+            FailureSign::Refused => "its host reported that the port is closed",
+            FailureSign::Lost => "the connection was lost",
+            FailureSign::Stalled => "sent data was not acknowledged",
+            FailureSign::Unanswered => "pings were not answered",
         };
         line(out, "evidence", &format!("{} {what}", clock(&failure.at)));
     }
