@@ -18,8 +18,10 @@ use std::{
 };
 
 use nodosum::{
-    CommandError, EventKind, Events, Fingerprint, Identity, IdentityError, KeyId, Node, NodeId,
-    Ready, RenewError, StartError, ca::Authority,
+    CommandError, ConnectionState, EventKind, Events, Fingerprint, Identity, IdentityError, KeyId,
+    Node, NodeId, Ready, RenewError, StartError,
+    ca::Authority,
+    unversioned::{record::Record, roster::Image},
 };
 use support::cluster::{Chatter, Lab, PATIENCE, await_event, eventually, full_mesh, id};
 
@@ -479,13 +481,22 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
     eventually("the key is rotated", || {
         n2.keys().unwrap().keys[0].id != known
     });
-    let rows = n1.connections();
+    // n2 still gossips about n3, and n1 dials such a hint a few times. So only a handshake may appear.
+    let mut rows = n1.connections();
+    rows.retain(|row| row.state != ConnectionState::Handshaking);
     assert!(
         rows.iter().all(|row| row.peer != Some(id("n3"))),
         "{rows:?}"
     );
 
     n1.shutdown(PATIENCE);
+    let image = Image::decode(&fs::read(dir.join("roster")).unwrap()).unwrap();
+    let saved: Vec<_> = image
+        .entries
+        .iter()
+        .map(|entry| Record::decode(&entry.record.payload).unwrap().node)
+        .collect();
+    assert_eq!(saved, [id("n2")]);
     fs::remove_dir_all(dir).unwrap();
 }
 
