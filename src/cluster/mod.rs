@@ -271,6 +271,7 @@ impl Cluster {
     pub fn handle_down(&mut self, now: Instant, connection: ConnectionId, reason: &CloseReason) {
         self.syncs.handle_down(connection);
         self.pushes.handle_down(connection);
+        self.leave_if_flushed(now);
         let peer = self.peers.remove(&connection);
         // A peer that is also shutting down does not need to confirm that this node leaves.
         if let (Some(peer), Some(leaving)) = (&peer, &mut self.leaving)
@@ -374,7 +375,7 @@ impl Cluster {
                 }
             }
             Control::Probe(seq) => self.queue(connection, vec![Control::ProbeAck(seq)]),
-            Control::ProbeAck(membership::RESERVED_SEQ) => self.on_push_confirmed(connection),
+            Control::ProbeAck(membership::RESERVED_SEQ) => self.on_push_confirmed(now, connection),
             Control::ProbeAck(seq) => self.swim.handle_connection_ack(now, &peer, seq),
             Control::GivesWay(_) => {
                 // The peer has too many connections and will soon close this one. If a sync is planned on
@@ -408,6 +409,7 @@ impl Cluster {
 
     /// Does all work that is due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.leave_if_flushed(now);
         if self.swim.poll_timeout().is_some_and(|at| at <= now) {
             self.swim.handle_timeout(now);
             self.mesh.handle_strain(self.swim.strain());
@@ -480,6 +482,12 @@ impl Cluster {
     /// and refuses new connections, but it continues to answer its peers.
     /// [`leaving`](Self::leaving) returns the progress. A second call changes nothing.
     pub fn leave(&mut self, now: Instant) {
+        self.leave_after_events(now, now);
+    }
+
+    /// Does the same as [`leave`](Self::leave), but first lets the peers confirm this node's recent events, at most until
+    /// `latest`. The caller must create no more events.
+    pub fn leave_after_events(&mut self, now: Instant, latest: Instant) {
         if self.leaving.is_some() {
             return;
         }
@@ -489,7 +497,7 @@ impl Cluster {
             ..LeaveProgress::default()
         });
         self.mesh.stop();
-        self.swim.leave(now);
+        self.flush_and_leave(now, latest);
     }
 
     /// Removes up to `most` members whose certificate is on the deny-list, and returns their ids.
@@ -560,6 +568,7 @@ impl Cluster {
             self.swim.poll_timeout(),
             self.mesh.poll_timeout(),
             self.roster.poll_timeout(),
+            self.pushes.flush_until,
             self.unmet.values().min().copied(),
             self.syncs.next(self.swim.strain()).map(|(at, _)| at),
             start,
@@ -668,6 +677,7 @@ impl Cluster {
                 mesh.member_gone(now, node, has_left);
             }
             membership::Event::Forgotten { node } => {
+                self.pushes.forget(node);
                 mesh.member_forgotten(now, node);
                 if let Some((addr, gone_for)) = self.roster.handle_forgotten(now, node) {
                     mesh.member_remembered(now, node, addr, gone_for);

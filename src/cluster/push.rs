@@ -11,10 +11,14 @@
 //! can come at once, and their receivers may lack the certificates. Refutations are not pushed either, because other
 //! nodes can provoke them. Relaying records also has a rate limit, for the case that all members change their tags.
 //!
+//! **Floods.** Relaying events has a rate limit for each origin, so that a hostile member cannot flood the cluster.
+//!
 //! **Flow control.** The transport closes a connection whose control stream is flooded. So only [`WINDOW`] updates may
 //! be unconfirmed on a connection, and further ones wait here. This node asks for a confirmation with a
 //! [`Control::Probe`], which the peer's reactor answers after it has handled all earlier frames. Peers of every
 //! protocol version understand all these frames.
+//!
+//! **Leaving.** Peers refuse the events of a member that has left. So a leave waits briefly until they have confirmed them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -53,6 +57,14 @@ const MAX_RELAY_PEERS: usize = 8;
 pub(super) const RELAY_BURST: u32 = 8;
 pub(super) const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// This node relays a whole burst of an origin's events at once, and then one in this interval. That is about the rate
+/// at which an honest origin can go on.
+pub(super) const EVENT_RELAY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The longest time for which a leave waits for confirmations. An older event is not worth waiting for, unless it is
+/// still in a queue.
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Clone)]
 enum Update {
     Event(Arc<SignedEvent>),
@@ -76,7 +88,10 @@ impl Update {
 #[derive(Debug, Default)]
 struct PushQueue {
     waiting: VecDeque<Update>,
-    unconfirmed: usize,
+    /// The number of updates that were sent after the last probe.
+    unprobed: usize,
+    /// For each probe in flight, the number of updates that its answer confirms.
+    probes: VecDeque<usize>,
 }
 
 impl PushQueue {
@@ -92,26 +107,49 @@ impl PushQueue {
         self.waiting.push_back(update);
     }
 
-    /// Returns the frames that the window allows now.
-    fn take_frames(&mut self) -> Vec<Control> {
+    fn unconfirmed(&self) -> usize {
+        self.unprobed + self.probes.iter().sum::<usize>()
+    }
+
+    /// Returns the frames that the window allows now. With `is_flushing`, the last update also gets a probe.
+    fn take_frames(&mut self, is_flushing: bool) -> Vec<Control> {
         let mut frames = Vec::new();
-        while self.unconfirmed < WINDOW
+        while self.unconfirmed() < WINDOW
             && let Some(update) = pure::pop(&mut self.waiting)
         {
             frames.push(update.frame());
-            self.unconfirmed += 1;
-            if self.unconfirmed.is_multiple_of(CONFIRM_EVERY) {
-                frames.push(Control::Probe(RESERVED_SEQ));
+            self.unprobed += 1;
+            if self.unprobed == CONFIRM_EVERY {
+                frames.push(self.probe());
             }
+        }
+        if is_flushing && self.unprobed > 0 {
+            frames.push(self.probe());
         }
         frames
     }
 
-    /// Handles the answer to a probe. Ignores an answer for which this node has not asked.
-    fn confirm(&mut self) {
-        if self.unconfirmed >= CONFIRM_EVERY {
-            self.unconfirmed -= CONFIRM_EVERY;
+    fn probe(&mut self) -> Control {
+        self.probes.push_back(std::mem::take(&mut self.unprobed));
+        Control::Probe(RESERVED_SEQ)
+    }
+}
+
+#[derive(Debug)]
+struct TokenBucket {
+    /// The time at which the bucket is full again.
+    full_at: Instant,
+}
+
+impl TokenBucket {
+    /// Takes one of `burst` tokens, of which one comes back in each `interval`. Returns false if none is left.
+    fn try_acquire(&mut self, now: Instant, burst: u32, interval: Duration) -> bool {
+        let full_at = self.full_at.max(now) + interval;
+        if full_at > now + interval * burst {
+            return false;
         }
+        self.full_at = full_at;
+        true
     }
 }
 
@@ -119,15 +157,22 @@ impl PushQueue {
 #[derive(Debug)]
 pub(super) struct Pushes {
     queues: BTreeMap<ConnectionId, PushQueue>,
-    /// The time at which this node may again relay a whole burst of records.
-    refilled_at: Instant,
+    record_relays: TokenBucket,
+    /// One bucket for each member whose events this node has relayed.
+    event_relays: BTreeMap<NodeId, TokenBucket>,
+    own_event_at: Option<Instant>,
+    /// While a leave waits for confirmations, its deadline.
+    pub(super) flush_until: Option<Instant>,
 }
 
 impl Pushes {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             queues: BTreeMap::new(),
-            refilled_at: now,
+            record_relays: TokenBucket { full_at: now },
+            event_relays: BTreeMap::new(),
+            own_event_at: None,
+            flush_until: None,
         }
     }
 
@@ -135,14 +180,22 @@ impl Pushes {
         self.queues.remove(&connection);
     }
 
-    /// Counts a relayed record. Returns false if the rate limit does not allow one now.
-    fn try_acquire_relay(&mut self, now: Instant) -> bool {
-        let refilled_at = self.refilled_at.max(now) + RELAY_INTERVAL;
-        if refilled_at > now + RELAY_INTERVAL * RELAY_BURST {
-            return false;
-        }
-        self.refilled_at = refilled_at;
-        true
+    pub(super) fn forget(&mut self, node: &NodeId) {
+        self.event_relays.remove(node);
+    }
+
+    fn try_acquire_event_relay(&mut self, now: Instant, origin: &NodeId) -> bool {
+        self.event_relays
+            .entry(origin.clone())
+            .or_insert(TokenBucket { full_at: now })
+            .try_acquire(now, MAX_OWN_PENDING as u32, EVENT_RELAY_INTERVAL)
+    }
+
+    /// Returns whether a leave could overtake an event of this node.
+    fn has_events_in_flight(&self, now: Instant) -> bool {
+        self.own_event_at.is_some_and(|at| {
+            now < at + FLUSH_TIMEOUT || self.queues.values().any(|queue| !queue.waiting.is_empty())
+        })
     }
 }
 
@@ -156,8 +209,9 @@ impl Cluster {
         }
 
         if origin == self.swim.me().record.node {
+            self.pushes.own_event_at = Some(now);
             self.push_to_all(&update);
-        } else if self.swim.is_large() {
+        } else if self.swim.is_large() && self.pushes.try_acquire_event_relay(now, &origin) {
             self.relay(&update, &[&origin]);
         }
     }
@@ -180,16 +234,53 @@ impl Cluster {
         };
 
         let record = Arc::clone(member.record);
-        if is_worth_pushing(before, &record.record) && self.pushes.try_acquire_relay(now) {
+        if is_worth_pushing(before, &record.record)
+            && self
+                .pushes
+                .record_relays
+                .try_acquire(now, RELAY_BURST, RELAY_INTERVAL)
+        {
             self.relay(&Update::Record(record), &[from, &before.node]);
         }
     }
 
     /// Handles the peer's confirmation of pushed updates.
-    pub(super) fn on_push_confirmed(&mut self, connection: ConnectionId) {
+    pub(super) fn on_push_confirmed(&mut self, now: Instant, connection: ConnectionId) {
         if let Some(queue) = self.pushes.queues.get_mut(&connection) {
-            queue.confirm();
+            queue.probes.pop_front();
             self.send_pushes(connection);
+        }
+        self.leave_if_flushed(now);
+    }
+
+    /// Announces this node's leave as soon as the peers have confirmed its events, but not later than `latest`.
+    pub(super) fn flush_and_leave(&mut self, now: Instant, latest: Instant) {
+        if latest <= now || !self.pushes.has_events_in_flight(now) {
+            self.swim.leave(now);
+            return;
+        }
+
+        self.pushes.flush_until = Some(latest.min(now + FLUSH_TIMEOUT));
+        let connections: Vec<_> = self.pushes.queues.keys().copied().collect();
+        for connection in connections {
+            self.send_pushes(connection);
+        }
+        self.leave_if_flushed(now);
+    }
+
+    pub(super) fn leave_if_flushed(&mut self, now: Instant) {
+        let Some(until) = self.pushes.flush_until else {
+            return;
+        };
+        if until <= now
+            || self
+                .pushes
+                .queues
+                .values()
+                .all(|queue| queue.unconfirmed() == 0)
+        {
+            self.pushes.flush_until = None;
+            self.swim.leave(now);
         }
     }
 
@@ -232,7 +323,7 @@ impl Cluster {
         let Some(queue) = self.pushes.queues.get_mut(&connection) else {
             return;
         };
-        let frames = queue.take_frames();
+        let frames = queue.take_frames(self.pushes.flush_until.is_some());
         if !frames.is_empty() {
             self.queue(connection, frames);
         }

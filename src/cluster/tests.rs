@@ -3,7 +3,7 @@
 use std::slice;
 
 use super::{
-    push::{MAX_WAITING, RELAY_BURST, RELAY_INTERVAL, WINDOW},
+    push::{EVENT_RELAY_INTERVAL, FLUSH_TIMEOUT, MAX_WAITING, RELAY_BURST, RELAY_INTERVAL, WINDOW},
     sync_schedule::{NEXT_PEER_DELAY, SYNC_TIMEOUT},
     *,
 };
@@ -442,4 +442,74 @@ fn a_slow_peer_gets_a_window_at_a_time_and_only_the_latest_updates() {
     ];
     assert!(updates.ends_with(&last));
     assert_eq!(cluster.swim.counters().stray_answers, 0);
+}
+
+#[test]
+fn a_flood_of_one_origin_is_not_relayed_and_holds_up_no_other() {
+    let (mut cluster, now) = first_of_forty(32);
+    let mut relayed = |now, event| {
+        cluster.handle_user_event(now, event);
+        let sent = frames(&mut cluster, now);
+        for connection in 1_002..=1_040 {
+            cluster.handle_frame(
+                now,
+                ConnectionId(connection),
+                Control::ProbeAck(membership::RESERVED_SEQ),
+            );
+        }
+        !sent.is_empty()
+    };
+    let count = (1..=1_200)
+        .filter(|number| relayed(now, event(2, *number)))
+        .count();
+    assert_eq!(count, membership::MAX_OWN_PENDING);
+    assert!(relayed(now, event(3, 1)));
+    assert!(relayed(now + EVENT_RELAY_INTERVAL, event(2, 1_201)));
+}
+
+#[test]
+fn a_leave_waits_for_the_events_before_it_but_not_for_ever() {
+    for peer_confirms in [true, false] {
+        let (mut cluster, now) = first_of_two();
+        connect(&mut cluster, now, 2);
+        cluster.handle_record(now, LINK, record(2, 1, 2));
+        for number in 1..=200 {
+            cluster.handle_user_event(now, event(1, number));
+        }
+        cluster.leave_after_events(now, now + 60 * SECOND);
+
+        let mut events = 0;
+        let mut sent = frames(&mut cluster, now);
+        while peer_confirms && events < 200 {
+            assert!(!cluster.swim.me().record.left && !sent.is_empty());
+            for (_, frame) in sent {
+                match frame {
+                    Control::Probe(seq) => cluster.handle_frame(now, LINK, Control::ProbeAck(seq)),
+                    Control::UserEvent(_) => events += 1,
+                    _ => {}
+                }
+            }
+            sent = frames(&mut cluster, now);
+        }
+        assert_eq!(cluster.swim.me().record.left, peer_confirms);
+
+        cluster.handle_timeout(now + FLUSH_TIMEOUT);
+        frames(&mut cluster, now + FLUSH_TIMEOUT);
+        assert!(cluster.swim.me().record.left);
+    }
+}
+
+#[test]
+fn a_record_that_gossip_has_overtaken_starts_no_sync() {
+    let (mut cluster, now) = first_of_two();
+    connect(&mut cluster, now, 2);
+    cluster.swim.handle_heard(now, &name(3), retagged(2, 3));
+    cluster.handle_record(now, LINK, retagged(2, 2));
+    cluster.pass_on(now);
+    assert_eq!(syncs(&mut cluster, now), []);
+
+    // A new process with a lower incarnation must learn of the higher one.
+    cluster.handle_record(now, LINK, record(2, 1, 9));
+    cluster.pass_on(now);
+    assert_eq!(syncs(&mut cluster, now).len(), 1);
 }

@@ -355,12 +355,16 @@ impl Swim {
             self.counters.conflicting_records += 1;
         }
 
+        let is_overtaken = record.record.boot == member.record.record.boot
+            && record.record.incarnation < member.incarnation();
         let doubted = !member.is_alive();
         let hearsay = member.hearsay;
         match source {
             Source::Connection if same && hearsay && !record.record.left => {
                 self.on_back(now, node);
             }
+            // Gossip has brought a newer record of the same process before this one arrived.
+            Source::Connection if is_overtaken && !doubted => {}
             // The member is connected, but this node considers it suspect or gone, or stores a
             // different record of it. A sync tells the member what this node believes, so that the
             // member can sign a newer record.

@@ -100,10 +100,14 @@ const _: () = assert!((MAX_OWN_PENDING + MAX_PENDING_PER_ORIGIN) as u64 <= WINDO
 /// enough.
 const MAX_PROCESSES: usize = 2;
 
-/// The maximum number of this node's own events that wait to be gossiped, and so the largest burst. At this limit,
-/// creating another event fails. Gossip frees only about ten places per second. For a higher sustained rate, send
-/// messages through an [`App`](crate::App) instead.
+/// The maximum number of this node's own events that wait to be gossiped, and so the largest burst. At this limit, a
+/// new event replaces one that gossip has sent [`MIN_OWN_TRANSMITS`] times, or else is refused. For a high sustained
+/// rate, send messages through an [`App`](crate::App) instead.
 pub const MAX_OWN_PENDING: usize = 1_024;
+
+/// How often this node gossips an event of its own before a new one may replace it. Those who have it gossip it too.
+/// Without replacing, a full burst would block new events for minutes, because all its events finish together.
+const MIN_OWN_TRANSMITS: u32 = 2;
 
 /// Replaces [`MAX_OWN_PENDING`] while a live member is older than [`WIDE_WINDOW_VERSION`]. Its anti-replay window covers
 /// only 128 numbers, so it would refuse the events of a larger burst that others have overtaken.
@@ -228,6 +232,14 @@ impl EventQueue {
             .count()
     }
 
+    /// Returns how often this node has sent the most sent of the queued events of `origin`.
+    fn most_transmits(&self, origin: &NodeId) -> u32 {
+        self.pieces
+            .iter()
+            .rfind(|(_, piece)| piece.origin == *origin)
+            .map_or(0, |(rank, _)| rank.transmits)
+    }
+
     fn push(&mut self, origin: NodeId, encoded: Vec<u8>) {
         self.serial += 1;
         let piece = Piece { origin, encoded };
@@ -240,12 +252,12 @@ impl EventQueue {
         );
     }
 
-    /// Makes room in the queue for a new event of another node, `origin`. Removes and returns an older event if the
+    /// Makes room in the queue for a new event of `origin`. Removes and returns an older event if the
     /// queue is full or has too many events of `origin`. Otherwise returns `None`.
     fn make_room(&mut self, origin: &NodeId, me: &NodeId) -> Option<Piece> {
         let crowded = if self.count_of(origin) >= MAX_PENDING_PER_ORIGIN {
             origin.clone()
-        } else if self.pieces.len() >= MAX_PENDING {
+        } else if origin != me && self.pieces.len() >= MAX_PENDING {
             self.busiest_but(me)?
         } else {
             return None;
@@ -513,10 +525,12 @@ impl Swim {
         if pending < MAX_OWN_PENDING_WITH_OLD_MEMBERS {
             return false;
         }
-        pending >= MAX_OWN_PENDING
-            || self.members.iter().any(|member| {
-                member.is_live() && member.record.record.protocol.1 < WIDE_WINDOW_VERSION
-            })
+        let has_old_member = self.members.iter().any(|member| {
+            member.is_live() && member.record.record.protocol.1 < WIDE_WINDOW_VERSION
+        });
+        has_old_member
+            || (pending >= MAX_OWN_PENDING
+                && self.user_events.queue.most_transmits(&self.id) < MIN_OWN_TRANSMITS)
     }
 
     /// Returns whether this node would deliver the event if its signature is valid. The function does not verify the
@@ -666,7 +680,7 @@ impl Swim {
         }
 
         let queue = &mut self.user_events.queue;
-        if *origin != self.id && queue.make_room(origin, &self.id).is_some() {
+        if queue.make_room(origin, &self.id).is_some() {
             self.counters.events_dropped += 1;
         }
         queue.push(origin.clone(), encoded);
@@ -1289,8 +1303,9 @@ mod tests {
         }
         let full = Err(EventError::QueueFull(MAX_OWN_PENDING));
         assert_eq!(net.emit("n0", "e"), full);
-        net.run(300 * SECOND);
+        net.run(10 * SECOND);
         assert_eq!(net.emit("n0", "e"), Ok(()));
+        assert_eq!(net.core("n0").pending_events(), MAX_OWN_PENDING);
         net.run(SECOND);
         assert_eq!(net.names_heard("n1").len(), MAX_OWN_PENDING + 1);
         assert_eq!(net.names_heard("n0").len(), MAX_OWN_PENDING + 1);

@@ -125,6 +125,9 @@ impl Reactor {
         payload: Vec<u8>,
         query: Option<(membership::Query, Arc<Slot>)>,
     ) -> Result<(), EventError> {
+        if self.cluster.leaving().is_some() {
+            return Err(EventError::Left);
+        }
         let queries = &self.shared.queries;
         if query.is_some() && !queries.has_room() {
             return Err(EventError::TooManyQueries(MAX_QUERIES));
@@ -200,7 +203,9 @@ impl Reactor {
         log::info!(target: "node", node:% = self.shared.node; "leaving");
         self.shared.snapshot.set_stage(Stage::Leaving);
         self.emit(EventKind::Leaving);
-        self.cluster.leave(now);
+        // The other half of the time is for the confirmations of the leave itself.
+        let halfway = now + deadline.saturating_duration_since(now) / 2;
+        self.cluster.leave_after_events(now, halfway);
     }
 
     pub(super) fn answer_leave(&mut self, now: Instant) {
