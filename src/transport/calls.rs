@@ -681,8 +681,15 @@ impl Connection {
         state
     }
 
-    /// Sends the reply to a request whose handler ran on another thread.
-    fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
+    /// Puts the reply of a handler thread into the outbox. Returns the guard of the connection's lock, or `None` if the
+    /// reply was dropped.
+    fn queue_reply(
+        &self,
+        app: &Arc<str>,
+        id: u64,
+        answer: Answer,
+        expires_at: Instant,
+    ) -> Option<Guard<'_>> {
         // Limits the wait for room in the outbox. A reply after `expires_at` is useless, because the
         // requester has stopped waiting. `REPLY_TIMEOUT` also limits the wait, because other requests need
         // this thread.
@@ -714,11 +721,12 @@ impl Connection {
         });
 
         if let Some((Replied::Queued | Replied::Unwanted, state)) = outcome {
-            return self.send_queued(state);
+            return Some(state);
         }
 
         drop(outcome);
         self.note_dropped_reply(app);
+        None
     }
 
     #[cold]
@@ -782,8 +790,28 @@ impl Drop for SentRequest {
 
 impl Replier for Weak<Connection> {
     fn reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
+        if let Some(connection) = self.upgrade()
+            && let Some(state) = connection.queue_reply(app, id, answer, expires_at)
+        {
+            connection.send_queued(state);
+        }
+    }
+
+    fn queue_reply(&self, app: &Arc<str>, id: u64, answer: Answer, expires_at: Instant) {
         if let Some(connection) = self.upgrade() {
-            connection.reply(app, id, answer, expires_at);
+            connection.queue_reply(app, id, answer, expires_at);
+        }
+    }
+
+    fn flush(&self) {
+        if let Some(connection) = self.upgrade() {
+            connection.send_queued(connection.state.lock());
+        }
+    }
+
+    fn flush_and_read(&self, is_done: &dyn Fn() -> bool) {
+        if let Some(connection) = self.upgrade() {
+            connection.attend_as_handler(is_done);
         }
     }
 

@@ -438,12 +438,35 @@ impl Connection {
     ///
     /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_PATIENCE`]. Each
     /// receive is followed by a turn, which does that work. For a command or a paused stream, this function returns.
+    /// It also returns if a handler thread wants to read the requests itself.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let never = deadline_after(clock(), Duration::MAX);
         self.send_and_read(self.state.lock(), is_alone, never, |state, now| {
             let is_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
-            !is_asked || state.session.is_stalled() || !self.commands.lock().is_empty()
+            !is_asked
+                || state.reading.is_offered(RECEIVE_PATIENCE, now)
+                || state.session.is_stalled()
+                || !self.commands.lock().is_empty()
+        });
+        self.waiting.fetch_sub(1, SeqCst);
+    }
+
+    /// Sends the replies of a handler thread. If the peer sends one request after another, this thread then reads the
+    /// socket until `has_work` returns true. This saves the switch from the worker to the handler thread.
+    pub(super) fn attend_as_handler(&self, has_work: &dyn Fn() -> bool) {
+        let mut state = self.state.lock();
+        let now = clock();
+        let is_series = state.reading.is_offered(RECEIVE_PATIENCE, now);
+        state.reading.offered_at = Some(now);
+        if !is_series {
+            return self.send_queued(state);
+        }
+
+        let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
+        let never = deadline_after(now, Duration::MAX);
+        self.send_and_read(state, is_alone, never, |state, now| {
+            has_work() || !state.reading.is_offered(RECEIVE_PATIENCE, now)
         });
         self.waiting.fetch_sub(1, SeqCst);
     }

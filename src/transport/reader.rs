@@ -15,6 +15,9 @@
 //!
 //! A thread that writes much data to a stream in a loop does the same. It reads the socket at each write, and leaves it
 //! vacant between writes.
+//!
+//! A handler thread that answers one request after another also reads the socket, until it has its next request. It
+//! never leaves the socket vacant, because its handler may block.
 
 use std::time::{Duration, Instant};
 
@@ -58,6 +61,8 @@ pub(super) struct Reading {
     /// The number of remaining turns that stop reading the socket after a small read, because the
     /// socket is then probably empty. This saves a system call. At 0, the next turn does read again.
     pub(super) trusted_turns: u32,
+    /// When a handler thread last offered to read the socket.
+    pub(super) offered_at: Option<Instant>,
 }
 
 impl Reading {
@@ -98,6 +103,11 @@ impl Reading {
             self.by = Reader::Vacant(now);
         }
         is_vacant
+    }
+
+    /// Returns true if a handler thread has offered to read the socket within the last `span`.
+    pub(super) fn is_offered(&self, span: Duration, now: Instant) -> bool {
+        self.offered_at.is_some_and(|at| now < at + span)
     }
 
     fn is_in_loop(&self, now: Instant) -> bool {
