@@ -11,6 +11,9 @@ setup_wine() {
     require_packages "To build and run for Windows takes" g++-mingw-w64-x86-64-posix nasm wine wine64
     export CC_x86_64_pc_windows_gnu=$mingw-gcc-posix CXX_x86_64_pc_windows_gnu=$mingw-g++-posix
     export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$mingw-gcc-posix CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
+    # MinGW's headers include mm_malloc.h, which comes with the compiler.
+    BINDGEN_EXTRA_CLANG_ARGS_x86_64_pc_windows_gnu="-idirafter $($mingw-gcc-posix -print-file-name=include)"
+    export BINDGEN_EXTRA_CLANG_ARGS_x86_64_pc_windows_gnu
     export WINEPREFIX="$cross/wine" WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml="
 
     # Rust takes random numbers from this library, which Wine 8 lacks.
