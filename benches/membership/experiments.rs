@@ -17,7 +17,7 @@ use super::{
 pub(crate) struct Context {
     pub(crate) quick: bool,
     pub(crate) threads: usize,
-    /// The number of nodes in E3, E5, E13, E14 and E15. If it is `None`, each of these experiments
+    /// The number of nodes in E3, E5, E7 and E13 to E16. If it is `None`, each of these experiments
     /// uses its own default.
     pub(crate) nodes: Option<usize>,
     /// The result of the run that both E4 and E6 use.
@@ -865,7 +865,8 @@ fn spread(nodes: usize, loss: u64, changes: usize) -> Spread {
 }
 
 fn e7(context: &Context) -> Findings {
-    let plan: &[(usize, usize)] = context.some(&[(30, 20), (1_000, 5)], &[(20, 2)]);
+    let largest = context.nodes.unwrap_or(1_000);
+    let plan = &context.some(vec![(30, 20), (largest, 5)], vec![(20, 2)]);
     let mut runs = Vec::new();
     for (nodes, changes) in plan {
         for loss in [0, 50] {
