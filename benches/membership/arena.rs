@@ -1315,7 +1315,9 @@ impl Arena {
                 let now = self.local();
                 if let Some(Brain::Whole(cluster)) = &mut self.nodes[index as usize].brain {
                     let oldest = cluster.mesh.spare().next();
-                    oldest.into_iter().for_each(|it| cluster.give_way(now, it));
+                    oldest
+                        .into_iter()
+                        .for_each(|it| cluster.evict_link(now, it));
                 }
             }
             cluster::Action::Tell { connection, frames } => {

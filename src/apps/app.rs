@@ -220,7 +220,7 @@ impl App {
                     send(connection, name, payload, deadline)
                 })?;
         }
-        self.inbox().figures.sent.fetch_add(1, Relaxed);
+        self.inbox().stats.sent.fetch_add(1, Relaxed);
         Ok(())
     }
 
@@ -567,7 +567,7 @@ impl App {
             let connection = self.datagram_connection(to)?;
             connection.send_datagram(name, payload)?;
         }
-        self.inbox().figures.sent.fetch_add(1, Relaxed);
+        self.inbox().stats.sent.fetch_add(1, Relaxed);
         Ok(())
     }
 

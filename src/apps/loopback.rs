@@ -216,7 +216,7 @@ impl Loopback {
             inbox.deliver(message);
             return Ok(());
         };
-        inbox.figures.received.fetch_add(1, Relaxed);
+        inbox.stats.received.fetch_add(1, Relaxed);
         let job = Job::Message(handler, message);
         self.jobs()?.send(job).map_err(|_| SendErrorKind::Stopped)
     }
@@ -258,7 +258,7 @@ impl Loopback {
         let pending = PendingRequest::new(request, app, replier, 0, permit);
         match inbox.inline_requests() {
             Some(handler) => {
-                inbox.figures.requests_received.fetch_add(1, Relaxed);
+                inbox.stats.requests_received.fetch_add(1, Relaxed);
                 submit(&self.jobs()?, Job::Request(handler, inbox, pending));
             }
             None => inbox.deliver_request(pending),

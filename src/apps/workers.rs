@@ -92,7 +92,7 @@ pub(super) fn catch_panic<T>(inbox: &Inbox, body: impl FnOnce() -> T) -> Option<
         Ok(value) => Some(value),
         Err(why) => {
             inbox.handler_panics.fetch_add(1, Relaxed);
-            inbox.figures.handler_panics.fetch_add(1, Relaxed);
+            inbox.stats.handler_panics.fetch_add(1, Relaxed);
             log::error!(target: "node", app = &*inbox.name, panic = why.as_str(); "a handler panicked");
             None
         }

@@ -382,7 +382,7 @@ impl Cluster {
                 // it, start that sync now: for a new node, it may be the only source of the member list.
                 self.start_sync(now, connection);
                 let reason = CloseReason::Peer(CloseCode::EVICTED);
-                self.mesh.give_way(now, connection, reason);
+                self.mesh.evict_link(now, connection, reason);
             }
             Control::EventClock(clock) => self.swim.handle_event_clock(&peer, &clock),
             _ => {}
@@ -531,10 +531,10 @@ impl Cluster {
 
     /// Evicts an idle connection from [`Mesh::spare`], because this node has too many
     /// connections. Tells the peer, so that it also starts no new work on the connection.
-    pub fn give_way(&mut self, now: Instant, connection: ConnectionId) {
+    pub fn evict_link(&mut self, now: Instant, connection: ConnectionId) {
         self.queue(connection, vec![Control::GivesWay(true)]);
         let reason = CloseReason::Local(CloseCode::EVICTED);
-        self.mesh.give_way(now, connection, reason);
+        self.mesh.evict_link(now, connection, reason);
     }
 
     // ---- outputs

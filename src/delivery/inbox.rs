@@ -34,9 +34,7 @@ use crate::{
     },
     error::RegisterError,
     names::NodeId,
-    observe::counts::{
-        AppFigures, AppTable, DropReason, Flight, InboxFigures, OTHERS, SharedAppFigures,
-    },
+    observe::counts::{AppStats, AppTable, DropReason, Flight, InboxStats, OTHERS, SharedAppStats},
     sys::{
         AsFd as _, threads,
         waker::{self, Interest, Waker, now},
@@ -316,14 +314,14 @@ pub(crate) struct Inbox {
     is_gone: AtomicBool,
     /// The counters for this application name. If the application is closed and registered again,
     /// it continues to use the same counters.
-    pub(crate) figures: Arc<SharedAppFigures>,
+    pub(crate) stats: Arc<SharedAppStats>,
     pub(crate) handler_panics: AtomicU64,
 }
 
 impl Inbox {
     /// Returns the number and the size of the items in the inbox.
-    fn waiting(&self) -> InboxFigures {
-        InboxFigures {
+    fn waiting(&self) -> InboxStats {
+        InboxStats {
             messages: self.messages.len(),
             message_bytes: self.message_budget.held(),
             requests: self.requests.len(),
@@ -335,7 +333,7 @@ impl Inbox {
     }
 
     pub(crate) fn deliver(&self, message: Message) {
-        self.figures.received.fetch_add(1, Relaxed);
+        self.stats.received.fetch_add(1, Relaxed);
         if let Some(senders) = &*self.senders.read() {
             // The send cannot fail, because the inbox itself keeps the channel's receiver alive.
             let _ = senders.messages.send(message);
@@ -389,10 +387,10 @@ impl Inbox {
         };
 
         if is_queued {
-            self.figures.received.fetch_add(1, Relaxed);
+            self.stats.received.fetch_add(1, Relaxed);
         } else {
             self.dropped_datagrams.fetch_add(1, Relaxed);
-            self.figures.drop_for(DropReason::InboxFull, 1);
+            self.stats.drop_for(DropReason::InboxFull, 1);
         }
     }
 
@@ -432,7 +430,7 @@ impl Inbox {
     }
 
     pub(crate) fn deliver_request(&self, pending: PendingRequest) {
-        self.figures.requests_received.fetch_add(1, Relaxed);
+        self.stats.requests_received.fetch_add(1, Relaxed);
         let Err(pending) = self.requests.push(pending) else {
             return;
         };
@@ -448,7 +446,7 @@ impl Inbox {
 #[derive(Default)]
 pub(crate) struct Registry {
     apps: RwLock<BTreeMap<String, Arc<Inbox>>>,
-    figures: AppTable,
+    stats: AppTable,
     /// True if the node measures how long requests take. By default, this field is false, because
     /// each measurement needs a little time.
     is_measured: AtomicBool,
@@ -469,28 +467,28 @@ impl Registry {
         if !self.is_measured.load(Relaxed) {
             return None;
         }
-        Some(Flight::begin(&app.figures, started))
+        Some(Flight::begin(&app.stats, started))
     }
 
     /// Returns the counters of the application with this name. If no such application is
     /// registered, returns the counters that all unregistered names share.
-    pub(crate) fn figures_of(&self, app: &str) -> Arc<SharedAppFigures> {
+    pub(crate) fn stats_of(&self, app: &str) -> Arc<SharedAppStats> {
         match self.get(app) {
-            Some(inbox) => Arc::clone(&inbox.figures),
+            Some(inbox) => Arc::clone(&inbox.stats),
             // The name can come from a peer. With counters for each name, a peer could fill the
             // memory by inventing names.
-            None => self.figures.of(OTHERS),
+            None => self.stats.of(OTHERS),
         }
     }
 
     /// Returns the counters of all applications. For each registered application, the result also
     /// contains the number and the size of the items in its inbox.
-    pub(crate) fn figures(&self) -> BTreeMap<String, AppFigures> {
-        let mut all = self.figures.get();
+    pub(crate) fn stats(&self) -> BTreeMap<String, AppStats> {
+        let mut all = self.stats.get();
         let apps: Vec<Arc<Inbox>> = self.apps.read().values().cloned().collect();
         for app in apps {
-            if let Some(figures) = all.get_mut(&*app.name) {
-                figures.inbox = Some(app.waiting());
+            if let Some(stats) = all.get_mut(&*app.name) {
+                stats.inbox = Some(app.waiting());
             }
         }
         all
@@ -528,7 +526,7 @@ impl Registry {
             takes_requests: AtomicBool::new(false),
             takes_messages: AtomicBool::new(false),
             is_gone: AtomicBool::new(false),
-            figures: self.figures.of(name),
+            stats: self.stats.of(name),
             handler_panics: AtomicU64::new(0),
         })
     }

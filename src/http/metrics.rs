@@ -45,7 +45,7 @@ pub(crate) fn encode(shared: &Shared, format: Format) -> String {
         format,
     };
     let status = shared.status();
-    let stats = shared.figures();
+    let stats = shared.stats();
 
     node(&mut out, &status);
     if let Some(leases) = &shared.leases {

@@ -96,7 +96,7 @@ impl<'a> Page<'a> {
             connections: shared.connections(),
             closed: shared.snapshot.closed(),
             events: shared.subscribers.recent(),
-            stats: shared.figures(),
+            stats: shared.stats(),
             before,
             memory,
             wanted,

@@ -209,7 +209,7 @@ impl Watch {
         let now = waker::now();
         if now >= self.next_sample {
             self.memory
-                .sample(now, self.shared.figures(), &self.shared.connections());
+                .sample(now, self.shared.stats(), &self.shared.connections());
             // `max(now)` skips the samples that were missed while the process was paused. They would otherwise
             // be taken in a burst.
             self.next_sample = (self.next_sample + SECOND).max(now);

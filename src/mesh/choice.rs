@@ -345,7 +345,7 @@ impl Mesh {
 
     /// Notes whether a peer that has just finished its handshake speaks protocol version 1.
     ///
-    /// A node with too many connections ends some of them; see [`give_way`](Self::give_way). It never
+    /// A node with too many connections ends some of them; see [`evict_link`](Self::evict_link). It never
     /// picks such a peer, because it would redial even without need.
     pub fn handle_version(&mut self, node: &NodeId, is_old: bool) {
         if is_old {

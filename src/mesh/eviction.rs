@@ -103,7 +103,7 @@ impl Mesh {
     }
 
     /// Notes that the caller is finding out whether one of the [`spare`](Self::spare) connections is idle. The caller
-    /// must then call [`give_way`](Self::give_way) or [`handle_busy`](Self::handle_busy).
+    /// must then call [`evict_link`](Self::evict_link) or [`handle_busy`](Self::handle_busy).
     pub fn propose_eviction(&mut self, connection: ConnectionId) {
         if let Some(Phase::Up(link)) = self.connections.get_mut(&connection) {
             link.eviction = Eviction::Proposed;
@@ -154,7 +154,7 @@ impl Mesh {
 
     /// Drains a connection without replacing it, because one of its two nodes has too many
     /// connections. `reason` tells which one: this node (`Local`) or the peer (`Peer`).
-    pub fn give_way(&mut self, now: Instant, connection: ConnectionId, reason: CloseReason) {
+    pub fn evict_link(&mut self, now: Instant, connection: ConnectionId, reason: CloseReason) {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
         };

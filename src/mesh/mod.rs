@@ -148,7 +148,7 @@ pub enum Action {
     },
     /// This node has too many connections and must end one. Among the connections in
     /// [`Mesh::spare`], choose the one that has been unused by applications for the longest time.
-    /// If it is idle, pass it to `Cluster::give_way`, which drains it. See also [`Mesh::propose_eviction`].
+    /// If it is idle, pass it to `Cluster::evict_link`, which drains it. See also [`Mesh::propose_eviction`].
     MakeRoom,
 }
 

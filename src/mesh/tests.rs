@@ -1300,7 +1300,7 @@ fn a_seed_that_gives_way_is_dialled_again_only_after_it_has_told_the_members() {
     story.resolved("a:1", &[home("a")]);
     let connection = story.dials()[0].0;
     story.up(connection, "a", 1, Side::Dialed);
-    story.mesh.give_way(story.now, connection, FULL_THERE);
+    story.mesh.evict_link(story.now, connection, FULL_THERE);
     story.actions();
     story.pass(SECOND);
     assert_eq!(story.actions(), []);
@@ -2019,7 +2019,7 @@ fn connections_that_nobody_needs_make_room() {
     assert!(!spare.contains(&old));
     story.events();
 
-    story.mesh.give_way(story.now, spare[0], FULL_HERE);
+    story.mesh.evict_link(story.now, spare[0], FULL_HERE);
     assert_eq!(
         story.actions(),
         [Action::Drain {
@@ -2033,7 +2033,7 @@ fn connections_that_nobody_needs_make_room() {
     // A near peer has too many connections and ends its connection to this node. This node does not
     // redial at once, unless it is asked to connect.
     let kept = story.mesh.links(&id(&near[0]))[0];
-    story.mesh.give_way(story.now, kept, FULL_THERE);
+    story.mesh.evict_link(story.now, kept, FULL_THERE);
     assert_eq!(story.connect_all(), [""; 0]);
     story.mesh.ask(story.now, &id(&near[0]), story.now + SECOND);
     assert_eq!(story.dials().len(), 1);

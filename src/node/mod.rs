@@ -207,7 +207,7 @@ impl Node {
     /// Timing the requests of applications has a small cost. So a node does that only if it serves metrics over HTTP.
     /// On other nodes, the result contains no request durations, and the number of open requests is 0.
     pub fn stats(&self) -> Stats {
-        self.handle.shared.figures()
+        self.handle.shared.stats()
     }
 
     /// The earlier name of [`stats`](Self::stats).

@@ -25,7 +25,6 @@ pub use self::{
     InboxStats as InboxFigures, PeerStats as PeerFigures, QueueStats as QueueFigures,
     RequestOutcome as RequestEnd, Stats as Figures,
 };
-pub(crate) use SharedAppStats as SharedAppFigures;
 
 /// The maximum number of application names that have their own counters. A node can have
 /// [`MAX_APPS`](crate::delivery::inbox::MAX_APPS) applications at a time. The limit here is twice as high, because

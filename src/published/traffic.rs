@@ -77,7 +77,7 @@ impl Snapshot {
 
     /// Returns the traffic counters of each peer that has its own (at most `MAX_PEERS_COUNTED` peers),
     /// and the sum for all other peers. Never waits for a busy connection.
-    pub(crate) fn peer_figures(&self) -> (BTreeMap<NodeId, PeerStats>, PeerStats) {
+    pub(crate) fn peer_stats(&self) -> (BTreeMap<NodeId, PeerStats>, PeerStats) {
         let links = self.links();
         let infos: Vec<_> = links.iter().map(|link| link.info()).collect();
 

@@ -12,7 +12,7 @@ use crate::{
     membership,
     names::{Fingerprint, NodeId},
     observe::{
-        counts::{Figures, GossipFigures, QueueFigures},
+        counts::{GossipStats, QueueStats, Stats},
         rows::{
             ConnectionCounts, ConnectionInfo, ConnectionState, EventCounts, LostCounts, MemberInfo,
             RefusedCounts, Status,
@@ -212,13 +212,17 @@ impl Shared {
         let peer_threads = alone + (links.len() - alone).min(shared);
 
         let mut by_role = BTreeMap::from([
-            ("reactor", usize::from(is_running)),
-            ("time", usize::from(is_running)),
-            ("roster", usize::from(is_running && self.writer.is_some())),
             ("peer", peer_threads),
             ("work", self.apps.workers.count()),
-            ("http", usize::from(is_running && self.http_addr.is_some())),
         ]);
+        for (role, exists) in [
+            ("reactor", true),
+            ("time", true),
+            ("roster", self.writer.is_some()),
+            ("http", self.http_addr.is_some()),
+        ] {
+            by_role.insert(role, if is_running && exists { 1 } else { 0 });
+        }
 
         let owns_process = self.counts.lock().owns_process;
         if owns_process && let Some(all) = threads::in_process() {
@@ -228,13 +232,13 @@ impl Shared {
         by_role
     }
 
-    pub(crate) fn figures(&self) -> Figures {
-        let (peers, other_peers) = self.snapshot.peer_figures();
+    pub(crate) fn stats(&self) -> Stats {
+        let (peers, other_peers) = self.snapshot.peer_stats();
         let (outbox_bytes, outbox_capacity_bytes) = process_queued();
         let notices = &self.context.notices;
         let commands = &self.commands;
-        Figures {
-            apps: self.context.registry.figures(),
+        Stats {
+            apps: self.context.registry.stats(),
             peers,
             other_peers,
             connections: self.connections.lock().clone(),
@@ -251,10 +255,10 @@ impl Shared {
         }
     }
 
-    fn gossip(&self) -> GossipFigures {
+    fn gossip(&self) -> GossipStats {
         let counts = *self.counts.lock();
         let counters = counts.membership;
-        GossipFigures {
+        GossipStats {
             probes: BTreeMap::from([
                 ("direct", counters.probes_direct),
                 ("indirect", counters.probes_indirect),
@@ -282,8 +286,8 @@ fn count_in(connections: &[ConnectionInfo], state: ConnectionState) -> usize {
         .count()
 }
 
-fn queue_stats(name: &'static str, length: usize, capacity: Option<usize>) -> QueueFigures {
-    QueueFigures {
+fn queue_stats(name: &'static str, length: usize, capacity: Option<usize>) -> QueueStats {
+    QueueStats {
         name,
         length,
         capacity: capacity.unwrap_or(0),

@@ -30,7 +30,7 @@ impl Reactor {
     /// Handles the outcome of [`Command::Evict`].
     pub(super) fn on_eviction(&mut self, now: Instant, connection: ConnectionId, is_agreed: bool) {
         if is_agreed {
-            self.cluster.give_way(now, connection);
+            self.cluster.evict_link(now, connection);
             return;
         }
 

@@ -18,7 +18,7 @@ use crate::{
     membership,
     names::{ClusterName, NodeId},
     observe::{
-        counts::ConnectionFigures,
+        counts::ConnectionStats,
         rows::{LostCounts, RefusedCounts},
     },
     published::Snapshot,
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) context: Arc<Context>,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) counts: Mutex<Counts>,
-    pub(crate) connections: Mutex<ConnectionFigures>,
+    pub(crate) connections: Mutex<ConnectionStats>,
     pub(crate) subscribers: Arc<Subscribers>,
     pub(crate) queries: Arc<Queries>,
     /// Asks other nodes for the round-trip times that they have measured, and answers the same question from them.

@@ -32,7 +32,7 @@ pub(crate) const RECEIVE_BYTES: usize = 65_536;
 
 /// The read timeout of a connection's own socket. Most replies arrive within this time. Keep it
 /// short: a worker that is blocked in a receive handles no commands from the reactor.
-pub(crate) const RECEIVE_PATIENCE: Duration = Duration::from_millis(20);
+pub(crate) const RECEIVE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The maximum number of datagrams in one send. Kernels before 6.10 do not accept more.
 pub(crate) const MAX_SEGMENTS: usize = 64;

@@ -30,7 +30,7 @@ use crate::{
     },
     error::{DatagramError, RequestError, SendErrorKind},
     names::NodeId,
-    observe::counts::{DropReason, Flight, RequestEnd},
+    observe::counts::{DropReason, Flight, RequestOutcome},
     sys::waker::deadline_after,
     wire::framing::{self, ReplyStatus, StreamKind},
 };
@@ -146,14 +146,14 @@ impl Awaited {
     }
 }
 
-pub(crate) fn end_of(outcome: &Outcome) -> RequestEnd {
+pub(crate) fn end_of(outcome: &Outcome) -> RequestOutcome {
     match outcome {
-        Ok(_) => RequestEnd::Ok,
-        Err(RequestError::Timeout { .. }) => RequestEnd::Timeout,
+        Ok(_) => RequestOutcome::Ok,
+        Err(RequestError::Timeout { .. }) => RequestOutcome::Timeout,
         Err(RequestError::Disconnected { .. } | RequestError::NotConnected(_)) => {
-            RequestEnd::Disconnected
+            RequestOutcome::Disconnected
         }
-        Err(_) => RequestEnd::Error,
+        Err(_) => RequestOutcome::Error,
     }
 }
 
@@ -545,7 +545,7 @@ impl Connection {
             if now >= deadline
                 && let Some(flight) = awaited.flight
             {
-                flight.end(RequestEnd::Timeout, now);
+                flight.end(RequestOutcome::Timeout, now);
             }
         });
     }
@@ -644,8 +644,8 @@ impl Connection {
             Answer::NoHandler => (ReplyStatus::NoHandler, Vec::new()),
             Answer::Expired => {
                 self.context.count(|counts| counts.requests_expired += 1);
-                let figures = self.context.registry.figures_of(app);
-                figures.drop_for(DropReason::Expired, 1);
+                let stats = self.context.registry.stats_of(app);
+                stats.drop_for(DropReason::Expired, 1);
                 (ReplyStatus::Expired, Vec::new())
             }
         };
@@ -732,8 +732,8 @@ impl Connection {
     #[cold]
     fn note_dropped_reply(&self, app: &str) {
         self.context.count(|counts| counts.replies_dropped += 1);
-        let figures = self.context.registry.figures_of(app);
-        figures.drop_for(DropReason::Reply, 1);
+        let stats = self.context.registry.stats_of(app);
+        stats.drop_for(DropReason::Reply, 1);
         log::debug!(target: "transport", peer:% = self.peer_name(), app:%; "a reply was not delivered");
     }
 }

@@ -154,7 +154,7 @@ impl Effect {
                 id,
                 request,
             } => {
-                inbox.figures.requests_received.fetch_add(1, Relaxed);
+                inbox.stats.requests_received.fetch_add(1, Relaxed);
                 let answer = if now >= request.deadline() {
                     Answer::Expired
                 } else {
@@ -214,8 +214,8 @@ impl<'a> NodeHost<'a> {
         if inbox.is_none() {
             let context = &self.connection.context;
             context.count(|counts| counts.messages_for_nobody += 1);
-            let figures = context.registry.figures_of(app);
-            figures.drop_for(DropReason::NoApplication, 1);
+            let stats = context.registry.stats_of(app);
+            stats.drop_for(DropReason::NoApplication, 1);
         }
         inbox
     }
@@ -280,7 +280,7 @@ impl Host for NodeHost<'_> {
         self.note_asked();
         let message = Message::new(self.connection.peer_name(), payload.into_owned(), permit);
         if let Some(handler) = inbox.inline_messages() {
-            inbox.figures.received.fetch_add(1, Relaxed);
+            inbox.stats.received.fetch_add(1, Relaxed);
             let effect = Effect::Message { handler, message };
             self.delivery.effects.push_back(effect);
         } else {

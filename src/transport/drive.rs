@@ -38,7 +38,7 @@ use crate::{
     sys::{
         AsFd,
         threads::catch,
-        udp::{self, RECEIVE_PATIENCE, Received},
+        udp::{self, RECEIVE_TIMEOUT, Received},
         waker::{Interest, PollSet, Poller, Woken, deadline_after, rest_after},
     },
     wire::close::{CloseCode, CloseReason},
@@ -436,16 +436,16 @@ impl Connection {
     /// Keeps the worker blocked in a receive call while the peer sends one request after another. This
     /// saves one system call per request, because the worker does not wait for a socket event first.
     ///
-    /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_PATIENCE`]. Each
+    /// No thread can wake the worker from a receive call, so other work may wait for up to [`RECEIVE_TIMEOUT`]. Each
     /// receive is followed by a turn, which does that work. For a command or a paused stream, this function returns.
     /// It also returns if a handler thread wants to read the requests itself.
     pub(super) fn attend(&self) {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let never = deadline_after(clock(), Duration::MAX);
         self.send_and_read(self.state.lock(), is_alone, never, |state, now| {
-            let is_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
+            let is_asked = state.delivery.is_asked(RECEIVE_TIMEOUT, now);
             !is_asked
-                || state.reading.is_offered(RECEIVE_PATIENCE, now)
+                || state.reading.is_offered(RECEIVE_TIMEOUT, now)
                 || state.session.is_stalled()
                 || !self.commands.lock().is_empty()
         });
@@ -457,7 +457,7 @@ impl Connection {
     pub(super) fn attend_as_handler(&self, has_work: &dyn Fn() -> bool) {
         let mut state = self.state.lock();
         let now = clock();
-        let is_series = state.reading.is_offered(RECEIVE_PATIENCE, now);
+        let is_series = state.reading.is_offered(RECEIVE_TIMEOUT, now);
         state.reading.offered_at = Some(now);
         if !is_series {
             return self.send_queued(state);
@@ -466,7 +466,7 @@ impl Connection {
         let is_alone = self.waiting.fetch_add(1, SeqCst) == 0;
         let never = deadline_after(now, Duration::MAX);
         self.send_and_read(state, is_alone, never, |state, now| {
-            has_work() || !state.reading.is_offered(RECEIVE_PATIENCE, now)
+            has_work() || !state.reading.is_offered(RECEIVE_TIMEOUT, now)
         });
         self.waiting.fetch_sub(1, SeqCst);
     }
@@ -515,11 +515,11 @@ impl Connection {
     }
 
     /// Returns whether a thread may block in a receive until data arrives. Such a receive can last for
-    /// [`RECEIVE_PATIENCE`], so at least that much time must be left before `deadline`.
+    /// [`RECEIVE_TIMEOUT`], so at least that much time must be left before `deadline`.
     fn may_block(&self, state: &State, now: Instant, deadline: Instant) -> bool {
         let is_possible = self.path.own().is_some() && !state.is_socket_full();
         let is_over = state.is_over() || state.session.is_over();
-        is_possible && !is_over && now + RECEIVE_PATIENCE <= deadline
+        is_possible && !is_over && now + RECEIVE_TIMEOUT <= deadline
     }
 
     /// Blocks in one receive on the socket, and handles the data. Returns `true` if the calling thread
@@ -665,7 +665,7 @@ impl Connection {
             return AfterTurn::Ended;
         }
 
-        let was_asked = state.delivery.is_asked(RECEIVE_PATIENCE, now);
+        let was_asked = state.delivery.is_asked(RECEIVE_TIMEOUT, now);
         let buffer = &mut buffers::take().0;
         if woken.by_socket && !matches!(state.reading.by, Reader::Caller { .. }) {
             state.reading.by = Reader::Worker;

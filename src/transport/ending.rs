@@ -85,8 +85,8 @@ impl Connection {
             .count(|counts| counts.messages_unacknowledged += all);
 
         for lost in outbox.unacknowledged_by_app() {
-            let figures = self.context.registry.figures_of(&lost.app);
-            figures.drop_for(DropReason::Unacknowledged, lost.messages);
+            let stats = self.context.registry.stats_of(&lost.app);
+            stats.drop_for(DropReason::Unacknowledged, lost.messages);
             self.add_loss(lost);
         }
         all

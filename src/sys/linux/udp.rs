@@ -37,7 +37,7 @@ use crate::{
     sys::{
         socket_options::{set_int, set_option},
         udp::{
-            BUFFER_BYTES, BoundSocket, Offload, RECEIVE_PATIENCE, Received, as_seen_from, unbound,
+            BUFFER_BYTES, BoundSocket, Offload, RECEIVE_TIMEOUT, Received, as_seen_from, unbound,
         },
     },
 };
@@ -165,7 +165,7 @@ pub(crate) fn accept(
 /// Calls that must not block pass `MSG_DONTWAIT`.
 pub(crate) fn connect(socket: Socket, peer: SocketAddr) -> io::Result<UdpSocket> {
     socket.connect(&peer.into())?;
-    socket.set_read_timeout(Some(RECEIVE_PATIENCE))?;
+    socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
     Ok(socket.into())
 }
 
@@ -248,7 +248,7 @@ struct ControlRoom([u8; 64]);
 
 /// Receives one datagram, or several if the kernel has joined datagrams from the same sender (GRO). `buffer` must have
 /// `RECEIVE_BYTES` bytes, so that no data is cut off. If there is no data and `may_block` is true, waits up to
-/// [`RECEIVE_PATIENCE`].
+/// [`RECEIVE_TIMEOUT`].
 #[expect(
     unsafe_code,
     reason = "the size of the segments comes in a control message"

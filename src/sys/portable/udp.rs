@@ -18,7 +18,7 @@ use socket2::{MaybeUninitSlice, SockRef, Socket};
 
 use crate::{
     names::canonical,
-    sys::udp::{BUFFER_BYTES, BoundSocket, Offload, RECEIVE_BYTES, RECEIVE_PATIENCE, Received},
+    sys::udp::{BUFFER_BYTES, BoundSocket, Offload, RECEIVE_BYTES, RECEIVE_TIMEOUT, Received},
 };
 
 pub(crate) const CAN_SHARE_PORTS: bool = false;
@@ -98,11 +98,11 @@ pub(crate) fn send(socket: &UdpSocket, bytes: &[u8]) -> io::Result<usize> {
     socket.send(bytes).map_err(as_on_linux)
 }
 
-/// Does nothing. A thread that waits in [`receive`] returns after [`RECEIVE_PATIENCE`] anyway.
+/// Does nothing. A thread that waits in [`receive`] returns after [`RECEIVE_TIMEOUT`] anyway.
 pub(crate) fn wake_readers(_socket: &UdpSocket) {}
 
 /// Receives one datagram, and truncates it if it exceeds `buffer`. If there is none and `may_block` is true, waits up
-/// to [`RECEIVE_PATIENCE`].
+/// to [`RECEIVE_TIMEOUT`].
 #[expect(unsafe_code, reason = "socket2 reads only into `MaybeUninit`")]
 pub(crate) fn receive(
     socket: &UdpSocket,
@@ -110,7 +110,7 @@ pub(crate) fn receive(
     may_block: bool,
 ) -> io::Result<Received> {
     if may_block {
-        let timeout = Timespec::try_from(RECEIVE_PATIENCE).map_err(io::Error::other)?;
+        let timeout = Timespec::try_from(RECEIVE_TIMEOUT).map_err(io::Error::other)?;
         poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&timeout))?;
     }
 

@@ -790,7 +790,9 @@ impl World {
                 if let Some(process) = &mut self.nodes[node].process {
                     let oldest = process.cluster.mesh.spare().next();
                     let cluster = &mut process.cluster;
-                    oldest.into_iter().for_each(|it| cluster.give_way(now, it));
+                    oldest
+                        .into_iter()
+                        .for_each(|it| cluster.evict_link(now, it));
                 }
             }
             Action::Tell { connection, frames } => {
