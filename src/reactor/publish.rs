@@ -211,10 +211,8 @@ impl Shared {
         };
         let peer_threads = alone + (links.len() - alone).min(shared);
 
-        let mut by_role = BTreeMap::from([
-            ("peer", peer_threads),
-            ("work", self.apps.workers.count()),
-        ]);
+        let mut by_role =
+            BTreeMap::from([("peer", peer_threads), ("work", self.apps.workers.count())]);
         for (role, exists) in [
             ("reactor", true),
             ("time", true),
