@@ -244,7 +244,12 @@ impl Member {
 fn first_requests(members: &[Member], count: usize, among: usize) -> Result<Vec<Duration>, String> {
     let mut rng = Rng::new(u64::from(std::process::id()));
     let mut times = Vec::new();
-    while times.len() < count {
+    // In a small cluster all members are connected, so the search must end without a result.
+    for _ in 0..count * 100 {
+        if times.len() == count {
+            break;
+        }
+
         let from = &members[rng.index(members.len())];
         let to = name(rng.index(among));
         let is_connected = from.node.peers().iter().any(|peer| peer.node == to);
