@@ -4,7 +4,7 @@
 # Without optimisation, nodosum compiles in a third of the time. The ciphers and quiche stay optimised.
 library="--no-default-features --features ca,http,serde,srv --config profile.dev.package.nodosum.opt-level=0"
 # What .github/workflows/test.yml runs on macOS and Windows.
-everywhere="--test applications --test requests --test streams"
+everywhere="--test applications --test user_events"
 mingw=x86_64-w64-mingw32
 
 setup_wine() {
