@@ -31,7 +31,7 @@ use super::{
 };
 use crate::sys::{
     AsFd as _, threads,
-    waker::{self, Interest, Waker, rest_after},
+    waker::{self, Interest, Waker, back_off_after},
 };
 
 /// The maximum number of connections. A browser uses a few connections, and a metrics scraper uses one. Each
@@ -237,10 +237,10 @@ impl Sockets {
             Ok(None) => {}
             Err(error) => {
                 // The usual cause is that no file descriptor is free. The client then stays in the listen backlog, so
-                // the listener stays readable. If the error repeats, `rest_after` makes the thread pause, so that it
+                // the listener stays readable. If the error repeats, `back_off_after` makes the thread pause, so that it
                 // does not spin.
                 log::debug!(target: "http", error:%; "cannot accept a client");
-                rest_after(&error);
+                back_off_after(&error);
             }
         }
     }

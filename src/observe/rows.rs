@@ -450,6 +450,10 @@ pub struct TransportCounts {
 
 /// A struct that consists of counters. Metrics and `nodosum status` list them by name.
 #[cfg(feature = "http")]
+#[allow(
+    unreachable_pub,
+    reason = "only the program imports it, and the feature `http` does not export it"
+)]
 pub trait Counters {
     /// Returns each counter with its JSON key, in the order of the fields.
     fn by_name(&self) -> Vec<(&'static str, u64)>;

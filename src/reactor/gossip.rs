@@ -12,7 +12,7 @@ use crate::{
     membership,
     names::NodeId,
     reactor::{Reactor, rate_limit::Rate},
-    sys::waker::rest_after,
+    sys::waker::back_off_after,
     transport::Datagram,
     trust::{self, Header, OpenError, Verdict},
     wire::record::{Signed, SignedRecord, VerifiedRecord},
@@ -316,7 +316,7 @@ fn is_transient(target: &str, error: &io::Error) -> bool {
         io::ErrorKind::Interrupted | io::ErrorKind::ConnectionRefused => return true,
         io::ErrorKind::WouldBlock => {}
         _ => {
-            rest_after(error);
+            back_off_after(error);
             log::trace!(target: target, error:%; "cannot read a socket");
         }
     }

@@ -14,8 +14,8 @@ use crate::{
     observe::{
         counts::{GossipStats, QueueStats, Stats},
         rows::{
-            ConnectionCounts, ConnectionInfo, ConnectionState, EventCounts, LostCounts, MemberInfo,
-            RefusedCounts, Status,
+            ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
+            MemberInfo, RefusedCounts, Status,
         },
     },
     published::{Row, Stage},
@@ -178,7 +178,7 @@ impl Shared {
                 stale_events: membership.events_stale + membership.events_strangers,
                 ..counts.refused
             },
-            lost: LostCounts {
+            lost: DroppedCounts {
                 news: membership.dropped_news + membership.oversized_news,
                 members: membership.table_full,
                 probes: membership.relays_refused,

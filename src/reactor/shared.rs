@@ -19,7 +19,7 @@ use crate::{
     names::{ClusterName, NodeId},
     observe::{
         counts::ConnectionStats,
-        rows::{LostCounts, RefusedCounts},
+        rows::{DroppedCounts, RefusedCounts},
     },
     published::Snapshot,
     reactor::{Reactor, THREAD, commands::Command},
@@ -39,7 +39,7 @@ pub(crate) struct Counts {
     /// True if the process exists only to run this node, so that all its threads count as the node's.
     pub(crate) owns_process: bool,
     pub(super) refused: RefusedCounts,
-    pub(super) lost: LostCounts,
+    pub(super) lost: DroppedCounts,
     pub(super) membership: membership::Counters,
     /// The number of bytes in all gossip datagrams that this node has sent.
     pub(super) sent_bytes: u64,

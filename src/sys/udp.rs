@@ -14,7 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Protocol, Socket, Type};
 
 pub(crate) use super::backend::udp::{
-    accept, gather, is_about_batches, receive, segment_to, send, wake_readers,
+    accept, gather, is_gso_error, receive, send, set_gso_segment, wake_readers,
 };
 pub use super::socket_options::forbid_fragments;
 use super::{address::any_like, backend::udp as backend, is_without};

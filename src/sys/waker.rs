@@ -71,7 +71,7 @@ thread_local! {
 /// Some errors are permanent, for example because of a security policy. The socket then always seems to be ready.
 /// Without a pause, the thread would try again and again and use a whole CPU. A single error, for example from an ICMP
 /// message, causes no pause.
-pub(crate) fn rest_after(error: &io::Error) {
+pub(crate) fn back_off_after(error: &io::Error) {
     if error.kind() != io::ErrorKind::WouldBlock {
         HAS_FAILED.set(true);
     }
@@ -177,7 +177,7 @@ mod tests {
         waker.wake();
         let fds = [(waker.as_fd(), Interest::IN)];
         let sleeps = |error: io::ErrorKind| {
-            rest_after(&error.into());
+            back_off_after(&error.into());
             let began = now();
             sleep(&fds, began, None).unwrap();
             began.elapsed()

@@ -39,7 +39,7 @@ use crate::{
         AsFd,
         threads::catch,
         udp::{self, RECEIVE_TIMEOUT, Received},
-        waker::{Interest, PollSet, Poller, Woken, deadline_after, rest_after},
+        waker::{Interest, PollSet, Poller, Woken, back_off_after, deadline_after},
     },
     wire::close::{CloseCode, CloseReason},
 };
@@ -608,7 +608,7 @@ impl Connection {
                     io::ErrorKind::Interrupted => {}
                     // The socket is empty, or it has an error that this thread cannot fix.
                     _ => {
-                        rest_after(&error);
+                        back_off_after(&error);
                         break;
                     }
                 },

@@ -38,7 +38,7 @@ impl Path {
     /// `false` if the kernel refuses, or if the connection uses the listener's socket.
     pub(super) fn cut_to(&self, segment: usize) -> bool {
         let socket = self.own();
-        socket.is_some_and(|socket| udp::segment_to(socket, segment).is_ok())
+        socket.is_some_and(|socket| udp::set_gso_segment(socket, segment).is_ok())
     }
 }
 
@@ -122,7 +122,7 @@ impl Sender {
                     was_refused = true;
                     let _ = path.send(piece);
                 }
-                _ if error.is_some_and(|error| udp::is_about_batches(&error))
+                _ if error.is_some_and(|error| udp::is_gso_error(&error))
                     && self.avoid_batches(path, length <= segment) =>
                 {
                     continue;

@@ -208,7 +208,7 @@ fn steer_to_first(listener: &BoundSocket) -> io::Result<()> {
 
 /// Sets the GSO segment size: the kernel then splits each send into datagrams of `bytes` bytes. The last datagram may
 /// be shorter. If a send is not larger than `bytes`, the kernel does not split it.
-pub(crate) fn segment_to(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
+pub(crate) fn set_gso_segment(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
     set_int(socket, libc::SOL_UDP, libc::UDP_SEGMENT, bytes)
 }
@@ -234,7 +234,7 @@ pub(crate) fn wake_readers(socket: &UdpSocket) {
 
 /// Returns true if GSO may be the reason why a send has failed: either the network device has no checksum offload, or
 /// the segments exceed the path MTU.
-pub(crate) fn is_about_batches(error: &io::Error) -> bool {
+pub(crate) fn is_gso_error(error: &io::Error) -> bool {
     let batch_errors = [libc::EIO, libc::EINVAL, libc::EMSGSIZE, libc::EOPNOTSUPP];
     error
         .raw_os_error()
@@ -422,7 +422,7 @@ mod tests {
             eprintln!("SKIPPED: this system has no GSO or no GRO: {granted:?}");
             return;
         }
-        segment_to(&sender, 1_000).unwrap();
+        set_gso_segment(&sender, 1_000).unwrap();
         let batch: Vec<u8> = (0..3_400_u32).map(|at| (at / 1_000) as u8).collect();
         assert_eq!(sender.send(&batch).unwrap(), batch.len());
         let mut buffer = vec![0; RECEIVE_BYTES];

@@ -31,7 +31,7 @@ pub(crate) fn has_gro() -> bool {
     false
 }
 
-pub(crate) fn segment_to(_socket: &UdpSocket, _bytes: usize) -> io::Result<()> {
+pub(crate) fn set_gso_segment(_socket: &UdpSocket, _bytes: usize) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn gather(_socket: &UdpSocket) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-pub(crate) fn is_about_batches(_error: &io::Error) -> bool {
+pub(crate) fn is_gso_error(_error: &io::Error) -> bool {
     false
 }
 
