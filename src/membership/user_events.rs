@@ -101,7 +101,7 @@ const _: () = assert!((MAX_OWN_PENDING + MAX_PENDING_PER_ORIGIN) as u64 <= WINDO
 const MAX_PROCESSES: usize = 2;
 
 /// The maximum number of this node's own events that wait to be gossiped, and so the largest burst. At this limit, a
-/// new event replaces one that gossip has sent [`MIN_OWN_TRANSMITS`] times, or else is refused. For a high sustained
+/// new event replaces one that gossip has sent `MIN_OWN_TRANSMITS` times, or else is refused. For a high sustained
 /// rate, send messages through an [`App`](crate::App) instead.
 pub const MAX_OWN_PENDING: usize = 1_024;
 
