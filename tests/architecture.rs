@@ -37,6 +37,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "names",
             "observe",
             "pure",
+            "strain",
             "wire",
             "error",
             "membership",
@@ -208,6 +209,7 @@ fn live_code(file: &Path) -> String {
     let live = text
         .split("\n#[cfg(test)]\nmod ")
         .next()
+        .and_then(|text| text.split("\n#[cfg(test)]\n#[cfg(feature").next())
         .unwrap_or_default();
     let lines = live
         .lines()
@@ -334,7 +336,10 @@ fn unsafe_stands_only_in_sys_and_each_with_its_reason() {
         );
         if is_home {
             let text = fs::read_to_string(&file).expect("readable");
-            let blocks = text.matches("unsafe {").count();
+            let blocks = ["unsafe {", "unsafe extern", "global_asm!"]
+                .map(|it| text.matches(it).count())
+                .iter()
+                .sum::<usize>();
             assert_eq!(
                 text.matches("// SAFETY:").count(),
                 blocks,
