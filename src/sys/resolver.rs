@@ -131,6 +131,7 @@ pub fn avoid_nss_modules() {
     {
         use std::ffi::{c_char, c_int};
 
+        // SAFETY: This is the declaration in netdb.h.
         unsafe extern "C" {
             fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
         }

@@ -116,6 +116,7 @@ pub(super) unsafe fn set_option<T>(
     }
 }
 
+// SAFETY: This is the declaration in winsock2.h.
 #[cfg(windows)]
 #[expect(unsafe_code, reason = "the crate libc has no sockets on Windows")]
 #[link(name = "ws2_32")]
