@@ -591,6 +591,8 @@ fn a_replaced_connection_finishes_a_request_that_takes_long() {
 fn slow_pair(cluster: &str) -> (Path, Vec<Node>) {
     let config = || Config {
         stream_window: 64 << 10,
+        // This leaves the windows no room to grow.
+        connection_window: 408 * (64 << 10),
         ..Config::default()
     };
     let lab = Lab::new(cluster);
