@@ -30,7 +30,7 @@ use std::{
 
 use actors::Member;
 use ledger::Ledger;
-use nodosum::{Profile, Ready, transport::Config, unversioned::Rng};
+use nodosum::{ConnectionState, Profile, Ready, transport::Config, unversioned::Rng};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use support::{
     cluster::{Lab, PATIENCE, eventually, free_addr, raise_descriptor_limit},
@@ -137,6 +137,15 @@ fn await_repair(members: &[Member]) {
             let mut pings = peers.iter().map(|it| member.node.ping(&it.node, PATIENCE));
             pings.all(|ping| ping.is_ok()) && is_at_rest(member)
         })
+    });
+
+    // No ping reaches a connection that broke while it was being evicted. It ends only after some seconds of silence,
+    // and the gap that it then reports belongs to this round.
+    eventually("no connection drains", || {
+        members
+            .iter()
+            .flat_map(|member| member.node.connections())
+            .all(|connection| connection.state != ConnectionState::Draining)
     });
 }
 
