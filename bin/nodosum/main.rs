@@ -15,6 +15,7 @@
 #[cfg(not(unix))]
 compile_error!("the nodosum program needs Linux or macOS; the library also works on Windows");
 
+mod act;
 mod admin;
 mod args;
 mod ask;
@@ -133,6 +134,7 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         Command::Query(args) => query::run(&args),
         Command::Tags(args) => node::tags(&args),
         Command::Owners(args) => cluster::owners(&args),
+        Command::Act(command) => act::run(&command),
         Command::Lock(args) => lock::run(&args),
         Command::Leases(args) => leases::run(&args),
         Command::Join(args) => cluster::join(&args),

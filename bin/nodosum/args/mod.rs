@@ -4,6 +4,7 @@
 //! clap refuses an invalid command line, and the exit code is then 2. The commands themselves check files, sockets and
 //! certificates.
 
+pub(crate) mod act;
 mod ask;
 mod bench;
 mod common;
@@ -257,6 +258,9 @@ Example:
 Programs that call Node::owners with the same key get the same members. The first is the primary
 owner. Exits with 4 when no member has all the tags.")]
     Owners(Owners),
+
+    #[command(flatten)]
+    Act(act::Act),
 
     /// Run a command while holding a cluster-wide lease
     #[command(after_help = "\
