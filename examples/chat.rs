@@ -1,5 +1,5 @@
-//! A chat between several terminals. It shows how a program waits for events and messages at the
-//! same time.
+//! A chat between several terminals. Lines travel as messages, and who is there is shared state. It shows how a program
+//! waits for both at the same time. Type `/me at lunch` to change what the others see of you.
 //!
 //! Run the first three commands once, in the checkout. Then run each of the last two in its own
 //! terminal:
@@ -25,9 +25,23 @@
 use std::{error::Error, io, time::Duration};
 
 use nodosum::{
-    EventKind, Identity, Node,
+    Identity, Node, State, StateChange, StateError,
     crossbeam_channel::{Receiver, bounded, select},
 };
+
+pub(crate) const PRESENCE: &str = "presence";
+
+/// Tells every member, also those that join later. The entry vanishes with this process.
+pub(crate) fn set_presence(state: &State, text: &str) -> Result<(), StateError> {
+    state.set(PRESENCE, text)
+}
+
+pub(crate) fn describe(change: &StateChange) -> String {
+    match change {
+        StateChange::Set(entry) => format!("* {} is {}", entry.node, entry.text().unwrap_or("?")),
+        StateChange::Removed { node, .. } => format!("* {node} is gone"),
+    }
+}
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
@@ -35,13 +49,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: chat TLS-DIR IP:PORT [SEED]...".into());
     };
 
-    let builder = Node::builder(Identity::from_dir(tls_dir)?)
+    let node = Node::builder(Identity::from_dir(tls_dir)?)
         .bind(bind.parse()?)
-        .seeds(args);
-    // Subscribes before the node starts. Otherwise, the program could miss the first connections.
-    let events = builder.events();
-    let node = builder.start()?;
+        .seeds(args)
+        .start()?;
     let chat = node.register("chat")?;
+    set_presence(&node.state(), "here")?;
+    let presence = node.state().watch(PRESENCE);
 
     let lines = stdin_lines()?;
     println!(
@@ -55,6 +69,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             recv(lines) -> line => {
                 // The channel closes at the end of the input.
                 let Ok(line) = line else { break };
+                if let Some(text) = line.strip_prefix("/me ") {
+                    set_presence(&node.state(), text)?;
+                    continue;
+                }
                 for (peer, error) in chat.broadcast(line.as_bytes(), Duration::from_secs(1)).failed {
                     eprintln!("not sent to {peer}: {error}");
                 }
@@ -63,11 +81,12 @@ fn main() -> Result<(), Box<dyn Error>> {
                 let message = message?;
                 println!("{}: {}", message.from, String::from_utf8_lossy(&message.payload));
             }
-            recv(events.receiver()) -> event => match event?.kind {
-                EventKind::Connected { node } => println!("* {node} is here"),
-                EventKind::Disconnected { node, reason, .. } => println!("* {node} is gone: {reason}"),
-                _ => {}
-            },
+            recv(presence.ready()) -> ready => {
+                ready?;
+                for change in presence.try_recv().unwrap_or_default() {
+                    println!("{}", describe(&change));
+                }
+            }
         }
     }
 

@@ -139,6 +139,53 @@ pub enum NotReady {
     Stopped,
 }
 
+/// The reason why a call of [`State`](crate::State) failed. A failed write changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateError {
+    /// The key is empty, too long, or contains a control character.
+    #[error("{key:?} is not a key: 1 to {max} bytes without control characters")]
+    InvalidKey {
+        /// The key, cut to 80 characters.
+        key: String,
+        /// The maximum length of a key in bytes.
+        max: usize,
+    },
+    /// This node would have too many keys. Remove some, or put several items into one value.
+    #[error("this node's state would have {keys} keys, and the limit is {max}")]
+    TooManyKeys {
+        /// The number of keys after the write.
+        keys: usize,
+        /// [`MAX_STATE_KEYS`](crate::MAX_STATE_KEYS).
+        max: usize,
+    },
+    /// This node's state would be too large. Publish only a reference to large data, and send it on a stream.
+    #[error("this node's state would have {bytes} bytes, and the limit is {max}")]
+    TooLarge {
+        /// The size after the write.
+        bytes: usize,
+        /// [`MAX_STATE_BYTES`](crate::MAX_STATE_BYTES).
+        max: usize,
+    },
+    /// The node did not get the state of its peers within the timeout.
+    #[error("state not synced after {waited:?}: {}", missing.join("; "))]
+    Timeout {
+        /// The time that the call waited.
+        waited: Duration,
+        /// The first things that are missing, one sentence for each.
+        missing: Vec<String>,
+    },
+    /// The node has all state that fits into its [`state_capacity`](crate::Builder::state_capacity), but there is more.
+    #[error("the state of {} members does not fit; raise state_capacity", omitted.len())]
+    Incomplete {
+        /// The members whose state is missing.
+        omitted: Vec<NodeId>,
+    },
+    /// The node has stopped.
+    #[error("node is shut down")]
+    Stopped,
+}
+
 /// The error for a message that the node did not send. The error contains the payload, so that you
 /// can send the message again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

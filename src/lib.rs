@@ -8,6 +8,7 @@
 //! - keeps an encrypted, mutually authenticated QUIC connection to every other node ([`Node::peers`]), or in a large
 //!   cluster to some of them ([`Builder::max_connections`]),
 //! - reports changes as [`Event`]s ([`Node::events`]),
+//! - publishes keys and values that every member can read and watch ([`Node::state`]),
 //! - takes cluster-wide locks ([`Node::lease`]) and elects leaders ([`Node::campaign`], [`Node::watch_lease`]).
 //!
 //! An [`App`] sends messages and requests to other nodes, and handles those that arrive.
@@ -31,7 +32,7 @@
 //! full, the sender waits or gets an error, or the node drops the item and counts the loss.
 //!
 //! The library prints nothing, installs no signal handler and sets no logger. It logs through the crate `log`, with
-//! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease` and `http`.
+//! key-value pairs. The log targets are `swim`, `mesh`, `transport`, `reactor`, `node`, `lease`, `state` and `http`.
 //!
 //! # Features
 //!
@@ -40,6 +41,8 @@
 //! - `srv`: finds seeds through DNS SRV records.
 //! - `ca`: creates CAs and certificates, in [`ca`].
 //! - `serde`: implements `Serialize` and `Deserialize` for [`NodeId`] and [`ClusterName`].
+//! - `testing`: runs a cluster with partitions and crashes inside a test, with `nodosum::testing`. `node` does not
+//!   include it.
 //! - `http`: serves a status page, metrics and health checks over HTTP, with `Builder::http`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -65,6 +68,8 @@ mod pure;
 mod reactor;
 #[doc(hidden)]
 pub mod roster;
+#[doc(hidden)]
+pub mod state;
 mod strain;
 mod sys;
 #[doc(hidden)]
@@ -76,6 +81,8 @@ pub mod wire;
 
 #[cfg(feature = "ca")]
 pub mod ca;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 pub use apps::{
     app::{App, PendingReply},
@@ -96,14 +103,17 @@ pub use delivery::{
 };
 pub use error::{
     CommandError, DatagramError, EventError, IdentityError, NotReady, RegisterError, RenewError,
-    RequestError, SendError, SendErrorKind, StartError,
+    RequestError, SendError, SendErrorKind, StartError, StateError,
 };
 pub use lease::{LeaseLoss, LeaseWarning, VoterState, error::LeaseError};
 pub use membership::{MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, QueryFilter};
 pub use names::{
     BootId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId, NodeId,
 };
-pub use node::{Builder, LeaveReport, Node, Profile, ShutdownReport, WeakNode};
+pub use node::{
+    Builder, LeaveReport, Node, Profile, ShutdownReport, State, StateChange, StateEntry,
+    StateUpdate, StateWatch, WeakNode,
+};
 pub use observe::{
     counts::{
         AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
@@ -114,9 +124,11 @@ pub use observe::{
         EventCounts, KeyInfo, Keys, MemberCounts, MemberInfo, MemberStatus, PeerInfo,
         RefusedCounts, SeedInfo, Side, Status, TransportCounts,
     },
+    state::{MemberState, StateStats},
 };
 pub use published::Ready;
 pub use reactor::explain::{Explanation, Moment};
+pub use state::{MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS};
 pub use trust::Identity;
 pub use wire::{
     close::{CloseCode, CloseReason},

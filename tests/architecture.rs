@@ -30,6 +30,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("mesh", &["names", "observe", "pure", "strain", "wire"]),
     ("lease", &["names", "pure"]),
+    ("state", &["names", "pure", "wire", "error", "trust"]),
     ("roster", &["names", "observe", "wire", "error", "sys"]),
     (
         "cluster",
@@ -61,6 +62,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "sys",
             "membership",
             "mesh",
+            "state",
             "transport",
         ],
     ),
@@ -90,6 +92,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "trust",
             "membership",
             "mesh",
+            "state",
             "roster",
             "cluster",
             "transport",
@@ -106,6 +109,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "sys",
             "membership",
             "lease",
+            "state",
             "published",
             "apps",
             "reactor",
@@ -125,6 +129,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "membership",
             "lease",
             "mesh",
+            "state",
             "roster",
             "cluster",
             "transport",
@@ -132,6 +137,19 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "apps",
             "reactor",
             "http",
+        ],
+    ),
+    (
+        "testing",
+        &[
+            "names",
+            "observe",
+            "sys",
+            "ca",
+            "membership",
+            "transport",
+            "published",
+            "node",
         ],
     ),
 ];
@@ -299,7 +317,7 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
     for file in source_files(&src()) {
         let is_pure = matches!(
             layer(&file).as_str(),
-            "membership" | "mesh" | "lease" | "cluster" | "pure" | "strain" | "wire"
+            "membership" | "mesh" | "lease" | "state" | "cluster" | "pure" | "strain" | "wire"
         );
         let is_session = file.starts_with(src().join("transport/session"));
         let is_locked = UNDER_LOCKS

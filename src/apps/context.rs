@@ -53,6 +53,7 @@ impl AppContext {
     pub(crate) fn close(&self) {
         self.snapshot.set_stage(Stage::Stopped);
         self.snapshot.registry.close();
+        self.snapshot.state.close();
         self.loopback.close();
     }
 }

@@ -63,6 +63,7 @@ impl Page<'_> {
             all.extend(self.about(member, rows.get(&member.node).copied()));
         }
         all.extend(self.about_applications());
+        all.extend(self.about_shared_state());
         all.sort_by_key(|(level, _)| *level);
 
         let more = all.len().saturating_sub(MAX_SENTENCES);
@@ -75,6 +76,17 @@ impl Page<'_> {
             all.push((Good, self.all_is_well()));
         }
         all
+    }
+
+    fn about_shared_state(&self) -> Option<Sentence> {
+        let omitted = &self.stats.state.omitted;
+        let first = omitted.first()?;
+        let whose = match omitted.len() {
+            1 => first.to_string(),
+            all => format!("{first} and {} more", all - 1),
+        };
+        let text = format!("The shared state of {whose} is missing here: raise state_capacity.");
+        Some((Bad, text))
     }
 
     fn all_is_well(&self) -> String {

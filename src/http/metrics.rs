@@ -20,8 +20,10 @@ use crate::{
     observe::{
         counts::{AppStats, DropReason, Durations, OTHERS, PeerStats, Stats},
         rows::{ConnectionInfo, Counters, Status, by_peer},
+        state::StateStats,
     },
     reactor::shared::Shared,
+    state::MAX_STATE_BYTES,
     sys::process,
     wire::close::CloseReason,
 };
@@ -56,6 +58,7 @@ pub(crate) fn encode(shared: &Shared, format: Format) -> String {
     peer_gauges(&mut out, &shared.connections());
     peer_counters(&mut out, &stats);
     applications(&mut out, &stats);
+    shared_state(&mut out, &status, &stats.state);
     queues(&mut out, &stats);
     gossip(&mut out, &status, &stats);
     system(&mut out, &stats);
@@ -119,6 +122,57 @@ fn node(out: &mut Encoder, status: &Status) {
         "Application events and queries by outcome",
     )
     .by("outcome", sorted(&status.events));
+}
+
+fn shared_state(out: &mut Encoder, status: &Status, state: &StateStats) {
+    let own = state.members.get(&status.node).copied().unwrap_or_default();
+    let all_keys: usize = state.members.values().map(|member| member.keys).sum();
+    out.gauge("nodosum_state_keys", "Keys of shared state, by owner")
+        .by(
+            "owner",
+            [("self", own.keys), ("others", all_keys - own.keys)],
+        );
+    out.gauge("nodosum_state_bytes", "Size of shared state, by owner")
+        .by("owner", [("self", own.bytes), ("others", state.held_bytes)]);
+    out.gauge(
+        "nodosum_state_capacity_bytes",
+        "Limit for the size of shared state, by owner",
+    )
+    .by(
+        "owner",
+        [("self", MAX_STATE_BYTES), ("others", state.capacity_bytes)],
+    );
+    out.gauge(
+        "nodosum_state_omitted_members",
+        "Members whose shared state is missing because it does not fit",
+    )
+    .value(state.omitted.len());
+    out.gauge(
+        "nodosum_state_behind_members",
+        "Members of whose shared state a peer has a newer version",
+    )
+    .value(state.behind);
+    out.gauge(
+        "nodosum_state_lag_seconds",
+        "Longest time for which this node has been waiting for such a version",
+    )
+    .value(state.lag.as_secs_f64());
+
+    out.counter(
+        "nodosum_state_sent_bytes",
+        "Bytes sent to replicate shared state",
+    )
+    .value(state.sent_bytes);
+    out.counter(
+        "nodosum_state_received_bytes",
+        "Bytes received to replicate shared state",
+    )
+    .value(state.received_bytes);
+    out.counter(
+        "nodosum_state_refused",
+        "Offers, fetches and answers about shared state that were malformed or not signed by the owner",
+    )
+    .value(state.refused);
 }
 
 fn connections(out: &mut Encoder, status: &Status, stats: &Stats) {

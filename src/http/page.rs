@@ -131,6 +131,7 @@ impl<'a> Page<'a> {
             (self.gossip())
             (self.applications())
             (self.leases())
+            (self.shared_state())
             (self.events())
             (self.threads())
             (self.members())

@@ -278,6 +278,45 @@ impl Page<'_> {
         section("leases", "Leases", &remark, &table)
     }
 
+    /// Returns the section with the sizes of shared state. The result is empty if no member has any.
+    pub(super) fn shared_state(&self) -> Markup {
+        let state = &self.stats.state;
+        if state.members.is_empty() && state.omitted.is_empty() && state.behind == 0 {
+            return html! {};
+        }
+
+        let mut members: Vec<_> = state.members.iter().collect();
+        members.sort_by_cached_key(|(node, of)| (Reverse(of.bytes), natural(node.as_str())));
+        let rows = members.into_iter().map(|(node, of)| {
+            html! {
+                th scope="row" { (node) }
+                td class="n" data-l="Keys" { (count(of.keys as u64)) }
+                td class="n" data-l="Size" { (bytes(of.bytes as u64)) }
+                td class="n" data-l="Version" { (of.version) }
+            }
+        });
+
+        let columns = [
+            Text("Node"),
+            Number("Keys"),
+            Number("Size"),
+            Number("Version"),
+        ];
+        let table = self.table(&columns, rows, "No state has arrived.");
+        let held = bytes(state.held_bytes as u64);
+        let capacity = bytes(state.capacity_bytes as u64);
+        let lag = match state.behind {
+            0 => "up to date".to_owned(),
+            behind => format!(
+                "{} behind by up to {}",
+                plural(behind as u64, "member"),
+                duration(state.lag)
+            ),
+        };
+        let remark = format!("others use {held} of {capacity}, {lag}");
+        section("state", "Shared state", &remark, &table)
+    }
+
     fn application(&self, app: &str, of: &AppStats) -> Markup {
         let before = self.before.apps.get(app).cloned().unwrap_or_default();
         let since = |now: u64, then: u64| self.per_second(now.saturating_sub(then));

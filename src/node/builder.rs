@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Node, checks::ExpectedNames, sockets::AddressSettings};
+use super::{Node, State, checks::ExpectedNames, sockets::AddressSettings};
 use crate::{
     apps::{
         app::App,
@@ -16,15 +16,18 @@ use crate::{
         subscribers::{Events, Subscribers},
     },
     error::{RegisterError, StartError},
-    mesh,
+    membership, mesh,
     names::{Fingerprint, NodeId},
-    transport,
+    transport::{self, gate::Gate},
     trust::Identity,
 };
 
 /// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
 /// serves applications.
 const MIN_CONNECTIONS: usize = 3;
+
+/// The default of [`Builder::state_capacity`]. It has room for 128 members that use their whole limit.
+const STATE_CAPACITY: usize = 256 << 20;
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
 /// probe in time, other members probe it too. The times are the defaults of HashiCorp's memberlist.
@@ -49,6 +52,8 @@ pub struct Builder {
     pub(super) seeds: Vec<String>,
     pub(super) tags: BTreeMap<String, String>,
     pub(super) profile: Profile,
+    pub(super) membership: membership::Config,
+    pub(super) gate: Gate,
     pub(super) state_dir: Option<PathBuf>,
     pub(super) mesh: mesh::Config,
     pub(super) expected: ExpectedNames,
@@ -58,6 +63,8 @@ pub struct Builder {
     pub(super) transport: transport::Config,
     pub(super) subscribers: Arc<Subscribers>,
     pub(super) apps: Unstarted,
+    pub(super) state: State,
+    pub(super) state_capacity: usize,
     #[cfg(feature = "http")]
     pub(super) http_names: Vec<String>,
 }
@@ -152,6 +159,30 @@ impl Builder {
     /// Sets the speed of the failure detector. Default: [`Profile::Lan`].
     pub fn profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
+        self.membership = match profile {
+            Profile::Lan => membership::Config::lan(),
+            Profile::Wan => membership::Config::wan(),
+            Profile::Local => membership::Config::local(),
+        };
+        self
+    }
+
+    /// Makes this a node of a test cluster. Its timers are as short as a busy host allows without false deaths.
+    #[cfg(feature = "testing")]
+    pub(crate) fn in_test_network(mut self, gate: Gate) -> Self {
+        self.gate = gate;
+        self.profile = Profile::Local;
+        self.membership = membership::Config {
+            probe_interval: Duration::from_millis(250),
+            probe_timeout: Duration::from_millis(125),
+            gossip_interval: Duration::from_millis(25),
+            sync_interval: Duration::from_secs(2),
+            suspicion_mult: 6,
+            suspicion_max_mult: 2,
+            awareness_max: 2,
+            ..membership::Config::local()
+        };
+        self.transport.ping_interval = Duration::from_millis(250);
         self
     }
 
@@ -301,6 +332,21 @@ impl Builder {
         App::register(&self.apps.context, name)
     }
 
+    /// Returns the node's shared state before the start; see [`Node::state`]. Other members get what you write now as
+    /// one first version.
+    pub fn state(&self) -> State {
+        self.state.clone()
+    }
+
+    /// Sets how many bytes of shared state this node holds of all other members together. Default: 256 MiB.
+    ///
+    /// The state of a member that does not fit is missing as a whole, and this node does not pass it on. The node logs a
+    /// warning, names the member in [`State::stats`], and fetches the state as soon as there is room.
+    pub fn state_capacity(mut self, bytes: usize) -> Self {
+        self.state_capacity = bytes;
+        self
+    }
+
     /// Sets the number of threads that all connections share, up to 256. With 0, each connection that applications use
     /// has its own thread, and all other connections share two threads. Default: 0.
     ///
@@ -342,9 +388,12 @@ impl Builder {
 impl Node {
     /// Returns a builder for a node with this identity.
     pub fn builder(identity: Identity) -> Builder {
+        let context = AppContext::new(identity.node().clone());
         Builder {
+            state: State::new(identity.node().clone(), Arc::clone(&context.snapshot)),
+            state_capacity: STATE_CAPACITY,
             apps: Unstarted {
-                context: AppContext::new(identity.node().clone()),
+                context,
                 is_started: false,
             },
             identity,
@@ -352,6 +401,8 @@ impl Node {
             seeds: Vec::new(),
             tags: BTreeMap::new(),
             profile: Profile::default(),
+            membership: membership::Config::lan(),
+            gate: Gate::default(),
             state_dir: None,
             mesh: mesh::Config::default(),
             expected: ExpectedNames::default(),

@@ -12,6 +12,7 @@ mod choice;
 mod leases;
 mod sockets;
 mod start;
+mod state;
 mod stop;
 #[cfg(feature = "ca")]
 #[cfg(test)]
@@ -44,6 +45,7 @@ use crate::{
 pub use crate::reactor::commands::LeaveReport;
 pub use builder::{Builder, Profile};
 pub use checks::check_seed;
+pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};
 pub use stop::ShutdownReport;
 
 /// A running node. All clones of a `Node` refer to the same node, and cloning is cheap. When the last clone is dropped,
@@ -96,6 +98,7 @@ impl WeakNode {
 
 struct Handle {
     shared: Arc<Shared>,
+    state: State,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
     /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the
@@ -166,6 +169,11 @@ impl Node {
     /// Returns all members that this node knows, including this node, ordered by name.
     pub fn members(&self) -> Vec<MemberInfo> {
         self.handle.shared.members()
+    }
+
+    /// Returns the shared state: the keys that this node publishes, and those of all other members.
+    pub fn state(&self) -> State {
+        self.handle.state.clone()
     }
 
     /// Returns all connected peers, ordered by name.

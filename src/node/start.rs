@@ -12,7 +12,7 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-use super::{Builder, Handle, Node, Profile, sockets::Addresses};
+use super::{Builder, Handle, Node, Profile, State, sockets::Addresses};
 #[cfg(feature = "http")]
 use crate::http;
 use crate::{
@@ -78,6 +78,8 @@ impl Builder {
 
         let offload = self.transport.offload.granted();
         let sockets = self.addresses.open_sockets(offload)?;
+        self.gate.claim(sockets.quic.socket.addr);
+        self.gate.claim(sockets.gossip.addr);
         let addresses = self.addresses.choose_advertised(&sockets, &self.seeds)?;
 
         let boot = BootId(random_bytes()?);
@@ -98,6 +100,7 @@ impl Builder {
 
         let (command_sender, commands) = crossbeam_channel::bounded(COMMAND_CAPACITY);
         let shared = self.start_services(context, &addresses, state_dir, command_sender)?;
+        self.state.attach(&shared);
         let mut reactor = Reactor::new(
             Arc::clone(&shared),
             self.identity,
@@ -108,7 +111,9 @@ impl Builder {
             commands,
         );
         reactor.advertised = addresses.updates;
-        let handle = Arc::new(spawn_reactor(shared, reactor, self.seeds, image)?);
+        let handle = Arc::new(spawn_reactor(
+            shared, self.state, reactor, self.seeds, image,
+        )?);
         self.apps.is_started = true;
 
         #[cfg(feature = "http")]
@@ -180,6 +185,7 @@ impl Builder {
             offload,
             timer: Arc::clone(&timer.timer),
             config: Arc::new(self.transport.clone()),
+            gate: self.gate.clone(),
         }))
     }
 
@@ -219,6 +225,7 @@ impl Builder {
             queries,
             rtts,
             leases,
+            state_capacity: self.state_capacity,
             writer,
             commands,
             http_addr: addresses.http,
@@ -230,11 +237,7 @@ impl Builder {
     }
 
     fn membership_config(&self) -> membership::Config {
-        let mut config = match self.profile {
-            Profile::Lan => membership::Config::lan(),
-            Profile::Wan => membership::Config::wan(),
-            Profile::Local => membership::Config::local(),
-        };
+        let mut config = self.membership.clone();
         let overhead = trust::overhead(self.identity.node().as_str().len());
         config.max_payload_bytes = MAX_GOSSIP_DATAGRAM_BYTES - overhead;
         config.max_connections = self.mesh.max_connections;
@@ -269,6 +272,7 @@ impl Builder {
 /// Starts the reactor's thread. Dropping the returned handle stops the node.
 fn spawn_reactor(
     shared: Arc<Shared>,
+    state: State,
     reactor: Reactor,
     seeds: Vec<String>,
     image: Option<Image>,
@@ -287,6 +291,7 @@ fn spawn_reactor(
 
     Ok(Handle {
         shared,
+        state,
         reactor: Mutex::new(Some(thread)),
         has_left: AtomicBool::new(false),
         ended: Mutex::new(None),

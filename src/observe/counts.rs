@@ -17,7 +17,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{names::NodeId, observe::rows::ConnectionInfo};
+use crate::{
+    names::NodeId,
+    observe::{rows::ConnectionInfo, state::StateStats},
+};
 
 #[doc(hidden)]
 pub use self::{
@@ -330,6 +333,8 @@ pub struct Stats {
     pub outbox_capacity_bytes: usize,
     /// The number of threads of this node, for each role.
     pub threads: BTreeMap<&'static str, usize>,
+    /// The sizes and counters of shared state.
+    pub state: StateStats,
 }
 
 /// The counters of one application. Many threads update these counters.

@@ -31,3 +31,4 @@ macro_rules! named {
 
 pub(crate) mod counts;
 pub(crate) mod rows;
+pub(crate) mod state;

@@ -9,6 +9,7 @@ mod connections;
 mod members;
 mod ready;
 mod routing;
+pub(crate) mod state;
 mod traffic;
 
 use std::{
@@ -25,7 +26,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 pub use self::ready::Ready;
 #[cfg(feature = "http")]
 pub(crate) use self::ready::seeds_in_words;
-use self::{closed::ClosedLog, members::MemberTable, traffic::Totals};
+use self::{closed::ClosedLog, members::MemberTable, state::StateStore, traffic::Totals};
 pub(crate) use self::{connections::add_dials, members::Row, routing::ConnectionLimits};
 use crate::{
     delivery::inbox::Registry,
@@ -62,6 +63,7 @@ pub(crate) enum Stage {
 pub(crate) struct Snapshot {
     /// The applications of this node.
     pub(crate) registry: Arc<Registry>,
+    pub(crate) state: StateStore,
     stage: Mutex<Stage>,
     /// Wakes waiting threads when the stage, a row or a connection in `peers` changes.
     changed: Condvar,

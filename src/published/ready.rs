@@ -177,7 +177,7 @@ impl Snapshot {
 
     /// If this node is joining the cluster or has no peer, returns one sentence about each seed, for an error message.
     /// Otherwise, returns an empty list.
-    fn why_alone(&self) -> Vec<String> {
+    pub(crate) fn why_alone(&self) -> Vec<String> {
         let seeds = self.seeds();
         let is_alone = self.peers.read().is_empty() && !seeds.is_empty();
         if is_alone || self.stage() == Stage::Joining {

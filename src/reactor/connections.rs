@@ -45,6 +45,7 @@ impl Reactor {
                 certificate,
                 keyring_digest,
                 is_old,
+                shares_state,
             } => {
                 let fingerprint = Fingerprint(trust::fingerprint(&certificate));
                 self.endpoint.handle_up(connection, fingerprint);
@@ -82,6 +83,9 @@ impl Reactor {
                 if is_kept {
                     self.endpoint.command(connection, WorkerCommand::Accept);
                     self.on_up(connection, &peer);
+                    if shares_state {
+                        self.on_state_link(now, connection, &peer);
+                    }
                 }
             }
             Notice::Used => self.cluster.mesh.handle_used(now, connection),
@@ -177,6 +181,7 @@ impl Reactor {
         unacknowledged: u64,
     ) {
         self.drop_syncs_of(connection);
+        self.on_state_link_down(now, connection);
         self.trust.handle_down(connection);
         self.overloading.remove(&connection);
         let Some(link) = self.endpoint.connection(connection) else {
@@ -290,6 +295,7 @@ impl Reactor {
             Control::GaveUp(boot) => self.on_gave_up(connection, peer, &boot),
             Control::GaveUpAck(_) => self.on_gave_up_ack(connection, &peer),
             Control::UserEvent(signed) => self.handle_event(now, signed),
+            Control::State(frame) => self.on_state_frame(now, connection, *frame),
             frame => self.cluster.handle_frame(now, connection, frame),
         }
     }

@@ -267,6 +267,10 @@ impl Reactor {
             return;
         };
 
+        if !self.shared.context.gate.lets_pass(transmit.destination) {
+            return;
+        }
+
         let to = (&transmit.to, member.record.record.boot);
         let datagram = self.sealer.seal(key, to, &transmit.payload);
         match self.gossip.send_to(&datagram, transmit.destination) {

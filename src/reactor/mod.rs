@@ -34,6 +34,7 @@ mod renewal;
 mod room;
 mod saved;
 pub(crate) mod shared;
+mod state;
 mod sync;
 #[cfg(feature = "ca")]
 #[cfg(test)]
@@ -66,6 +67,7 @@ use crate::{
         renewal::Trust,
         saved::Saved,
         shared::Shared,
+        state::Replication,
         sync::{Incoming, SyncKey},
     },
     roster::Image,
@@ -127,6 +129,7 @@ pub(crate) struct Reactor {
     fetches: Fetches,
     saved: Saved,
     census: Census,
+    replication: Replication,
     keyring: Keyring,
     sealer: Sealer,
     opener: Opener,
@@ -213,6 +216,7 @@ impl Reactor {
         commands: Receiver<Command>,
     ) -> Self {
         let context = &shared.context;
+        let replication = Replication::new(context, shared.state_capacity);
         let mut verifier = Verifier::new(&identity);
         verifier.certificates.deny(&context.denied.lock());
         let mut reactor = Self {
@@ -222,6 +226,7 @@ impl Reactor {
             fetches: Fetches::default(),
             saved: Saved::default(),
             census: Census::default(),
+            replication,
             seed_routes: BTreeSet::new(),
             keyring: Keyring::new(),
             sealer: Sealer::new(&context.cluster, &context.node, context.boot),
@@ -264,6 +269,8 @@ impl Reactor {
             self.remember(now, image);
         }
 
+        // What was written before the start belongs in the first offers.
+        self.replicate(now);
         self.cluster.start(now, seeds);
         self.publish_seeds();
         self.execute_all(now);
@@ -283,6 +290,7 @@ impl Reactor {
             ];
             self.serve_far_members(now);
             self.on_time(now);
+            self.replicate(now);
             self.publish();
 
             if self.is_over(now) {
@@ -311,6 +319,7 @@ impl Reactor {
             self.trust.poll_timeout(),
             self.fetches.poll_timeout(),
             self.census.poll_timeout(),
+            self.next_replication(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
         let fds = [

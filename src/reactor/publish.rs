@@ -90,6 +90,8 @@ impl Reactor {
                 }
             });
             let peer = cluster.mesh.peer(&node);
+            self.on_state_owner_changed(&node, peer.as_ref().is_some_and(|it| it.is_kept));
+            self.show_state();
             self.shared.snapshot.show(&node, Row { member, peer });
         }
     }
@@ -250,6 +252,7 @@ impl Shared {
             outbox_bytes,
             outbox_capacity_bytes,
             threads: self.threads(),
+            state: self.snapshot.state.stats(),
         }
     }
 

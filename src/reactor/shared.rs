@@ -69,6 +69,8 @@ pub(crate) struct Shared {
     pub(crate) rtts: Rtts,
     /// `None` if the node has no list of voters.
     pub(crate) leases: Option<Arc<Leases>>,
+    /// The most bytes of shared state that this node holds of other members.
+    pub(crate) state_capacity: usize,
     pub(crate) apps: Arc<AppContext>,
     /// Writes the list of known members to the disk. `None` if the node has no state directory.
     pub(crate) writer: Option<disk::Writer>,

@@ -261,6 +261,7 @@ impl Endpoint {
         let refused = |error: io::Error| error.to_string();
         let socket = udp::dial(addr).map_err(refused)?;
         let local = socket.local_addr().map_err(refused)?;
+        self.context.gate.claim(local);
         let name = node.map(|node| full_name(node, &self.context.cluster));
         let scid: [u8; ID_BYTES] = random_bytes().map_err(refused)?;
         let quic = {
@@ -296,6 +297,7 @@ impl Endpoint {
         let id = start.id;
         let context = Arc::clone(&self.context);
         let worker = self.workers.least_busy();
+        let path = context.gate.guard(path, start.addr);
         let connection = connection::new(context, start, path, worker.set.clone(), first)?;
         worker.give(Arc::clone(&connection))?;
         self.context.timer.add(&connection);
@@ -458,9 +460,9 @@ impl Endpoint {
         };
 
         let path = self.path_to(addr, datagram.asked);
-        let local = match &path {
-            Path::Own(socket) => socket.local_addr()?,
-            Path::Shared(..) => self.listener.addr,
+        let local = match path.own() {
+            Some(socket) => socket.local_addr()?,
+            None => self.listener.addr,
         };
 
         let quic = {
@@ -616,8 +618,10 @@ impl Endpoint {
     }
 
     fn answer(&self, datagram: &Datagram, bytes: &[u8]) {
-        // Ignores an error, because the network can lose an answer too.
-        let _ = self.listener.answer(bytes, datagram.from, datagram.asked);
+        if self.context.gate.lets_pass(datagram.from) {
+            // Ignores an error, because the network can lose an answer too.
+            let _ = self.listener.answer(bytes, datagram.from, datagram.asked);
+        }
     }
 
     /// Notes that the handshake of a connection is complete. From now on, the limits for

@@ -41,6 +41,7 @@ mod drive;
 mod due;
 mod ending;
 pub(crate) mod endpoint;
+pub(crate) mod gate;
 mod history;
 mod memory;
 mod quic;
@@ -165,6 +166,7 @@ pub(crate) struct Context {
     /// The optional features of the operating system that this node uses.
     pub(crate) offload: Offload,
     pub(crate) timer: Arc<timer::Timer>,
+    pub(crate) gate: gate::Gate,
 }
 
 impl Context {
@@ -221,6 +223,8 @@ pub(crate) enum Notice {
         /// True if the peer speaks only protocol version 1. That version does not have the frame
         /// [`Control::GivesWay`].
         is_old: bool,
+        /// True if the peer understands [`Control::State`].
+        shares_state: bool,
     },
     /// The peer has chosen this connection to carry the data of applications (the frame USE).
     Used,

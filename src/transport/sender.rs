@@ -17,6 +17,9 @@ pub(super) enum Path {
     /// The listener's socket, the peer's address, and the local address to which the peer sends. The reactor reads this
     /// socket and passes the datagrams to the connection with `Command::Inject`.
     Shared(Arc<BoundSocket>, SocketAddr, Option<IpAddr>),
+    /// One of the other paths in a test cluster, and the peer's address.
+    #[cfg(feature = "testing")]
+    Gated(Box<Self>, super::gate::Gate, SocketAddr),
 }
 
 impl Path {
@@ -24,6 +27,10 @@ impl Path {
         match self {
             Self::Own(socket) => udp::send(socket, bytes),
             Self::Shared(socket, peer, asked) => socket.answer(bytes, *peer, *asked),
+            #[cfg(feature = "testing")]
+            Self::Gated(path, gate, peer) if gate.lets_pass(*peer) => path.send(bytes),
+            #[cfg(feature = "testing")]
+            Self::Gated(..) => Ok(bytes.len()),
         }
     }
 
@@ -31,6 +38,8 @@ impl Path {
         match self {
             Self::Own(socket) => Some(socket),
             Self::Shared(..) => None,
+            #[cfg(feature = "testing")]
+            Self::Gated(path, ..) => path.own(),
         }
     }
 

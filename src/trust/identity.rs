@@ -43,12 +43,12 @@ use crate::{
     },
 };
 
-// A node signs three kinds of data: its records, statements about other nodes, and events of applications. Each kind is
-// signed with its own prefix (domain separation). So nobody can use the signature of a record for a statement or an
-// event.
+// A node signs its records, statements about other nodes, events of applications, and its shared state. Each kind is
+// signed with its own prefix (domain separation). So nobody can use a signature for another kind of data.
 pub(super) const RECORD_CONTEXT: &[u8] = b"nodosum record v1\0";
 pub(super) const STATEMENT_CONTEXT: &[u8] = b"nodosum statement v1\0";
 pub(super) const EVENT_CONTEXT: &[u8] = b"nodosum event v1\0";
+pub(super) const STATE_CONTEXT: &[u8] = b"nodosum state v1\0";
 
 /// The certificate, the private key and the CA of a node. Cloning an identity is cheap.
 #[derive(Clone)]
@@ -268,6 +268,11 @@ impl Identity {
     /// Returns [`SignError::Crypto`] if BoringSSL fails.
     pub fn sign_event(&self, bytes: &[u8]) -> Result<Vec<u8>, SignError> {
         self.sign_with(EVENT_CONTEXT, bytes)
+    }
+
+    /// Signs the head of this node's shared state.
+    pub(crate) fn sign_state(&self, bytes: &[u8]) -> Result<Vec<u8>, SignError> {
+        self.sign_with(STATE_CONTEXT, bytes)
     }
 
     /// Derives a secret from the private key and `label`. The secret stays the same after a restart.

@@ -41,7 +41,7 @@ pub const MAX_DENIED: usize = MAX_MEMBERS;
 /// The maximum number of members in a cluster. Each table with an entry for every node has this limit.
 const MAX_MEMBERS: usize = 16_384;
 
-fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hash = digest::Context::new(&digest::SHA256);
     for part in parts {
         hash.update(part);

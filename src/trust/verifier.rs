@@ -25,7 +25,7 @@ use super::{
     MAX_MEMBERS,
     certificates::Certificates,
     checked::Checked,
-    identity::{EVENT_CONTEXT, Identity, RECORD_CONTEXT, STATEMENT_CONTEXT},
+    identity::{EVENT_CONTEXT, Identity, RECORD_CONTEXT, STATE_CONTEXT, STATEMENT_CONTEXT},
     leaf::Leaf,
 };
 use crate::{
@@ -220,6 +220,11 @@ impl Verifier {
     /// Returns [`Refusal::UnknownSigner`] or [`Refusal::Forged`].
     pub fn verify_event(&self, node: &NodeId, event: &Signed) -> Result<(), Refusal> {
         self.verify_in(EVENT_CONTEXT, node, event)
+    }
+
+    /// Checks that `node` has signed this head of its shared state. Tries all known certificates of the node.
+    pub(crate) fn verify_state(&self, node: &NodeId, head: &Signed) -> Result<(), Refusal> {
+        self.verify_in(STATE_CONTEXT, node, head)
     }
 
     fn verify_in(&self, context: &[u8], node: &NodeId, signed: &Signed) -> Result<(), Refusal> {

@@ -17,6 +17,7 @@ use crate::{
     wire::{
         DecodeError, decode,
         record::{MAX_SIGNATURE_BYTES, PROTOCOL_VERSIONS, Signed, SignedRecord},
+        state::StateFrame,
     },
 };
 
@@ -222,6 +223,9 @@ pub enum Control {
     /// How far a throttled peer may send on a stream.
     #[prost(message, tag = "51")]
     Window(Window),
+    /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
+    #[prost(message, boxed, tag = "60")]
+    State(Box<StateFrame>),
 }
 
 /// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
@@ -293,7 +297,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34, 50, 51"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34, 50, 51, 60"
     )]
     body: Option<Control>,
 }
@@ -416,6 +420,11 @@ impl Hello {
     /// Returns true if the peer answers [`Control::Evict`], and knows the close codes for eviction and for the hard
     /// limit of connections. Such a peer also says whether it closes a connection with messages in flight.
     pub fn negotiates_evictions(&self) -> bool {
+        self.protocol.1 >= 3
+    }
+
+    /// Returns true if the peer takes part in shared state, which [`Control::State`] carries.
+    pub fn shares_state(&self) -> bool {
         self.protocol.1 >= 3
     }
 

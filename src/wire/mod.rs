@@ -6,6 +6,7 @@ pub mod close;
 pub mod control;
 pub mod framing;
 pub mod record;
+pub mod state;
 
 /// A human-readable reason why this node cannot decode some bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -81,6 +81,9 @@ pub(crate) struct Run {
     #[arg(long, value_name = "N", default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: u16,
+    /// Memory for the shared state of others
+    #[arg(long, value_name = "MIB", default_value = "256")]
+    pub(crate) state_capacity: u16,
     /// Time limit for leaving the cluster at shutdown
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = leave_timeout)]
     pub(crate) leave_timeout: Duration,

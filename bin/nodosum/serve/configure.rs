@@ -148,6 +148,7 @@ pub(crate) fn configure(
         .remember_for(args.remember_for)
         .workers(args.workers.into())
         .max_connections(args.max_connections.into())
+        .state_capacity(usize::from(args.state_capacity).saturating_mul(1 << 20))
         .profile(args.profile);
 
     if let Some(addr) = args.http {

@@ -174,6 +174,7 @@ impl Session {
         let certificate = self.quic.peer_cert();
         self.notices.push_back(Notice::Up {
             is_old: !hello.gives_way(),
+            shares_state: hello.shares_state(),
             peer: hello.node,
             boot: hello.boot,
             side: self.side,

@@ -1,0 +1,110 @@
+//! A service registry. Each node publishes the services of its host, and a client follows the instances of `orders`.
+//! An instance disappears when its node withdraws it, stops, crashes or is cut off.
+//!
+//! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal:
+//!
+//! ```sh
+//! cargo run --example registry -- target/chat/n1 127.0.0.1:7946
+//! cargo run --example registry -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! ```
+//!
+//! Type `add orders 10.0.0.7:80` or `remove orders`, and end with Ctrl-D.
+
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    clippy::disallowed_methods,
+    reason = "it talks to a person, and starts its own thread"
+)]
+
+use std::{collections::BTreeMap, error::Error, io, net::SocketAddr, thread, time::Duration};
+
+use nodosum::{Identity, Node, NodeId, State, StateChange, StateError, StateWatch};
+
+fn key(service: &str) -> String {
+    // Without the last slash, a watch of `orders` would also get `orders-old`.
+    format!("services/{service}/")
+}
+
+pub(crate) fn register(state: &State, service: &str, addr: SocketAddr) -> Result<(), StateError> {
+    state.set(&key(service), addr.to_string())
+}
+
+pub(crate) fn deregister(state: &State, service: &str) -> Result<bool, StateError> {
+    state.remove(&key(service))
+}
+
+/// Follows the instances of one service.
+pub(crate) struct Client {
+    watch: StateWatch,
+    instances: BTreeMap<NodeId, SocketAddr>,
+}
+
+impl Client {
+    pub(crate) fn new(state: &State, service: &str) -> Self {
+        Self {
+            watch: state.watch(&key(service)),
+            instances: BTreeMap::new(),
+        }
+    }
+
+    /// Waits for a change, and returns all instances then. Returns `None` when the node has stopped.
+    pub(crate) fn next_instances(&mut self) -> Option<Vec<SocketAddr>> {
+        for change in self.watch.next()? {
+            match change {
+                StateChange::Set(entry) => match entry.text().and_then(|it| it.parse().ok()) {
+                    Some(addr) => self.instances.insert(entry.node, addr),
+                    None => self.instances.remove(&entry.node),
+                },
+                StateChange::Removed { node, .. } => self.instances.remove(&node),
+            };
+        }
+        Some(self.instances.values().copied().collect())
+    }
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let mut args = std::env::args().skip(1);
+    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: registry TLS-DIR IP:PORT [SEED]...".into());
+    };
+
+    let node = Node::builder(Identity::from_dir(tls_dir)?)
+        .bind(bind.parse()?)
+        .seeds(args)
+        .start()?;
+    println!("{} at {}", node.id(), node.quic_addr());
+
+    let state = node.state();
+    let mut client = Client::new(&state, "orders");
+    let follower = thread::spawn(move || {
+        while let Some(instances) = client.next_instances() {
+            println!("orders: {instances:?}");
+        }
+    });
+
+    for line in io::stdin().lines() {
+        if let Err(error) = execute(&state, &line?) {
+            eprintln!("{error}");
+        }
+    }
+
+    node.shutdown(Duration::from_secs(5));
+    follower
+        .join()
+        .map_err(|_| "the client has panicked".into())
+}
+
+fn execute(state: &State, line: &str) -> Result<(), Box<dyn Error>> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    match words[..] {
+        ["add", service, addr] => register(state, service, addr.parse()?)?,
+        ["remove", service] => {
+            if !deregister(state, service)? {
+                return Err(format!("this node has not added {service}").into());
+            }
+        }
+        _ => return Err("type `add SERVICE IP:PORT` or `remove SERVICE`".into()),
+    }
+    Ok(())
+}

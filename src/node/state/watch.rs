@@ -1,0 +1,203 @@
+//! Follows shared state.
+//!
+//! A watch has no queue. It keeps the view that it has last reported, and compares it with the present one.
+
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use parking_lot::Mutex;
+
+use super::StateEntry;
+use crate::{
+    names::NodeId,
+    published::{
+        Snapshot,
+        state::{View, WatcherId},
+    },
+    state::Map,
+    sys::waker::deadline_after,
+};
+
+/// One difference that a [`StateWatch`] reports.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StateChange {
+    /// The entry is new, or has another value.
+    Set(StateEntry),
+    /// The member has removed the key, or is gone.
+    Removed {
+        /// The member that had written the entry.
+        node: NodeId,
+        /// The whole key.
+        key: String,
+    },
+}
+
+/// Follows the shared state under a prefix; see [`State::watch`](crate::State::watch).
+///
+/// Each batch has all differences between the last batch and the present state, and is never empty. So if nothing
+/// matches the prefix, the first batch comes only with the first entry. A batch never splits an
+/// [`update`](crate::State::update). A slow reader skips values in between, but cannot overflow a queue, and always
+/// ends at the present state. Until it reads, it keeps the old values in memory.
+///
+/// As an iterator, the watch waits for each batch, and ends when the node stops.
+///
+/// ```
+/// # use std::time::Duration;
+/// # use nodosum::{Node, StateChange, ca::CertificateAuthority};
+/// # let hour = Duration::from_secs(3_600);
+/// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
+/// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+/// # node.state().set("users/ada", "")?;
+/// for changes in node.state().watch("users/") {
+///     for change in changes {
+///         match change {
+///             StateChange::Set(entry) => println!("{} is on {}", entry.key, entry.node),
+///             StateChange::Removed { node, key } => println!("{key} has left {node}"),
+///         }
+///     }
+/// #   node.abort();
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[must_use = "dropping it ends the watch"]
+pub struct StateWatch {
+    snapshot: Arc<Snapshot>,
+    id: WatcherId,
+    prefix: String,
+    ready: Receiver<()>,
+    reported: Mutex<View>,
+}
+
+impl StateWatch {
+    pub(super) fn begin(snapshot: Arc<Snapshot>, prefix: &str) -> Self {
+        let (id, ready) = snapshot.state.subscribe();
+        Self {
+            snapshot,
+            id,
+            prefix: prefix.to_owned(),
+            ready,
+            reported: Mutex::default(),
+        }
+    }
+
+    /// Returns the next batch without waiting.
+    ///
+    /// # Errors
+    ///
+    /// `Empty` if nothing has changed, and `Disconnected` if the node has stopped too.
+    pub fn try_recv(&self) -> Result<Vec<StateChange>, TryRecvError> {
+        // The signal is taken first, so that a change during the comparison raises it again.
+        let mut signal = self.ready.try_recv();
+        if signal.is_ok() {
+            signal = self.ready.try_recv();
+        }
+
+        let mut reported = self.reported.lock();
+        let present = self.snapshot.state.view();
+        let changes = differences(&reported, &present, &self.prefix);
+        *reported = present;
+
+        match signal {
+            _ if !changes.is_empty() => Ok(changes),
+            Err(TryRecvError::Disconnected) => Err(TryRecvError::Disconnected),
+            Ok(()) | Err(TryRecvError::Empty) => Err(TryRecvError::Empty),
+        }
+    }
+
+    /// Waits for the next batch.
+    ///
+    /// # Errors
+    ///
+    /// `Timeout` if nothing has changed in time, and `Disconnected` if the node has stopped.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<Vec<StateChange>, RecvTimeoutError> {
+        let deadline = deadline_after(Instant::now(), timeout);
+        loop {
+            match self.try_recv() {
+                Ok(changes) => return Ok(changes),
+                Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
+                Err(TryRecvError::Empty) => {}
+            }
+
+            // Changes under other prefixes can keep the channel ready for ever.
+            let is_late = Instant::now() >= deadline;
+            if is_late || self.ready.recv_deadline(deadline) == Err(RecvTimeoutError::Timeout) {
+                return Err(RecvTimeoutError::Timeout);
+            }
+        }
+    }
+
+    /// Returns a channel for `crossbeam_channel::select!`. It is ready when there may be a batch, and when the node has
+    /// stopped. Call [`try_recv`](Self::try_recv) then.
+    pub fn ready(&self) -> &Receiver<()> {
+        &self.ready
+    }
+}
+
+impl Iterator for StateWatch {
+    type Item = Vec<StateChange>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            match self.recv_timeout(Duration::MAX) {
+                Ok(changes) => return Some(changes),
+                Err(RecvTimeoutError::Disconnected) => return None,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+        }
+    }
+}
+
+impl fmt::Debug for StateWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StateWatch").field(&self.prefix).finish()
+    }
+}
+
+impl Drop for StateWatch {
+    fn drop(&mut self) {
+        self.snapshot.state.unsubscribe(self.id);
+    }
+}
+
+/// Returns the changes under `prefix` that turn `old` into `new`. The removals come first, so that an entry that moves
+/// between nodes is there in the end, even for a reader that ignores the nodes.
+fn differences(old: &View, new: &View, prefix: &str) -> Vec<StateChange> {
+    let mut changes = Vec::new();
+    for (node, before, after) in changed_maps(old, new) {
+        for (key, _) in before.scan(prefix) {
+            if after.and_then(|map| map.get(key)).is_none() {
+                let node = node.clone();
+                let key = key.to_owned();
+                changes.push(StateChange::Removed { node, key });
+            }
+        }
+    }
+
+    for (node, after, before) in changed_maps(new, old) {
+        for (key, value) in after.scan(prefix) {
+            let old_value = before.and_then(|map| map.get(key));
+            // Versions share the values that have not changed, which saves the comparison.
+            let is_same =
+                old_value.is_some_and(|old| std::ptr::eq(&**old, &**value) || old == value);
+            if !is_same {
+                changes.push(StateChange::Set(StateEntry::new(node, key, value)));
+            }
+        }
+    }
+    changes
+}
+
+/// Returns each map of `view` that `other` does not have, with the map that `other` has of the same node.
+fn changed_maps<'a>(
+    view: &'a View,
+    other: &'a View,
+) -> impl Iterator<Item = (&'a NodeId, &'a Map, Option<&'a Map>)> {
+    view.iter().filter_map(|(node, map)| match other.get(node) {
+        Some(same) if Arc::ptr_eq(map, same) => None,
+        counterpart => Some((node, &**map, counterpart.map(|it| &**it))),
+    })
+}

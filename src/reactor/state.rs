@@ -1,0 +1,230 @@
+//! Drives the replication of shared state: signs this node's map, verifies those of others, and publishes the results.
+//!
+//! The frames travel on the control stream. So shared state costs no thread, opens no connection, and does not count as
+//! the use of one.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    cluster::Cluster,
+    names::{BootId, ConnectionId, NodeId},
+    published::state::Progress,
+    reactor::{
+        Reactor,
+        rate_limit::{Rate, RateLimiter},
+    },
+    state::{self, Members, Replica, Replicator, Unsynced},
+    transport::Context,
+    trust::Verifier,
+    wire::{control::Control, record::Signed, state::StateFrame},
+};
+
+/// The minimum time between two versions that this node publishes. The writes in between are merged, so a program that
+/// writes in a loop costs each member at most 50 signature checks a second.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Limits the warnings about state that does not fit.
+const OMITTED_LINES: Rate = Rate {
+    max: 1,
+    period: Duration::from_secs(60),
+};
+
+pub(super) struct Replication {
+    core: Replicator,
+    publish_at: Instant,
+    /// The certificate with which this node has last signed its map.
+    signed_with: Option<[u8; 32]>,
+    omitted_lines: RateLimiter,
+}
+
+impl Replication {
+    pub(super) fn new(context: &Context, capacity_bytes: usize) -> Self {
+        let now = context.started_at;
+        // The boot id is random, and the choice of peers is no secret.
+        let seed = u128::from_ne_bytes(context.boot.0) as u64;
+        Self {
+            core: Replicator::new(now, context.node.clone(), capacity_bytes, seed),
+            publish_at: now,
+            signed_with: None,
+            omitted_lines: RateLimiter::new(OMITTED_LINES),
+        }
+    }
+}
+
+struct KnownMembers<'a> {
+    cluster: &'a Cluster,
+    verifier: &'a Verifier,
+    /// The members whose signatures have matched no known certificate.
+    unverified: Vec<NodeId>,
+}
+
+impl<'a> KnownMembers<'a> {
+    fn new(cluster: &'a Cluster, verifier: &'a Verifier) -> Self {
+        Self {
+            cluster,
+            verifier,
+            unverified: Vec::new(),
+        }
+    }
+}
+
+impl Members for KnownMembers<'_> {
+    fn living(&self, node: &NodeId) -> Option<BootId> {
+        let member = self.cluster.swim.member(node)?;
+        member.status.is_here().then_some(member.record.record.boot)
+    }
+
+    fn verify(&mut self, node: &NodeId, head: &Signed) -> bool {
+        let is_valid = self.verifier.verify_state(node, head).is_ok();
+        if !is_valid {
+            self.unverified.push(node.clone());
+        }
+        is_valid
+    }
+}
+
+impl Reactor {
+    pub(super) fn on_state_link(&mut self, now: Instant, connection: ConnectionId, peer: &NodeId) {
+        let core = &mut self.replication.core;
+        core.handle_up(now, connection, peer.clone());
+        let is_kept = self.cluster.mesh.peer(peer).is_some_and(|it| it.is_kept);
+        core.handle_kept(connection, is_kept);
+    }
+
+    pub(super) fn on_state_link_down(&mut self, now: Instant, connection: ConnectionId) {
+        let members = KnownMembers::new(&self.cluster, &self.verifier);
+        self.replication.core.handle_down(now, &members, connection);
+    }
+
+    pub(super) fn on_state_frame(
+        &mut self,
+        now: Instant,
+        connection: ConnectionId,
+        frame: StateFrame,
+    ) {
+        let mut members = KnownMembers::new(&self.cluster, &self.verifier);
+        let core = &mut self.replication.core;
+        core.handle_frame(now, &mut members, connection, frame);
+
+        // The member may have renewed its certificate.
+        for node in members.unverified {
+            self.fetches.start(now, &node);
+        }
+    }
+
+    /// Handles a change of a member, or of whether this node keeps it connected.
+    pub(super) fn on_state_owner_changed(&mut self, node: &NodeId, is_kept: bool) {
+        let core = &mut self.replication.core;
+        for connection in self.cluster.mesh.links(node) {
+            core.handle_kept(*connection, is_kept);
+        }
+
+        let members = KnownMembers::new(&self.cluster, &self.verifier);
+        core.handle_member(Instant::now(), &members, node);
+        if self.cluster.swim.member(node).is_none() {
+            core.forget(node);
+        }
+    }
+
+    /// Lets applications see the maps that have changed.
+    pub(super) fn show_state(&mut self) {
+        let core = &mut self.replication.core;
+        let changed: Vec<_> = std::iter::from_fn(|| core.poll_changed()).collect();
+        if !changed.is_empty() {
+            self.shared.snapshot.state.show(changed);
+        }
+    }
+
+    /// Takes the step of shared state in a turn of the reactor.
+    pub(super) fn replicate(&mut self, now: Instant) {
+        self.publish_own_state(now);
+
+        let members = KnownMembers::new(&self.cluster, &self.verifier);
+        let core = &mut self.replication.core;
+        core.set_large(self.cluster.swim.is_large());
+        core.handle_timeout(now, &members);
+        self.show_state();
+        self.show_state_progress(now);
+
+        while let Some((connection, frame)) = self.replication.core.poll_transmit() {
+            self.tell(connection, vec![Control::State(Box::new(frame))]);
+        }
+    }
+
+    pub(super) fn next_replication(&self) -> Option<Instant> {
+        let is_unpublished = self.shared.snapshot.state.is_unpublished();
+        let publish_at = is_unpublished.then_some(self.replication.publish_at);
+        let deadlines = [publish_at, self.replication.core.poll_timeout()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn publish_own_state(&mut self, now: Instant) {
+        let store = &self.shared.snapshot.state;
+        let me = &self.shared.node;
+        let replication = &mut self.replication;
+
+        // Members forget an old certificate, and joiners never learn it. So the map needs a new signature.
+        let certificate = self.identity.fingerprint();
+        if replication
+            .signed_with
+            .is_some_and(|old| old != certificate)
+        {
+            replication.signed_with = None;
+            store.write(me, state::Map::touch);
+        }
+
+        if !store.is_unpublished() || now < replication.publish_at {
+            return;
+        }
+        replication.publish_at = now + PUBLISH_INTERVAL;
+        let map = store.take_unpublished(me).expect("a write creates the map");
+
+        let boot = self.shared.context.boot;
+        let payload = state::head(me, boot, &map);
+        match self.identity.sign_state(&payload) {
+            Ok(signature) => {
+                replication.signed_with = Some(certificate);
+                let head = Signed { payload, signature };
+                replication.core.publish(Replica { boot, map, head });
+            }
+            Err(error) => {
+                log::error!(target: "state", error:%;
+                    "cannot sign this node's state; others get it with the next write");
+            }
+        }
+    }
+
+    fn show_state_progress(&mut self, now: Instant) {
+        let replication = &mut self.replication;
+        let core = &replication.core;
+        if let Some(first) = core.omitted().first()
+            && replication.omitted_lines.try_acquire(now)
+        {
+            log::warn!(target: "state", members = core.omitted().len(), first:%,
+                capacity = self.shared.state_capacity;
+                "the state of some members does not fit, and is missing on this node; raise state_capacity");
+        }
+
+        self.shared.snapshot.state.show_progress(Progress {
+            held_bytes: core.held_bytes(),
+            capacity_bytes: self.shared.state_capacity,
+            omitted: core.omitted().iter().cloned().collect(),
+            behind: core.behind_since().len(),
+            behind_since: core.behind_since().min(),
+            counters: core.counters(),
+        });
+    }
+
+    /// Returns what this node lacks of the state that its peers had when they connected, and the members whose state
+    /// does not fit.
+    pub(crate) fn unsynced_state(&mut self, now: Instant) -> (BTreeSet<Unsynced>, Vec<NodeId>) {
+        self.show_state();
+        let members = KnownMembers::new(&self.cluster, &self.verifier);
+        let core = &self.replication.core;
+        let omitted = core.omitted().iter().cloned().collect();
+        (core.unsynced(now, &members), omitted)
+    }
+}

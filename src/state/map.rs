@@ -1,0 +1,212 @@
+//! The entries of one node.
+//!
+//! The owner numbers its writes. An entry keeps the number of the write that has set it, and the version of the map is
+//! the number of the last write. A removal takes a number too, but leaves nothing behind.
+
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+
+use bytes::Bytes;
+
+use crate::{error::StateError, trust::sha256};
+
+/// The maximum length of a key of shared state, in bytes.
+pub const MAX_STATE_KEY_BYTES: usize = 256;
+
+/// The maximum number of keys in the shared state of one node. Each new version costs every member a pass over all
+/// keys, and this many take about a millisecond.
+pub const MAX_STATE_KEYS: usize = 4_096;
+
+/// The maximum size of the shared state of one node. Each entry counts as its key, its value and 128 bytes.
+///
+/// Every member keeps a copy in memory, and checks a new one in a single step, which takes some milliseconds.
+pub const MAX_STATE_BYTES: usize = 2 << 20;
+
+/// About the memory that an entry needs beside its key and its value. It also covers the entry's framing on the wire.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// The new value for each key that changes. `None` removes the key.
+pub type Changes = BTreeMap<String, Option<Bytes>>;
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) number: u64,
+    pub(super) key: Arc<str>,
+    pub(super) value: Bytes,
+    hash: [u8; 32],
+}
+
+impl Entry {
+    pub(super) fn new(number: u64, key: &str, value: Bytes) -> Self {
+        let key_length = (key.len() as u64).to_be_bytes();
+        let hash = sha256(&[&number.to_be_bytes(), &key_length, key.as_bytes(), &value]);
+        Self {
+            number,
+            key: key.into(),
+            value,
+            hash,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.key.len() + self.value.len() + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+/// One version of the entries of a node. A clone shares the keys and the values.
+#[derive(Debug, Clone, Default)]
+pub struct Map {
+    version: u64,
+    entries: BTreeMap<Arc<str>, Arc<Entry>>,
+    bytes: usize,
+}
+
+/// Changes that are checked and hashed. That is the slow part of a write, and needs no exclusive access to the map.
+#[derive(Debug)]
+pub struct Edit {
+    removed: Vec<Arc<str>>,
+    written: Vec<Entry>,
+}
+
+impl Edit {
+    /// Returns true if the map would stay as it is.
+    pub fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.written.is_empty()
+    }
+}
+
+impl Map {
+    /// Returns the number of the last write, or 0 if there was none.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns the size that counts against [`MAX_STATE_BYTES`].
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the number of keys.
+    pub fn keys(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Returns the value of a key.
+    pub fn get(&self, key: &str) -> Option<&Bytes> {
+        self.entries.get(key).map(|entry| &entry.value)
+    }
+
+    /// Returns the keys that begin with `prefix` and their values, sorted by key.
+    pub fn scan<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
+        self.entries
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+            .take_while(move |(key, _)| key.starts_with(prefix))
+            .map(|(key, entry)| (&**key, &entry.value))
+    }
+
+    /// Checks `changes`, and drops those without an effect.
+    ///
+    /// # Errors
+    ///
+    /// [`StateError`] if a key is invalid, or if the map would exceed a limit.
+    pub fn prepare(&self, changes: Changes) -> Result<Edit, StateError> {
+        let mut edit = Edit {
+            removed: Vec::new(),
+            written: Vec::new(),
+        };
+        let mut keys = self.keys();
+        let mut bytes = self.bytes;
+
+        for (key, value) in changes {
+            if self.get(&key) == value.as_ref() {
+                continue;
+            }
+            if let Some(old) = self.entries.get(key.as_str()) {
+                keys -= 1;
+                bytes -= old.bytes();
+            }
+
+            let Some(value) = value else {
+                edit.removed.push(key.into());
+                continue;
+            };
+            check_key(&key)?;
+            let number = self.version + 1 + edit.written.len() as u64;
+            let entry = Entry::new(number, &key, value);
+            keys += 1;
+            bytes += entry.bytes();
+            edit.written.push(entry);
+        }
+
+        check_size(keys, bytes)?;
+        Ok(edit)
+    }
+
+    /// Applies an edit that [`prepare`](Self::prepare) has made for this map.
+    pub fn commit(&mut self, edit: Edit) {
+        self.version += (edit.removed.len() + edit.written.len()) as u64;
+        for key in edit.removed {
+            let old = self.entries.remove(&key).expect("the edit is for this map");
+            self.bytes -= old.bytes();
+        }
+        for entry in edit.written {
+            self.insert(Arc::new(entry));
+        }
+    }
+
+    /// Raises the version without a change, so that other nodes fetch a new signature.
+    pub fn touch(&mut self) {
+        self.version += 1;
+    }
+
+    /// Returns a map with these entries. Of two entries with one key, the later one stays.
+    pub(super) fn of(version: u64, entries: impl IntoIterator<Item = Arc<Entry>>) -> Self {
+        let mut map = Self {
+            version,
+            ..Self::default()
+        };
+        for entry in entries {
+            map.insert(entry);
+        }
+        map
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.entries.values()
+    }
+
+    /// Returns a hash that covers the number, the key and the value of every entry.
+    pub(super) fn digest(&self) -> [u8; 32] {
+        let hashes: Vec<[u8; 32]> = self.entries().map(|entry| entry.hash).collect();
+        sha256(&[hashes.as_flattened()])
+    }
+
+    fn insert(&mut self, entry: Arc<Entry>) {
+        self.bytes += entry.bytes();
+        if let Some(old) = self.entries.insert(Arc::clone(&entry.key), entry) {
+            self.bytes -= old.bytes();
+        }
+    }
+}
+
+/// Keys appear in logs and tables, and scripts read them line by line. So they have no control characters.
+pub(super) fn check_key(key: &str) -> Result<(), StateError> {
+    if key.is_empty() || key.len() > MAX_STATE_KEY_BYTES || key.contains(char::is_control) {
+        return Err(StateError::InvalidKey {
+            key: key.chars().take(80).collect(),
+            max: MAX_STATE_KEY_BYTES,
+        });
+    }
+    Ok(())
+}
+
+pub(super) fn check_size(keys: usize, bytes: usize) -> Result<(), StateError> {
+    if keys > MAX_STATE_KEYS {
+        let max = MAX_STATE_KEYS;
+        return Err(StateError::TooManyKeys { keys, max });
+    }
+    if bytes > MAX_STATE_BYTES {
+        let max = MAX_STATE_BYTES;
+        return Err(StateError::TooLarge { bytes, max });
+    }
+    Ok(())
+}

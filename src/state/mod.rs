@@ -1,0 +1,456 @@
+//! Replicates shared state: each node writes a map of its own, and holds a copy of the map of every living member.
+//!
+//! A map belongs to one process, and has one version number. The owner signs each version that it publishes. On every
+//! connection, a node *offers* the versions that it has, and *fetches* those that it lacks. The answer is a delta,
+//! from which the node rebuilds the whole version and checks it against the signature. So a version arrives whole or
+//! not at all, and it makes no difference whether it comes from the owner or from a relay.
+//!
+//! Membership decides which maps exist. A node drops a map as soon as its process is no living member, and keeps only
+//! the version number, the *floor*. If the member returns, the node fetches the map again, and accepts nothing older.
+//!
+//! Connections are reliable and ordered, so nothing is repeated, and nothing is sent while nothing changes. A new
+//! connection begins with a full list of offers, which repairs whatever the old one has lost.
+//!
+//! - `map` has the entries of one node, and `delta` the difference between two versions.
+//! - `source` has what a peer offers, and `fetching` chooses whom to ask.
+//! - `outgoing` packs the frames for a peer, and `relay` decides when offers are passed on.
+//!
+//! This module has no socket, clock or key. The caller signs and verifies.
+
+mod delta;
+mod fetching;
+mod map;
+mod outgoing;
+mod relay;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use prost::Message as _;
+
+pub use self::{
+    delta::{Replica, head},
+    map::{Changes, Edit, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, Map},
+    outgoing::WINDOW,
+};
+use self::{outgoing::Outgoing, relay::Relay, source::Source};
+use crate::{
+    names::{BootId, ConnectionId, NodeId},
+    wire::{record::Signed, state::StateFrame},
+};
+
+/// The maximum number of offers that this node keeps for a connection: twice the members of the largest cluster,
+/// because a withdrawal can come later than the offer for a new member.
+const MAX_OFFERS: usize = 2 * 16_384;
+
+/// A peer's first offers can arrive before its list of members. For this long, [`Replicator::unsynced`] also waits for
+/// the maps of unknown processes. It cannot wait for ever, because this node may have denied them.
+const MEMBERSHIP_GRACE: Duration = Duration::from_secs(5);
+
+/// What the replicator needs to know about the cluster.
+pub trait Members {
+    /// Returns the process of `node`, if `node` is alive or suspect.
+    fn living(&self, node: &NodeId) -> Option<BootId>;
+
+    /// Returns true if `node` has signed `head`.
+    fn verify(&mut self, node: &NodeId, head: &Signed) -> bool;
+}
+
+/// One version of the map of one process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Version {
+    boot: BootId,
+    number: u64,
+}
+
+impl Version {
+    fn of(replica: &Replica) -> Self {
+        Self {
+            boot: replica.boot,
+            number: replica.map.version(),
+        }
+    }
+}
+
+/// A connection to a peer that knows shared state.
+#[derive(Debug)]
+struct Link {
+    peer: NodeId,
+    up_at: Instant,
+    /// True if this node keeps the peer connected, also while no application needs it.
+    is_kept: bool,
+    source: Source,
+    /// `None` until one of the two ends *opens* the link. On-demand connections stay unused, because their lists of
+    /// offers would cost more than the call for which they exist.
+    outgoing: Option<Outgoing>,
+}
+
+impl Link {
+    fn awaits_release(&self) -> bool {
+        self.outgoing.as_ref().is_some_and(Outgoing::awaits_release)
+    }
+}
+
+/// A member of which some peer offers a newer version than this node has.
+#[derive(Debug, Clone, Copy)]
+struct Behind {
+    since: Instant,
+    /// When a fetch is overdue, or a backoff ends.
+    check_at: Option<Instant>,
+}
+
+/// The counters of a [`Replicator`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// The bytes of all frames that were sent.
+    pub sent_bytes: u64,
+    /// The bytes of all frames that were received.
+    pub received_bytes: u64,
+    /// The offers, fetches and answers that were malformed, beyond a limit, or not signed by their owner.
+    pub refused: u64,
+}
+
+/// Something that a node lacks to have what its peers had when they connected.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unsynced {
+    /// The first list of offers of this peer.
+    Offers(NodeId),
+    /// The map of this member.
+    Map(NodeId),
+}
+
+/// The shared state of one node.
+///
+/// After each call of a `handle_*` method, the caller takes the results from the `poll_*` methods.
+#[derive(Debug)]
+pub struct Replicator {
+    me: NodeId,
+    /// The maps of living members, and the last one that this node has published.
+    replicas: BTreeMap<NodeId, Replica>,
+    /// The highest version that this node has seen, for each member whose map it has dropped.
+    floors: BTreeMap<NodeId, Version>,
+    /// The size of the maps of all other nodes, and the limit for it.
+    held_bytes: usize,
+    capacity_bytes: usize,
+    /// The members whose maps do not fit.
+    omitted: BTreeSet<NodeId>,
+    behind: BTreeMap<NodeId, Behind>,
+    /// Not later than any `check_at` in `behind`.
+    check_at: Option<Instant>,
+    /// The nodes that the current call must still reconsider.
+    unsettled: BTreeSet<NodeId>,
+    links: BTreeMap<ConnectionId, Link>,
+    /// The links that may have something to send.
+    ready: BTreeSet<ConnectionId>,
+    relay: Relay,
+    changed: BTreeSet<NodeId>,
+    counters: Counters,
+}
+
+impl Replicator {
+    /// Creates the state of the node `me`, which holds at most `capacity_bytes` of other nodes.
+    pub fn new(now: Instant, me: NodeId, capacity_bytes: usize, seed: u64) -> Self {
+        Self {
+            me,
+            replicas: BTreeMap::new(),
+            floors: BTreeMap::new(),
+            held_bytes: 0,
+            capacity_bytes,
+            omitted: BTreeSet::new(),
+            behind: BTreeMap::new(),
+            check_at: None,
+            unsettled: BTreeSet::new(),
+            links: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            relay: Relay::new(now, seed),
+            changed: BTreeSet::new(),
+            counters: Counters::default(),
+        }
+    }
+
+    // ---- input
+
+    /// Publishes a new version of this node's own map, and offers it to all peers at once.
+    pub fn publish(&mut self, replica: Replica) {
+        debug_assert!(replica.map.version() > 0);
+        self.replicas.insert(self.me.clone(), replica);
+        for (connection, link) in &mut self.links {
+            if let Some(outgoing) = &mut link.outgoing {
+                outgoing.note_changed(&self.me);
+                outgoing.release();
+                self.ready.insert(*connection);
+            }
+        }
+    }
+
+    /// Tells whether the cluster has more members than this node has connections.
+    pub fn set_large(&mut self, is_large: bool) {
+        self.relay.is_large = is_large;
+    }
+
+    /// Handles a new connection to a peer that knows shared state.
+    pub fn handle_up(&mut self, now: Instant, connection: ConnectionId, peer: NodeId) {
+        let link = Link {
+            peer,
+            up_at: now,
+            is_kept: false,
+            source: Source::default(),
+            outgoing: None,
+        };
+        self.links.insert(connection, link);
+
+        // A joiner does not wait for its permanent connections.
+        if self.links.values().all(|link| link.outgoing.is_none()) {
+            self.open(connection);
+        }
+    }
+
+    /// Tells whether this node keeps the peer of a connection connected. Ignores an unknown connection.
+    pub fn handle_kept(&mut self, connection: ConnectionId, is_kept: bool) {
+        let Some(link) = self.links.get_mut(&connection) else {
+            return;
+        };
+        link.is_kept = is_kept;
+        if is_kept {
+            self.open(connection);
+        }
+    }
+
+    /// Handles the end of a connection.
+    pub fn handle_down(&mut self, now: Instant, members: &impl Members, connection: ConnectionId) {
+        let Some(link) = self.links.remove(&connection) else {
+            return;
+        };
+        self.ready.remove(&connection);
+
+        for node in link.source.into_nodes() {
+            if self.behind.contains_key(&node) || self.omitted.contains(&node) {
+                self.unsettled.insert(node);
+            }
+        }
+        self.settle(now, members);
+    }
+
+    /// Handles a change of the status or the process of a member.
+    pub fn handle_member(&mut self, now: Instant, members: &impl Members, node: &NodeId) {
+        self.reconsider(now, members, node);
+        self.settle(now, members);
+    }
+
+    /// Forgets a node that is no longer in the table of members. [`handle_member`](Self::handle_member) comes first.
+    pub fn forget(&mut self, node: &NodeId) {
+        self.floors.remove(node);
+        for link in self.links.values_mut() {
+            link.source.end_backoff(node);
+        }
+    }
+
+    /// Handles a frame of a peer. Ignores an unknown connection.
+    pub fn handle_frame(
+        &mut self,
+        now: Instant,
+        members: &mut impl Members,
+        connection: ConnectionId,
+        frame: StateFrame,
+    ) {
+        if !self.links.contains_key(&connection) {
+            return;
+        }
+        self.counters.received_bytes += frame.encoded_len() as u64;
+        self.open(connection);
+        self.ready.insert(connection);
+
+        let link = self.links.get_mut(&connection).expect("checked above");
+        let outgoing = link.outgoing.as_mut().expect("the link is open");
+        outgoing.count_received(&frame);
+        for fetch in frame.fetches {
+            if !outgoing.handle_fetch(fetch) {
+                self.counters.refused += 1;
+            }
+        }
+
+        for offer in &frame.offers {
+            match link.source.handle_offer(offer) {
+                Some(node) => {
+                    self.unsettled.insert(node);
+                }
+                None => self.counters.refused += 1,
+            }
+        }
+        if frame.ends_first_offers {
+            link.source.has_listed_all = true;
+        }
+
+        let mut answers = Vec::new();
+        for part in &frame.parts {
+            if link.source.open_fetches() <= outgoing.unsent_fetches() {
+                self.counters.refused += 1;
+                continue;
+            }
+            answers.extend(link.source.handle_part(part));
+        }
+        for (fetch, answer) in answers {
+            self.handle_answer(now, members, connection, &fetch, &answer);
+        }
+
+        self.settle(now, members);
+        while self.link(connection).source.has_room()
+            && let Some(node) = self.link(connection).source.waiting.pop_first()
+        {
+            self.handle_member(now, members, &node);
+        }
+    }
+
+    /// Does what is due. An early call does nothing.
+    pub fn handle_timeout(&mut self, now: Instant, members: &impl Members) {
+        if self.check_at.is_some_and(|at| at <= now) {
+            let times = self.behind.values().filter_map(|behind| behind.check_at);
+            self.check_at = times.filter(|at| *at > now).min();
+            for (node, behind) in &self.behind {
+                if behind.check_at.is_some_and(|at| at <= now) {
+                    self.unsettled.insert(node.clone());
+                }
+            }
+            self.settle(now, members);
+        }
+
+        for connection in self.relay.choose(now, &self.links) {
+            if let Some(outgoing) = &mut self.link(connection).outgoing {
+                outgoing.release();
+            }
+            self.ready.insert(connection);
+        }
+    }
+
+    // ---- output
+
+    /// Returns the deadline by which the caller must call [`handle_timeout`](Self::handle_timeout).
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        let deadlines = [self.check_at, self.relay.poll_timeout()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Returns the next frame to send.
+    pub fn poll_transmit(&mut self) -> Option<(ConnectionId, StateFrame)> {
+        while let Some(&connection) = self.ready.first() {
+            let link = self
+                .links
+                .get_mut(&connection)
+                .expect("only links are ready");
+            if let Some(outgoing) = &mut link.outgoing
+                && let Some(frame) = outgoing.next_frame(&self.replicas)
+            {
+                self.counters.sent_bytes += frame.encoded_len() as u64;
+                return Some((connection, frame));
+            }
+            self.ready.pop_first();
+        }
+        None
+    }
+
+    /// Returns another node whose map has changed, and the new map. `None` means that it is gone.
+    pub fn poll_changed(&mut self) -> Option<(NodeId, Option<Arc<Map>>)> {
+        let node = self.changed.pop_first()?;
+        let map = self.replicas.get(&node).map(|it| Arc::clone(&it.map));
+        Some((node, map))
+    }
+
+    /// Returns the map of a node as this node offers it.
+    pub fn replica(&self, node: &NodeId) -> Option<&Replica> {
+        self.replicas.get(node)
+    }
+
+    /// Returns the size of the maps of all other nodes.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Returns the members whose maps do not fit into the capacity.
+    pub fn omitted(&self) -> &BTreeSet<NodeId> {
+        &self.omitted
+    }
+
+    /// Returns, for each member of which a newer version is on offer, since when this node has been waiting for it.
+    pub fn behind_since(&self) -> impl ExactSizeIterator<Item = Instant> {
+        self.behind.values().map(|behind| behind.since)
+    }
+
+    /// Returns the counters.
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    /// Returns what this node lacks of what its peers had when they connected. Omitted maps are not listed.
+    pub fn unsynced(&self, now: Instant, members: &impl Members) -> BTreeSet<Unsynced> {
+        let mut lacking = BTreeSet::new();
+        for link in self.links.values().filter(|link| link.outgoing.is_some()) {
+            if !link.source.has_listed_all {
+                lacking.insert(Unsynced::Offers(link.peer.clone()));
+            }
+
+            for (node, claim) in link.source.claims() {
+                if claim.first_number == 0 || *node == self.me || self.omitted.contains(node) {
+                    continue;
+                }
+                let is_lacking = if members.living(node) == Some(claim.version.boot) {
+                    let held = self.replicas.get(node).map_or(0, |it| it.map.version());
+                    held < claim.first_number
+                } else {
+                    now < link.up_at + MEMBERSHIP_GRACE
+                };
+                if is_lacking {
+                    lacking.insert(Unsynced::Map(node.clone()));
+                }
+            }
+        }
+        lacking
+    }
+
+    // ---- helpers
+
+    fn link(&mut self, connection: ConnectionId) -> &mut Link {
+        self.links.get_mut(&connection).expect("the link is up")
+    }
+
+    /// Begins to exchange offers on a link, unless that has begun already.
+    fn open(&mut self, connection: ConnectionId) {
+        if self.link(connection).outgoing.is_none() {
+            let nodes = self.replicas.keys().cloned().collect();
+            self.link(connection).outgoing = Some(Outgoing::new(nodes));
+            self.ready.insert(connection);
+        }
+    }
+
+    fn settle(&mut self, now: Instant, members: &impl Members) {
+        while let Some(node) = self.unsettled.pop_first() {
+            self.reconsider(now, members, &node);
+        }
+        if self.behind.is_empty() {
+            self.check_at = None;
+        }
+    }
+
+    /// Notes that the map of another node was stored or dropped, after which this node holds `held_bytes`.
+    fn note_changed(&mut self, node: &NodeId, held_bytes: usize) {
+        if held_bytes < self.held_bytes {
+            self.unsettled.extend(self.omitted.iter().cloned());
+        }
+        self.held_bytes = held_bytes;
+        self.changed.insert(node.clone());
+
+        for link in self.links.values_mut() {
+            if let Some(outgoing) = &mut link.outgoing
+                && link.peer != *node
+            {
+                outgoing.note_changed(node);
+            }
+        }
+        self.relay.note_changed();
+    }
+}

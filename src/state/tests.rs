@@ -1,0 +1,269 @@
+//! Tests of maps and deltas, and transcripts of a replicator with hand-made peers. `tests/support/sim/state` plays
+//! whole clusters.
+
+#![expect(clippy::disallowed_methods, reason = "virtual time begins somewhere")]
+
+use bytes::Bytes;
+
+use super::*;
+use crate::{
+    error::StateError,
+    wire::state::{Offer, Part},
+};
+
+const BOOT: BootId = BootId([7; 16]);
+const FIRST: ConnectionId = ConnectionId(1);
+const SECOND: ConnectionId = ConnectionId(2);
+
+fn id(name: &str) -> NodeId {
+    NodeId::new(name).unwrap()
+}
+
+fn write(map: &mut Map, key: &str, value: Option<&[u8]>) -> Result<(), StateError> {
+    let changes = [(key.to_owned(), value.map(Bytes::copy_from_slice))];
+    let edit = map.prepare(changes.into())?;
+    map.commit(edit);
+    Ok(())
+}
+
+fn signed(map: &Map) -> Replica {
+    Replica {
+        boot: BOOT,
+        map: Arc::new(map.clone()),
+        head: Signed {
+            payload: head(&id("owner"), BOOT, map),
+            signature: b"valid".to_vec(),
+        },
+    }
+}
+
+fn delta(map: &Map, base: u64) -> Vec<u8> {
+    signed(map).delta(base).into_iter().flatten().collect()
+}
+
+/// Every node lives.
+struct Everybody;
+
+impl Members for Everybody {
+    fn living(&self, _: &NodeId) -> Option<BootId> {
+        Some(BOOT)
+    }
+
+    fn verify(&mut self, _: &NodeId, head: &Signed) -> bool {
+        head.signature == b"valid"
+    }
+}
+
+fn offering(version: u64, bytes: usize) -> StateFrame {
+    let offer = Offer {
+        node: "owner".to_owned(),
+        boot: BOOT.0.to_vec(),
+        version,
+        bytes: bytes.try_into().unwrap(),
+    };
+    StateFrame {
+        offers: vec![offer],
+        ends_first_offers: true,
+        ..StateFrame::default()
+    }
+}
+
+fn answering(bytes: Vec<u8>) -> StateFrame {
+    let is_last = true;
+    StateFrame {
+        parts: vec![Part { bytes, is_last }],
+        ..StateFrame::default()
+    }
+}
+
+fn with_two_peers(now: Instant, capacity_bytes: usize) -> Replicator {
+    let mut node = Replicator::new(now, id("me"), capacity_bytes, 1);
+    for (connection, peer) in [(FIRST, "first"), (SECOND, "second")] {
+        node.handle_up(now, connection, id(peer));
+        node.handle_kept(connection, true);
+    }
+    assert!(asked(&mut node).is_empty());
+    node
+}
+
+/// Returns the connections on which the node sends a fetch now.
+fn asked(node: &mut Replicator) -> Vec<ConnectionId> {
+    std::iter::from_fn(|| node.poll_transmit())
+        .filter(|(_, frame)| !frame.fetches.is_empty())
+        .map(|(connection, _)| connection)
+        .collect()
+}
+
+#[test]
+fn a_write_beyond_a_limit_is_refused_and_one_without_effect_takes_no_version() {
+    let mut map = Map::default();
+    for key in ["", "a\nb", &"k".repeat(MAX_STATE_KEY_BYTES + 1)] {
+        let error = write(&mut map, key, Some(b"x")).unwrap_err();
+        assert!(matches!(error, StateError::InvalidKey { .. }), "{error}");
+    }
+
+    let largest = vec![0; MAX_STATE_BYTES - 129];
+    write(&mut map, "k", Some(&largest)).unwrap();
+    let error = write(&mut map, "l", Some(b"")).unwrap_err();
+    assert!(matches!(error, StateError::TooLarge { .. }), "{error}");
+    write(&mut map, "k", Some(&largest)).unwrap();
+    write(&mut map, "absent", None).unwrap();
+    assert_eq!((map.version(), map.bytes()), (1, MAX_STATE_BYTES));
+
+    write(&mut map, "k", None).unwrap();
+    for number in 0..MAX_STATE_KEYS {
+        write(&mut map, &number.to_string(), Some(b"")).unwrap();
+    }
+    let error = write(&mut map, "more", Some(b"")).unwrap_err();
+    assert!(matches!(error, StateError::TooManyKeys { .. }), "{error}");
+}
+
+#[test]
+fn the_largest_maps_fit_into_a_delta() {
+    let mut one_value = Map::default();
+    write(&mut one_value, "k", Some(&vec![1; MAX_STATE_BYTES - 129])).unwrap();
+    let mut long_keys = Map::default();
+    for number in 0..MAX_STATE_KEYS {
+        write(&mut long_keys, &format!("{number:0256}"), Some(&[1; 128])).unwrap();
+    }
+
+    for map in [one_value, long_keys] {
+        assert_eq!(map.bytes(), MAX_STATE_BYTES);
+        let bytes = delta(&map, 0);
+        assert!(bytes.len() <= delta::MAX_DELTA_BYTES);
+        let copy = Replica::from_delta(&id("owner"), BOOT, &Map::default(), &bytes).unwrap();
+        assert!(copy.map.scan("").eq(map.scan("")));
+    }
+}
+
+#[test]
+fn a_delta_for_one_small_change_among_many_keys_is_small() {
+    let mut old = Map::default();
+    for number in 0..1_000 {
+        write(&mut old, &format!("key/{number}"), Some(&[1; 1_000])).unwrap();
+    }
+    let mut new = old.clone();
+    write(&mut new, "key/500", Some(b"small")).unwrap();
+    write(&mut new, "key/7", None).unwrap();
+
+    let bytes = delta(&new, old.version());
+    assert!(bytes.len() < 200, "{}", bytes.len());
+    let copy = Replica::from_delta(&id("owner"), BOOT, &old, &bytes).unwrap();
+    assert!(copy.map.scan("").eq(new.scan("")));
+}
+
+#[test]
+fn no_changed_bit_of_a_delta_gives_other_entries_under_the_same_head() {
+    let mut old = Map::default();
+    write(&mut old, "kept", Some(b"1")).unwrap();
+    write(&mut old, "removed", Some(b"2")).unwrap();
+    let mut new = old.clone();
+    write(&mut new, "removed", None).unwrap();
+    write(&mut new, "added", Some(b"3")).unwrap();
+
+    let bytes = delta(&new, old.version());
+    for bit in 0..8 * bytes.len() {
+        let mut changed = bytes.clone();
+        changed[bit / 8] ^= 1 << (bit % 8);
+        if let Ok(copy) = Replica::from_delta(&id("owner"), BOOT, &old, &changed)
+            && copy.head.payload == signed(&new).head.payload
+        {
+            assert!(copy.map.scan("").eq(new.scan("")), "bit {bit}");
+        }
+    }
+    assert!(Replica::from_delta(&id("other"), BOOT, &old, &bytes).is_err());
+    assert!(Replica::from_delta(&id("owner"), BootId([8; 16]), &old, &bytes).is_err());
+}
+
+#[test]
+fn a_map_is_fetched_from_one_peer_and_from_the_next_only_when_that_is_overdue() {
+    let mut map = Map::default();
+    write(&mut map, "k", Some(b"v")).unwrap();
+    let now = Instant::now();
+    let mut node = with_two_peers(now, usize::MAX);
+
+    node.handle_frame(now, &mut Everybody, FIRST, offering(u64::MAX, 0));
+    node.handle_frame(now, &mut Everybody, SECOND, offering(1, map.bytes()));
+    assert_eq!(asked(&mut node), [FIRST]);
+
+    let later = node.poll_timeout().unwrap();
+    node.handle_timeout(later, &Everybody);
+    assert_eq!(asked(&mut node), [SECOND]);
+    node.handle_frame(later, &mut Everybody, SECOND, answering(delta(&map, 0)));
+    let (_, copy) = node.poll_changed().unwrap();
+    assert_eq!(copy.unwrap().get("k").unwrap(), "v");
+}
+
+#[test]
+fn a_peer_that_has_lied_cannot_end_its_backoff_by_offering_again() {
+    let now = Instant::now();
+    let mut node = with_two_peers(now, usize::MAX);
+    node.handle_frame(now, &mut Everybody, FIRST, offering(9, 0));
+    assert_eq!(asked(&mut node), [FIRST]);
+
+    node.handle_frame(now, &mut Everybody, FIRST, answering(vec![1, 2, 3]));
+    node.handle_frame(now, &mut Everybody, FIRST, offering(0, 0));
+    node.handle_frame(now, &mut Everybody, FIRST, offering(10, 0));
+    assert!(asked(&mut node).is_empty());
+    assert_eq!(node.counters().refused, 1);
+}
+
+#[test]
+fn an_offered_size_cannot_push_out_a_map_but_a_signed_size_does() {
+    let mut map = Map::default();
+    write(&mut map, "k", Some(b"v")).unwrap();
+    let now = Instant::now();
+    let mut node = with_two_peers(now, 1_000);
+    node.handle_frame(now, &mut Everybody, FIRST, offering(1, map.bytes()));
+    assert_eq!(asked(&mut node), [FIRST]);
+    node.handle_frame(now, &mut Everybody, FIRST, answering(delta(&map, 0)));
+
+    write(&mut map, "large", Some(&[0; 1_000])).unwrap();
+    node.handle_frame(now, &mut Everybody, FIRST, offering(2, map.bytes()));
+    assert!(node.replica(&id("owner")).is_some());
+    assert_eq!(asked(&mut node), [FIRST]);
+
+    node.handle_frame(now, &mut Everybody, FIRST, answering(delta(&map, 1)));
+    assert!(node.replica(&id("owner")).is_none());
+    assert_eq!(*node.omitted(), [id("owner")].into());
+    assert_eq!(node.held_bytes(), 0);
+}
+
+#[test]
+fn a_peer_that_acknowledges_nothing_gets_one_window_of_frames() {
+    let now = Instant::now();
+    let mut node = Replicator::new(now, id("owner"), 0, 1);
+    node.handle_up(now, FIRST, id("first"));
+    let mut map = Map::default();
+    let mut frames = 0;
+    for number in 0..1_000_u32 {
+        write(&mut map, "k", Some(&number.to_be_bytes())).unwrap();
+        node.publish(signed(&map));
+        frames += std::iter::from_fn(|| node.poll_transmit()).count();
+    }
+    assert_eq!(frames, WINDOW as usize);
+
+    let acknowledgement = StateFrame {
+        acknowledged: WINDOW,
+        ..StateFrame::default()
+    };
+    node.handle_frame(now, &mut Everybody, FIRST, acknowledgement);
+    let (_, frame) = node.poll_transmit().unwrap();
+    let versions: Vec<u64> = frame.offers.iter().map(|offer| offer.version).collect();
+    assert_eq!(versions, [1_000]);
+}
+
+#[test]
+fn offers_and_answers_that_nobody_wants_are_bounded_and_counted() {
+    let now = Instant::now();
+    let mut node = with_two_peers(now, usize::MAX);
+    node.handle_frame(now, &mut Everybody, FIRST, answering(vec![0; 8_000]));
+    assert_eq!(node.counters().refused, 1);
+
+    for number in 0..MAX_OFFERS + 10 {
+        let mut frame = offering(1, 0);
+        frame.offers[0].node = format!("n{number}");
+        node.handle_frame(now, &mut Everybody, FIRST, frame);
+    }
+    assert_eq!(node.counters().refused, 11);
+}
