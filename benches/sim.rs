@@ -33,6 +33,7 @@ use sim::{
     run::run,
     script::Script,
     shrink::{shrink, violation_of},
+    state,
     world::Options,
 };
 
@@ -48,6 +49,7 @@ usage: ./run bench sim [OPTIONS]
   --shrink        with --seed or --script: print the smallest script that still breaks; in a
                   campaign: shrink the first seed that breaks
   --leases        play leases instead of membership; prints what happened
+  --state         play shared state instead of membership; prints what happened
   --planted       plant each fault of tests/planted in a copy of the source and count the seeds
                   (default 10000) until one breaks, from three beginnings
   --only NAME     with --planted: this fault alone
@@ -66,6 +68,7 @@ struct Arguments {
     script: Option<String>,
     first: bool,
     leases: bool,
+    state: bool,
     planted: bool,
     only: Option<String>,
     shrink: bool,
@@ -100,6 +103,7 @@ fn arguments() -> Result<Arguments, String> {
             "--script" => out.script = Some(value()?),
             "--stop-at-first" => out.first = true,
             "--leases" => out.leases = true,
+            "--state" => out.state = true,
             "--planted" => out.planted = true,
             "--only" => out.only = Some(value()?),
             "--shrink" => out.shrink = true,
@@ -131,8 +135,8 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         });
     }
-    if arguments.leases {
-        return play_leases(&arguments);
+    if arguments.leases || arguments.state {
+        return play_core(&arguments);
     }
     let script = match (&arguments.script, arguments.seed) {
         (Some(file), _) => fs::read_to_string(file)
@@ -159,25 +163,37 @@ fn threads(arguments: &Arguments) -> usize {
     arguments.threads.unwrap_or_else(all)
 }
 
-/// Plays leases, and prints the seeds that broke a rule.
-fn play_leases(arguments: &Arguments) -> ExitCode {
+/// Plays leases or shared state, and prints the seeds that broke a rule.
+fn play_core(arguments: &Arguments) -> ExitCode {
     let from = arguments.from.unwrap_or(1);
     let seeds = arguments.seeds.unwrap_or(2_000);
-    let report = leases::campaign(from, seeds, threads(arguments), arguments.first);
-    let first = report.violations.first_key_value();
+    let (bench, violations, tally) = if arguments.leases {
+        let report = leases::campaign(from, seeds, threads(arguments), arguments.first);
+        ("leases", report.violations, report.tally)
+    } else {
+        let report = state::campaign(from, seeds, threads(arguments), arguments.first);
+        ("state", report.violations, report.tally)
+    };
+
+    let first = violations.first_key_value();
     if arguments.json {
         let first = first.map_or_else(|| "null".to_owned(), |(seed, _)| seed.to_string());
-        println!("{{\"schema\":1,\"bench\":\"leases\",\"first_seed\":{first},\"seeds\":{seeds}}}");
+        println!("{{\"schema\":1,\"bench\":\"{bench}\",\"first_seed\":{first},\"seeds\":{seeds}}}");
     } else {
-        println!("{seeds} seeds, {} violations", report.violations.len());
-        for (what, count) in &report.tally {
+        println!("{seeds} seeds, {} violations", violations.len());
+        for (what, count) in &tally {
             println!("  {what:<20} {count:>12}");
         }
     }
-    for (seed, why) in report.violations.iter().take(20) {
+    for (seed, why) in violations.iter().take(20) {
         eprintln!("seed {seed}: {why}");
     }
-    ExitCode::from(u8::from(first.is_some()))
+
+    if first.is_some() {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    }
 }
 
 /// Plays one script and prints everything that happens.
@@ -427,8 +443,7 @@ fn seeds_to_catch(
             "--",
         ])
         .args(["--stop-at-first", "-o", "json"])
-        // Some faults are in leases.
-        .args(plant.is_of_leases().then_some("--leases"))
+        .args(plant.simulation())
         .args(["--seeds", &seeds.to_string(), "--from", &from.to_string()])
         .current_dir(copy)
         .env("CARGO_TARGET_DIR", target)

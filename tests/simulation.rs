@@ -11,6 +11,7 @@ use sim::{
     leases, planted,
     run::run,
     script::Script,
+    state,
     world::Options,
 };
 
@@ -140,6 +141,17 @@ fn five_hundred_clusters_grant_free_leases_and_never_have_two_holders() {
     println!("{:#?}", report.tally);
     let replay = "replay one with ./run bench sim --leases --seeds 1 --from SEED";
     let violations = report.violations.clone();
+    assert!(violations.is_empty(), "{violations:#?}\n{replay}");
+    let missing = report.missing();
+    assert!(missing.is_empty(), "these never happened: {missing:?}");
+}
+
+#[test]
+fn three_hundred_clusters_show_only_published_state_and_agree_after_their_faults() {
+    let report = state::campaign(FIRST_SEED, 300, threads(), false);
+    println!("{:#?}", report.tally);
+    let replay = "replay one with ./run bench sim --state --seeds 1 --from SEED";
+    let violations = &report.violations;
     assert!(violations.is_empty(), "{violations:#?}\n{replay}");
     let missing = report.missing();
     assert!(missing.is_empty(), "these never happened: {missing:?}");

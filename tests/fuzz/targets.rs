@@ -49,10 +49,13 @@ mod head;
 #[path = "../../src/transport/token.rs"]
 mod token;
 
+#[path = "state.rs"]
+mod state;
+
 /// The name and the function of a fuzz target.
 pub type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     ("gossip_sealed", gossip_sealed),
     ("gossip", gossip),
     ("frames", frames),
@@ -60,6 +63,7 @@ pub const TARGETS: [Target; 9] = [
     ("retry_token", retry_token),
     ("roster", roster),
     ("http_head", http_head),
+    ("state", state::play),
     ("cores", cores),
     ("api", api),
 ];

@@ -5,6 +5,7 @@
 //! - `check` tests the safety rules after every step. `run` tests that the nodes agree at the end.
 //! - `campaign` plays many scripts, `tally` counts what happened, and `shrink` makes a failing
 //!   script shorter.
+//! - `leases` and `state` are simulations of their own, for those two cores.
 //! - `planted` puts known bugs into the code under test.
 //!
 //! The simulation has its own time. Only `campaign` measures real time.
@@ -27,5 +28,6 @@ pub(crate) mod registry;
 pub(crate) mod run;
 pub(crate) mod script;
 pub(crate) mod shrink;
+pub(crate) mod state;
 pub(crate) mod tally;
 pub(crate) mod world;

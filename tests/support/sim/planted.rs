@@ -50,10 +50,13 @@ impl Planted {
         })
     }
 
-    /// Returns whether a simulation of leases must find the bug.
-    pub(crate) fn is_of_leases(&self) -> bool {
-        let mut parts = self.file.iter();
-        parts.any(|part| part == "lease" || part == "leases.rs")
+    /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None` means membership.
+    pub(crate) fn simulation(&self) -> Option<&'static str> {
+        self.file.iter().find_map(|part| match part.to_str()? {
+            "lease" | "leases" | "leases.rs" => Some("--leases"),
+            "state" => Some("--state"),
+            _ => None,
+        })
     }
 
     /// Returns the source file with the bug. Fails if the text to replace does not occur exactly once.

@@ -1,0 +1,104 @@
+//! The fuzz target for shared state.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use nodosum::{
+    BootId, Bytes, NodeId,
+    state::{self, Map, Members, Replica, Replicator},
+    unversioned::{ConnectionId, record::Signed},
+    wire::{
+        control::Control,
+        state::{Offer, Part, StateFrame},
+    },
+};
+
+const BOOT: BootId = BootId([1; 16]);
+const PEER: ConnectionId = ConnectionId(1);
+const CAPACITY_BYTES: usize = 1_000;
+
+/// Every node lives, and every signature is valid, so that the input gets as far as possible.
+struct Credulous;
+
+impl Members for Credulous {
+    fn living(&self, _: &NodeId) -> Option<BootId> {
+        Some(BOOT)
+    }
+
+    fn verify(&mut self, _: &NodeId, _: &Signed) -> bool {
+        true
+    }
+}
+
+/// Reads the input as the answer to a fetch, and as frames of a peer.
+pub fn play(data: &[u8]) {
+    let owner = NodeId::new("n2").unwrap();
+    let base = sample();
+    if let Ok(replica) = Replica::from_delta(&owner, BOOT, &base, data) {
+        // What a node accepts, it must be able to pass on.
+        for known in [&Map::default(), &replica.map] {
+            let delta = Vec::from(replica.delta(known.version())).concat();
+            let copy = Replica::from_delta(&owner, BOOT, known, &delta).unwrap();
+            assert!(copy.map.scan("").eq(replica.map.scan("")));
+        }
+    }
+
+    let mut now = Instant::now();
+    let me = NodeId::new("n1").unwrap();
+    let mut node = Replicator::new(now, me.clone(), CAPACITY_BYTES, 0);
+    node.publish(Replica {
+        boot: BOOT,
+        head: Signed {
+            payload: state::head(&me, BOOT, &base),
+            signature: Vec::new(),
+        },
+        map: Arc::new(base),
+    });
+    node.handle_up(now, PEER, owner);
+
+    for frame in frames(data) {
+        node.handle_frame(now, &mut Credulous, PEER, frame);
+        now += Duration::from_secs(1);
+        node.handle_timeout(now, &Credulous);
+        while let Some((_, frame)) = node.poll_transmit() {
+            Control::decode(&Control::State(Box::new(frame)).encode_to_vec()).unwrap();
+        }
+        assert!(node.held_bytes() <= CAPACITY_BYTES);
+    }
+}
+
+fn sample() -> Map {
+    let mut map = Map::default();
+    let changes = ["a", "b"].map(|key| (key.to_owned(), Some(Bytes::from("old"))));
+    let edit = map.prepare(changes.into()).unwrap();
+    map.commit(edit);
+    map
+}
+
+/// Returns an offer, the whole input as its answer, and then the frames in the input. Each has a length of one byte.
+fn frames(mut data: &[u8]) -> Vec<StateFrame> {
+    let offer = Offer {
+        node: "n2".to_owned(),
+        boot: BOOT.0.to_vec(),
+        version: 1,
+        bytes: 0,
+    };
+    let answer = Part {
+        bytes: data.to_vec(),
+        is_last: true,
+    };
+    let mut frames = vec![StateFrame::default(); 2];
+    frames[0].offers.push(offer);
+    frames[1].parts.push(answer);
+
+    while let Some((length, rest)) = data.split_first() {
+        let (bytes, rest) = rest.split_at(rest.len().min(usize::from(*length)));
+        if let Ok(Some(Control::State(frame))) = Control::decode(bytes) {
+            frames.push(*frame);
+        }
+        data = rest;
+    }
+    frames
+}
