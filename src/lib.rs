@@ -89,7 +89,7 @@ pub use apps::{
     events::{Event, EventKind},
     fanout::Delivery,
     leases::{Campaign, CampaignEvent, Lease, LeaseHolder, LeaseList, LeaseState, LeaseWatch},
-    queries::{Answers, MAX_ANSWER_BYTES, Query, QueryReport},
+    queries::{Answers, MAX_ANSWER_BYTES, Query, QueryHandler, QueryReport, QueryResponder},
     subscribers::Events,
 };
 pub use bytes::Bytes;

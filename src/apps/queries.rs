@@ -15,6 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
     ops::ControlFlow,
     sync::{
         Arc, OnceLock, Weak,
@@ -90,6 +91,79 @@ pub(crate) struct Question {
     pub(crate) deadline: Instant,
 }
 
+/// Gives the answer to one query, now or later, from any thread; see
+/// [`Node::on_query_later`](crate::Node::on_query_later).
+///
+/// If you drop this value without an answer, the asking node gets a refusal at once.
+pub struct QueryResponder {
+    queries: Arc<Queries>,
+    question: Question,
+    has_answered: bool,
+}
+
+impl QueryResponder {
+    /// Returns the time at which the asking node stops waiting for answers.
+    pub fn deadline(&self) -> Instant {
+        self.question.deadline
+    }
+
+    /// Sends the answer, and does not wait for its delivery. An `Err` is a refusal, and the asking node gets the first
+    /// 256 characters of its text. An answer of more than [`MAX_ANSWER_BYTES`] becomes a refusal too.
+    pub fn reply(self, outcome: Result<Vec<u8>, String>) {
+        self.finish(match outcome {
+            Ok(answer) => Outcome::of_answer(answer),
+            Err(reason) => Outcome::Refusal(reason.chars().take(MAX_REASON).collect()),
+        });
+    }
+
+    fn finish(mut self, outcome: Outcome) {
+        self.has_answered = true;
+        self.queries.answer(&self.question, outcome);
+    }
+}
+
+impl Drop for QueryResponder {
+    fn drop(&mut self) {
+        if self.has_answered {
+            return;
+        }
+
+        if now() >= self.question.deadline {
+            self.queries.counters.unanswered.fetch_add(1, Relaxed);
+        } else {
+            let refusal = Outcome::Refusal("no answer".to_owned());
+            self.queries.answer(&self.question, refusal);
+        }
+    }
+}
+
+impl fmt::Debug for QueryResponder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("QueryResponder")
+            .field(&self.question.query.name)
+            .finish()
+    }
+}
+
+/// Keeps a handler of [`Node::on_query_later`](crate::Node::on_query_later) registered. Dropping this value frees the
+/// name. The handler still gets the questions that have already arrived.
+#[must_use = "the handler is removed when this value is dropped"]
+#[derive(Debug)]
+pub struct QueryHandler {
+    queries: Weak<Queries>,
+    name: String,
+}
+
+impl Drop for QueryHandler {
+    fn drop(&mut self) {
+        if let Some(queries) = self.queries.upgrade()
+            && let Some(handlers) = &mut *queries.handlers.lock()
+        {
+            handlers.by_name.remove(&self.name);
+        }
+    }
+}
+
 /// The nodes that have answered a query, and the nodes that have not.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -120,6 +194,17 @@ enum Outcome {
     Answer(Vec<u8>),
     #[prost(string, tag = "4")]
     Refusal(String),
+}
+
+impl Outcome {
+    fn of_answer(answer: Vec<u8>) -> Self {
+        let bytes = answer.len();
+        if bytes > MAX_ANSWER_BYTES {
+            let why = format!("the answer has {bytes} bytes, more than {MAX_ANSWER_BYTES}");
+            return Self::Refusal(why);
+        }
+        Self::Answer(answer)
+    }
 }
 
 /// The state of a query that this node has started, and the condition variable that wakes the
@@ -329,6 +414,36 @@ impl Queries {
         name: &str,
         handler: Arc<Handler>,
     ) -> Result<(), RegisterError> {
+        self.add_handler(name, move |responder| {
+            let outcome = run_handler(&*handler, &responder.question.query);
+            responder.finish(outcome);
+        })
+    }
+
+    /// Starts a thread that runs `handler` for each query with this name. The thread runs until the
+    /// result is dropped or the node stops.
+    pub(crate) fn on_query_later(
+        self: &Arc<Self>,
+        name: &str,
+        handler: impl Fn(Query, QueryResponder) + Send + 'static,
+    ) -> Result<QueryHandler, RegisterError> {
+        self.add_handler(name, move |responder| {
+            let query = responder.question.query.clone();
+            if let Err(why) = catch(|| handler(query, responder)) {
+                log::error!(target: "node", panic = why.as_str(); "a query handler panicked");
+            }
+        })?;
+        Ok(QueryHandler {
+            queries: Arc::downgrade(self),
+            name: name.to_owned(),
+        })
+    }
+
+    fn add_handler(
+        self: &Arc<Self>,
+        name: &str,
+        handle: impl Fn(QueryResponder) + Send + 'static,
+    ) -> Result<(), RegisterError> {
         let mut handlers = self.handlers.lock();
         let by_name = &mut handlers.as_mut().ok_or(RegisterError::Stopped)?.by_name;
         if by_name.contains_key(name) {
@@ -338,7 +453,7 @@ impl Queries {
             return Err(RegisterError::TooMany(MAX_HANDLERS));
         }
 
-        let sender = self.start(move |query| run_handler(&*handler, query))?;
+        let sender = self.start(handle)?;
         by_name.insert(name.to_owned(), sender);
         Ok(())
     }
@@ -369,13 +484,13 @@ impl Queries {
         if let Some(sender) = by_name.get(name).or(refuser.as_ref()) {
             return Ok(sender.clone());
         }
-        let sender = self.start(|_| Outcome::Refusal("no handler".to_owned()))?;
+        let sender = self.start(|responder| responder.reply(Err("no handler".to_owned())))?;
         Ok(refuser.insert(sender).clone())
     }
 
     fn start(
         self: &Arc<Self>,
-        answer: impl Fn(&Query) -> Outcome + Send + 'static,
+        handle: impl Fn(QueryResponder) + Send + 'static,
     ) -> Result<Sender<Question>, RegisterError> {
         let (sender, questions) = crossbeam_channel::bounded::<Question>(QUESTION_CAPACITY);
         let queries = Arc::clone(self);
@@ -386,8 +501,11 @@ impl Queries {
                 if now() >= question.deadline {
                     queries.counters.unanswered.fetch_add(1, Relaxed);
                 } else {
-                    let outcome = answer(&question.query);
-                    queries.answer(&question, outcome);
+                    handle(QueryResponder {
+                        queries: Arc::clone(&queries),
+                        question,
+                        has_answered: false,
+                    });
                 }
             }
         })?;
@@ -464,12 +582,7 @@ impl Queries {
 /// Calls the handler of the application. If the handler panics, this function returns a refusal.
 fn run_handler(handler: &Handler, query: &Query) -> Outcome {
     match catch(|| handler(query)) {
-        Ok(Some(answer)) if answer.len() > MAX_ANSWER_BYTES => {
-            let bytes = answer.len();
-            let why = format!("the answer has {bytes} bytes, more than {MAX_ANSWER_BYTES}");
-            Outcome::Refusal(why)
-        }
-        Ok(Some(answer)) => Outcome::Answer(answer),
+        Ok(Some(answer)) => Outcome::of_answer(answer),
         Ok(None) => Outcome::Refusal("no answer".to_owned()),
         Err(why) => {
             log::error!(target: "node", query = query.name.as_str(), panic = why.as_str();

@@ -10,7 +10,7 @@ use crate::{
     apps::{
         app::App,
         events::Event,
-        queries::{Answers, Query, Slot},
+        queries::{Answers, Query, QueryHandler, QueryResponder, Slot},
         subscribers::Events,
     },
     error::{CommandError, EventError, RegisterError, RenewError, RequestError},
@@ -354,6 +354,24 @@ impl Node {
             return Err(RegisterError::Invalid(name.chars().take(80).collect()));
         }
         self.handle.shared.queries.on_query(name, Arc::new(handler))
+    }
+
+    /// Sets a handler for queries with this name that can answer later, from any thread, with the [`QueryResponder`].
+    /// So a slow answer does not delay the next query, and a refusal can have a reason. The handler runs on its own
+    /// thread until the result is dropped or the node stops.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as for [`on_query`](Self::on_query).
+    pub fn on_query_later(
+        &self,
+        name: &str,
+        handler: impl Fn(Query, QueryResponder) + Send + 'static,
+    ) -> Result<QueryHandler, RegisterError> {
+        if !is_app_name(name) {
+            return Err(RegisterError::Invalid(name.chars().take(80).collect()));
+        }
+        self.handle.shared.queries.on_query_later(name, handler)
     }
 
     /// Replaces all tags of this node. Every member of the cluster can read them. The tags can have
