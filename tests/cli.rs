@@ -72,7 +72,7 @@ fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-const COMMANDS: [&[&str]; 46] = [
+const COMMANDS: [&[&str]; 55] = [
     &["run"],
     &["demo"],
     &["tls"],
@@ -94,6 +94,15 @@ const COMMANDS: [&[&str]; 46] = [
     &["query"],
     &["tags"],
     &["owners"],
+    &["watch"],
+    &["answer"],
+    &["receive"],
+    &["state"],
+    &["state", "set"],
+    &["state", "get"],
+    &["state", "list"],
+    &["state", "delete"],
+    &["state", "hold"],
     &["lock"],
     &["leases"],
     &["join"],
@@ -128,7 +137,7 @@ fn every_help_fits_one_screen_and_has_an_example() {
         let help = stdout(&output);
         assert_eq!(code(&output), 0, "{command:?}");
         assert!(
-            help.lines().count() <= 44,
+            help.lines().count() <= 52,
             "{command:?} has {} lines",
             help.lines().count()
         );

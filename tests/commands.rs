@@ -5,11 +5,13 @@
 
 mod support;
 
+use std::process::Child;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use support::{
     cluster::{SMALLEST_LIMIT, bystanders_between},
-    process::{Lab, Node, PATIENCE, eventually},
+    process::{Lab, Node, PATIENCE, eventually, first_line},
 };
 
 /// The timeout of commands that must succeed.
@@ -105,6 +107,40 @@ fn every_member_is_reached(nodes: &[Node<'_>]) {
     }
 }
 
+/// Kills its process when it is dropped.
+struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn every_member_can_act(nodes: &[Node<'_>]) {
+    let (here, there) = (&nodes[0], &nodes[3]);
+    let _answer = Background(there.follow(&["answer", "job", "--from-tag", "zone=a", "--", "cat"]));
+    let _hold = Background(there.follow(&["state", "hold", "services/job", "up"]));
+
+    for node in nodes {
+        eventually("the entry is seen", || {
+            node.client(&["state", "get", "services/job"]).stdout == b"up\n"
+        });
+    }
+    let request = [&["request", "--to", "n4", "--app", "job", "hi"][..], &LONG].concat();
+    eventually("the command answers", || {
+        here.client(&request).stdout == b"hi"
+    });
+    assert_eq!(
+        ask(here, &["query", "job", "hi"])["answers"],
+        json!([{"node": "n4", "payload": "hi"}])
+    );
+
+    let mut watch = Background(here.follow(&["watch"]));
+    let view: Value = serde_json::from_str(&first_line(&mut watch.0)).unwrap();
+    assert_eq!(count(&view["members"]), nodes.len());
+}
+
 fn every_voter_counts(nodes: &[Node<'_>]) {
     let here = &nodes[0];
     assert_eq!(here.text(&["lock", "job", "--", "echo", "done"]), "done\n");
@@ -184,6 +220,7 @@ fn try_every_command(nodes: &mut [Node<'_>]) {
     every_member_is_listed(nodes);
     a_member_that_missed_a_broadcast_is_told(nodes);
     every_member_is_reached(nodes);
+    every_member_can_act(nodes);
     every_voter_counts(nodes);
     every_member_confirms_a_key(nodes);
     members_that_go_are_noticed(nodes);

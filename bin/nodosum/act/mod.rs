@@ -1,10 +1,53 @@
-//! The commands that act on what happens in the cluster. Each is a client of the admin socket.
+//! The commands that act on what happens in the cluster. Each is a client of the admin socket, so the node itself runs
+//! no programs, and a program has the rights of whoever started the client.
+//!
+//! [`watch`], [`answer`], [`receive`], [`events`] and [`hold`] are each one loop around [`event_loop`]. That module
+//! merges three sources, which have threads of their own:
+//!
+//! - [`link`] stays connected to the node, also across its restarts.
+//! - [`child`] runs a program within limits.
+//! - [`stop`] handles the signals that end this process.
+//!
+//! Text from peers reaches a program only on standard input, and names also as values of environment variables.
 
+mod answer;
+mod child;
+mod environment;
+mod event_loop;
+pub(crate) mod events;
+mod hold;
+mod link;
+mod receive;
+mod stop;
+mod view;
+mod watch;
+
+pub(crate) use self::environment::command_without_secrets;
 use crate::{
-    args::act::Act,
+    admin::protocol,
+    args::act::{Act, Senders, State},
+    ask::state,
     print::{Exit, Failure},
+    values::check_tags,
 };
 
 pub(crate) fn run(command: &Act) -> Result<Exit, Failure> {
-    match *command {}
+    match command {
+        Act::Watch(args) => watch::run(args),
+        Act::Answer(args) => answer::run(args),
+        Act::Receive(args) => receive::run(args),
+        Act::State(State::Set(args)) => state::set(args),
+        Act::State(State::Get { key, reading }) => state::get(key, reading),
+        Act::State(State::List { prefix, reading }) => state::list(prefix, reading),
+        Act::State(State::Delete { keys, admin }) => state::delete(keys, admin),
+        Act::State(State::Hold(args)) => hold::run(args),
+    }
+}
+
+fn senders(args: &Senders) -> Result<protocol::Senders, Failure> {
+    check_tags(&args.from_tags)?;
+    Ok(protocol::Senders {
+        from: args.from.clone(),
+        from_tags: args.from_tags.iter().cloned().collect(),
+    })
 }

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     args::Admin,
-    print::{Exit, Failure, cannot, clean},
+    print::{Exit, Failure, cannot, clean, clean_lines},
     serve::settings::InUse,
 };
 
@@ -112,13 +112,13 @@ impl Client {
             return parse(&line);
         };
 
-        if failure.message.contains("unknown variant") {
+        if failure.message.starts_with("request: unknown variant") {
             let why = "the node has an earlier version, which does not know this command";
-            return Err(Failure::usage(why));
+            return Err(Failure::usage(why).hint("upgrade the node, and restart it"));
         }
-        // `clean` escapes control characters, because the message and the hint can contain text from another node.
+        // The message and the hint can contain text from another node, with any control characters.
         Err(Failure {
-            message: clean(&failure.message),
+            message: clean_lines(&failure.message),
             hint: failure.hint.as_deref().map(clean),
             ..failure
         })
@@ -131,6 +131,11 @@ impl Client {
             .get_ref()
             .write_all(line.as_bytes())
             .map_err(lost)
+    }
+
+    /// Returns a second handle of the connection, with which another thread can write.
+    pub(crate) fn share(&self) -> Result<UnixStream, Failure> {
+        self.reader.get_ref().try_clone().map_err(lost)
     }
 
     /// Returns the connection. Replies that have arrived but were not read may be lost.
@@ -252,9 +257,7 @@ pub(crate) fn unexpected() -> Failure {
 
 fn lost(error: io::Error) -> Failure {
     match error.kind() {
-        ErrorKind::UnexpectedEof => {
-            Failure::unreachable("the node closed the connection before it answered")
-        }
+        ErrorKind::UnexpectedEof => Failure::unreachable("the node closed the connection"),
         // A read from a socket reports its timeout as `WouldBlock`.
         ErrorKind::WouldBlock => Failure::unreachable("the node did not answer in time")
             .hint("its process exists, but is stopped, hangs, or gets no CPU time"),

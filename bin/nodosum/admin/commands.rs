@@ -1,7 +1,11 @@
 //! Executes the commands that clients send to the admin socket, and creates the replies.
 
 use std::{
-    collections::BTreeMap, io, os::unix::net::UnixStream, str::FromStr as _, time::Duration,
+    collections::BTreeMap,
+    io::{self, BufReader},
+    os::unix::net::UnixStream,
+    str::FromStr as _,
+    time::Duration,
 };
 
 use nodosum::{
@@ -11,13 +15,16 @@ use nodosum::{
 };
 
 use super::{
+    application,
     explanation::Explanation,
     holder::{self, VOTERS_TIMEOUT},
     lock,
     protocol::{self, Command, Envelope, LogChange},
     replies::{Delivery, Keys, NodeError, Owners, Reply, Tags},
+    state::{self, HeldKeys},
     streams::{write_answers, write_events, write_payload, write_reply},
     wait::wait,
+    watch,
 };
 use crate::{
     print::{Deadline, Exit, Failure, clock::dates},
@@ -25,11 +32,12 @@ use crate::{
     values::{MAX_TIMEOUT, log_filter},
 };
 
-/// Executes the command of `request`, and writes the answer to `client`. The outer error means that the command has
+/// Executes the command of `request`, and writes the answer to the socket of `reader`. The outer error means that the command has
 /// failed. The inner error means that a write has failed, because the client has disconnected or reads too slowly.
-pub(crate) fn execute(
+pub(super) fn execute(
     node: &Node,
-    client: &UnixStream,
+    held: &HeldKeys,
+    reader: BufReader<&UnixStream>,
     request: Envelope,
     payload: Vec<u8>,
 ) -> Result<io::Result<()>, Failure> {
@@ -37,6 +45,7 @@ pub(crate) fn execute(
         Some(seconds) => duration(seconds),
         None => Err(Failure::usage("the request has no timeout")),
     };
+    let client = *reader.get_ref();
     let id = node.id();
 
     let reply = match request.command {
@@ -124,6 +133,18 @@ pub(crate) fn execute(
         }
         Command::Log => log(node)?,
         Command::Settings => Reply::Settings(settings::in_use()),
+        Command::WatchMembers => return watch::members(node, client),
+        Command::WatchEvents(senders) => return watch::user_events(node, client, &senders),
+        Command::Register(registration) => return application::serve(node, reader, registration),
+        Command::State(selection) => return state::write(node, client, &selection),
+        Command::UpdateState(edit) => {
+            state::update(node, held, &edit, &payload)?;
+            Reply::DONE
+        }
+        Command::HoldState { key, ttl_seconds } => {
+            let ttl = ttl_seconds.map(duration).transpose()?;
+            return state::hold(node, held, reader, &key, ttl);
+        }
     };
     Ok(write_reply(client, &reply))
 }
@@ -157,7 +178,7 @@ fn request_failure(node: &Node, error: RequestError) -> Failure {
         RequestError::TooLarge { .. } => Failure::usage(error),
         RequestError::NotConnected(peer) => absence(node, &peer),
         RequestError::NoHandler { .. } => Failure::failed(error).hint(
-            "'nodosum run' answers \"echo\"; other applications must be registered by a program",
+            "'nodosum run' answers \"echo\"; other applications need 'nodosum answer' or a program",
         ),
         // The arm `_` also handles variants that later versions of the library add.
         _ => Failure::failed(error),

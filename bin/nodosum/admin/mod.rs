@@ -8,10 +8,13 @@
 //! - [`server`] runs in the node and accepts clients.
 //! - [`seats`] limits the number of clients.
 //! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
+//! - [`application`] makes a client an application of the node, [`watch`] follows members and user events, and
+//!   [`state`] serves the shared state.
 //! - [`streams`] writes the replies.
 //! - [`lines`] carries the messages about a lease that a client holds.
 //! - [`socket`] chooses the path of the socket, and replaces the socket file of a crashed node.
 
+mod application;
 pub(crate) mod client;
 pub(crate) mod commands;
 pub(crate) mod explanation;
@@ -23,8 +26,10 @@ pub(crate) mod replies;
 mod seats;
 pub(crate) mod server;
 pub(crate) mod socket;
+mod state;
 mod streams;
 mod wait;
+mod watch;
 
 pub(crate) use self::{
     client::{Client, More, call, unexpected},

@@ -1,4 +1,4 @@
-//! The protocol of the admin socket.
+//! The protocol of the admin socket. `docs/ADMIN.md` describes it for the authors of clients.
 //!
 //! The client sends one request on each connection. The request is a JSON object on one line. Some requests also have a
 //! payload: bytes that follow the line. The JSON object contains the length of the payload.
@@ -9,21 +9,22 @@
 //! Lines and payloads have a maximum length. The receiver allocates memory only for bytes that have arrived. So a
 //! request that announces a false payload length cannot exhaust the memory.
 //!
-//! `nodosum lock` goes on talking after its request; see [`LockReply`].
+//! Three kinds of clients go on talking after their request; see [`LockReply`], [`AppCommand`] and [`HoldCommand`].
 //!
 //! The node first checks the protocol version in the request. If the client uses a different version, the node sends an
-//! error that names both versions.
+//! error that names both versions. An older node ignores keys that it does not know. So a feature that must not be
+//! ignored gets a command of its own.
 //!
 //! [`replies`](super::replies) defines what the node answers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, BufRead, ErrorKind, Read},
     time::Duration,
 };
 
-use nodosum::NodeId;
-use serde::{Deserialize, Serialize};
+use nodosum::{Node, NodeId};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{args::Conditions, print::clock::Uptime};
 
@@ -113,16 +114,131 @@ pub(crate) enum Command {
     SetLog(LogChange),
     Log,
     Settings,
+    WatchMembers,
+    WatchEvents(Senders),
+    Register(Registration),
+    State(StateSelection),
+    UpdateState(StateEdit),
+    HoldState {
+        key: String,
+        /// The node deletes the entry and disconnects if the client says nothing for this long.
+        #[serde(default)]
+        ttl_seconds: Option<f64>,
+    },
 }
 
 impl Command {
     /// Returns true if the node keeps sending replies for as long as it runs.
     pub(crate) fn is_following(&self) -> bool {
-        matches!(
-            self,
-            Self::Events { follow: true } | Self::Holder { follow: true, .. }
-        )
+        match self {
+            Self::Events { follow }
+            | Self::Holder { follow, .. }
+            | Self::State(StateSelection { follow, .. }) => *follow,
+            Self::WatchMembers
+            | Self::WatchEvents(_)
+            | Self::Register(_)
+            | Self::HoldState { .. } => true,
+            _ => false,
+        }
     }
+}
+
+/// Makes the client the application `app` of the node, until the connection closes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Registration {
+    pub(crate) app: String,
+    pub(crate) accept: BTreeSet<Traffic>,
+    #[serde(flatten)]
+    pub(crate) senders: Senders,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Traffic {
+    Requests,
+    Queries,
+    Messages,
+}
+
+/// The nodes from which a client accepts something. Such a node has all `from_tags`. If `from` is not empty, the node
+/// is also in `from`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Senders {
+    pub(crate) from: Vec<NodeId>,
+    pub(crate) from_tags: BTreeMap<String, String>,
+}
+
+impl Senders {
+    /// Returns true if `sender` is one of these nodes, as far as `node` knows.
+    pub(super) fn include(&self, sender: &NodeId, node: &Node) -> bool {
+        if !self.from.is_empty() && !self.from.contains(sender) {
+            return false;
+        }
+        if self.from_tags.is_empty() {
+            return true;
+        }
+
+        let members = node.members();
+        let Some(member) = members.iter().find(|member| member.node == *sender) else {
+            return false;
+        };
+        self.from_tags
+            .iter()
+            .all(|(tag, value)| member.tags.get(tag) == Some(value))
+    }
+}
+
+/// What a client sends after [`Command::Register`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "snake_case")]
+pub(crate) enum AppCommand {
+    /// Answers a request or a query, with the payload that follows this line or with an error.
+    Reply {
+        id: u64,
+        #[serde(default)]
+        payload_bytes: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
+    },
+    /// Frees the name. The node still delivers what it has accepted, and still takes replies.
+    Unregister,
+}
+
+/// What a client sends after [`Command::HoldState`].
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "snake_case")]
+pub(crate) enum HoldCommand {
+    /// The value follows this line.
+    Set {
+        #[serde(default)]
+        payload_bytes: u64,
+    },
+    Delete,
+}
+
+/// Selects entries of the shared state, from all members.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StateSelection {
+    pub(crate) prefix: String,
+    /// True if `prefix` is the whole key.
+    pub(crate) exact: bool,
+    pub(crate) follow: bool,
+}
+
+/// Changes entries of the node, all or none. The payload of the request is the values of `set`, one after the other.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StateEdit {
+    pub(crate) set: Vec<NewEntry>,
+    pub(crate) delete: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NewEntry {
+    pub(crate) key: String,
+    pub(crate) value_bytes: usize,
 }
 
 /// What the node sends after [`Command::Lock`], apart from an error.
@@ -212,6 +328,19 @@ pub(crate) fn read_line(reader: &mut impl BufRead, longest: u64) -> io::Result<V
         Some(b'\n') => Ok(line),
         _ if line.len() as u64 > longest => Err(too_long(longest)),
         _ => Err(ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+/// Reads a line that a client sends after its request. Returns `None` if the client has closed the connection.
+pub(super) fn read_command<T: DeserializeOwned>(
+    reader: &mut impl BufRead,
+) -> io::Result<Option<T>> {
+    match read_line(reader, MAX_REQUEST_LINE) {
+        Ok(line) => Ok(Some(serde_json::from_slice(&line)?)),
+        Err(error) => match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => Ok(None),
+            _ => Err(error),
+        },
     }
 }
 

@@ -3,10 +3,10 @@
 //! Commands and nodes of different versions talk to each other. So a key keeps its name and type, and a new field must
 //! be an `Option` or have a default. `docs/JSON.md` describes the objects that commands print.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use nodosum::{
-    ClusterName, NodeId,
+    ClusterName, MemberStatus, NodeId,
     program::json::{self, Payload, SCHEMA, Seconds},
 };
 use serde::{Deserialize, Serialize};
@@ -66,11 +66,121 @@ pub(crate) enum Reply {
     Tags(Tags),
     Log(LogFilter),
     Settings(InUse),
+    MemberView(MemberView),
+    /// An entry of the shared state that is new or has changed.
+    Entry(Entry),
+    Removed {
+        node: NodeId,
+        key: String,
+    },
+    /// The entries so far are a view that the node has had. None of them is half of an update.
+    Consistent {
+        node: NodeId,
+        /// In the first view of a connection: why the node lacks state that its peers have, if it does.
+        incomplete: Option<String>,
+    },
+    Request(Call),
+    Query(Call),
+    /// The bytes of the payload follow this line.
+    Message {
+        from: NodeId,
+        payload_bytes: u64,
+    },
+    /// Nobody waits for the reply to this request or query any more.
+    Cancelled {
+        id: u64,
+    },
+    /// The node has turned something away, because the client does not accept this sender.
+    Refused {
+        from: NodeId,
+    },
 }
 
 impl Reply {
     /// The reply to a command that returns no data.
     pub(crate) const DONE: Self = Self::Done { voting: false };
+
+    /// Returns the number of bytes that follow this line.
+    pub(crate) fn payload_bytes(&self) -> u64 {
+        match self {
+            Self::Payload { payload_bytes }
+            | Self::Message { payload_bytes, .. }
+            | Self::Request(Call { payload_bytes, .. })
+            | Self::Query(Call { payload_bytes, .. }) => *payload_bytes,
+            _ => 0,
+        }
+    }
+}
+
+/// A request or a query for a client that has registered an application. The bytes of the payload follow this line.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) id: u64,
+    pub(crate) from: NodeId,
+    /// How much longer the sender waits.
+    pub(crate) timeout_seconds: Seconds,
+    pub(crate) payload_bytes: u64,
+}
+
+/// The members, without the keys that change all the time, such as round-trip times.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MemberView {
+    pub(crate) schema: u32,
+    pub(crate) node: NodeId,
+    pub(crate) cluster: ClusterName,
+    pub(crate) members: Vec<WatchedMember>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WatchedMember {
+    pub(crate) node: NodeId,
+    pub(crate) status: MemberStatus,
+    pub(crate) quic_addr: SocketAddr,
+    pub(crate) gossip_addr: SocketAddr,
+    pub(crate) tags: BTreeMap<String, String>,
+    #[serde(rename = "self")]
+    pub(crate) is_self: bool,
+    pub(crate) version: String,
+}
+
+/// An entry of the shared state. Its value is text if it is UTF-8, and otherwise hexadecimal digits.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) node: NodeId,
+    pub(crate) key: String,
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_hex: Option<String>,
+}
+
+impl Entry {
+    pub(super) fn new(node: NodeId, key: String, value: &[u8]) -> Self {
+        let Payload { text, hex } = Payload::new(value);
+        Self {
+            node,
+            key,
+            value: text,
+            value_hex: hex,
+        }
+    }
+
+    pub(crate) fn value(&self) -> Payload {
+        Payload {
+            text: self.value.clone(),
+            hex: self.value_hex.clone(),
+        }
+    }
+}
+
+/// Returns the bytes from which `payload` was made, or `None` if its digits are not hexadecimal.
+pub(crate) fn bytes_of(payload: Payload) -> Option<Vec<u8>> {
+    let Some(digits) = payload.hex else {
+        return Some(payload.text.unwrap_or_default().into_bytes());
+    };
+    (0..digits.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
+        .collect()
 }
 
 /// The answer to `nodosum send` and `nodosum broadcast`.

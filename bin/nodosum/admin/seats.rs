@@ -20,6 +20,8 @@ pub(super) enum Kind {
     Follower,
     /// A `nodosum lock` that waits for a lease or holds one.
     Lock,
+    /// A client that has registered an application, or holds an entry of the shared state.
+    Provider,
 }
 
 impl Kind {
@@ -30,6 +32,8 @@ impl Kind {
             Self::Follower => 48,
             // A quarter of the claims that a voter keeps for one node.
             Self::Lock => 1_024,
+            // Each is a process on this host, usually one for each of its services.
+            Self::Provider => 256,
         }
     }
 
@@ -39,6 +43,9 @@ impl Kind {
             Self::Command => format!("the node serves {limit} admin clients already"),
             Self::Follower => format!("too many clients follow the node; the limit is {limit}"),
             Self::Lock => format!("too many locks are held or waiting; the limit is {limit}"),
+            Self::Provider => {
+                format!("too many clients are applications or hold state; the limit is {limit}")
+            }
         })
     }
 }
@@ -48,6 +55,7 @@ struct Taken {
     commands: usize,
     followers: usize,
     locks: usize,
+    providers: usize,
     /// True if a client has waited in vain, and no command has ended since. Further clients are refused at once.
     is_jammed: bool,
 }
@@ -58,6 +66,7 @@ impl Taken {
             Kind::Command => &mut self.commands,
             Kind::Follower => &mut self.followers,
             Kind::Lock => &mut self.locks,
+            Kind::Provider => &mut self.providers,
         }
     }
 }
@@ -131,7 +140,7 @@ mod tests {
     fn each_kind_of_client_has_a_limit_of_its_own() {
         let seats = Arc::new(Seats::default());
         let mut seated = Vec::new();
-        for kind in [Kind::Lock, Kind::Follower, Kind::Command] {
+        for kind in [Kind::Lock, Kind::Provider, Kind::Follower, Kind::Command] {
             for _ in 0..kind.limit() {
                 seated.push(seats.admit().unwrap().change_to(kind).unwrap());
             }

@@ -4,13 +4,13 @@
 //! [`seats`](super::seats) limits their number.
 //!
 //! The server disconnects a client that sends its request too slowly or reads the answer too slowly. A slow client
-//! blocks only its own thread, not the node.
+//! blocks only its own thread, not the node. A client that is an application may read as slowly as it likes.
 //!
 //! When the server stops, it waits a short time, so that its clients can get their answers and the remaining events.
 //! The process then ends, which disconnects the clients.
 
 use std::{
-    io::{self, BufReader},
+    io::{self, BufRead, BufReader},
     os::unix::net::UnixStream,
     sync::{Arc, Weak},
     thread::{self, JoinHandle},
@@ -30,6 +30,7 @@ use super::{
     replies::Reply,
     seats::{Kind, Seat, Seats},
     socket::Bound,
+    state::HeldKeys,
     streams::write_reply,
 };
 use crate::print::{Deadline, Failure, cannot};
@@ -90,6 +91,7 @@ impl Server {
 fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
     let interval = Timespec::try_from(PLACE_INTERVAL).ok();
     let seats = Arc::new(Seats::default());
+    let held = Arc::new(HeldKeys::default());
     loop {
         let mut waiting = [
             PollFd::new(&bound.listener, PollFlags::IN),
@@ -113,7 +115,7 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
         match bound
             .listener
             .accept()
-            .and_then(|(stream, _)| admit(node, &seats, stream))
+            .and_then(|(stream, _)| admit(node, &seats, &held, stream))
         {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -127,7 +129,12 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
     }
 }
 
-fn admit(node: &Arc<Node>, seats: &Arc<Seats>, stream: UnixStream) -> io::Result<()> {
+fn admit(
+    node: &Arc<Node>,
+    seats: &Arc<Seats>,
+    held: &Arc<HeldKeys>,
+    stream: UnixStream,
+) -> io::Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
@@ -142,12 +149,16 @@ fn admit(node: &Arc<Node>, seats: &Arc<Seats>, stream: UnixStream) -> io::Result
         }
     };
     let node = Arc::clone(node);
-    spawn_for_app("nd-admin-client", move || serve(&node, &stream, seat)).map(drop)
+    let held = Arc::clone(held);
+    spawn_for_app("nd-admin-client", move || {
+        serve(&node, &held, &stream, seat)
+    })
+    .map(drop)
 }
 
 /// Runs in the thread of one client. Reads the request and writes the answer.
-fn serve(node: &Node, stream: &UnixStream, seat: Seat) {
-    let written = match answer(node, stream, seat) {
+fn serve(node: &Node, held: &HeldKeys, stream: &UnixStream, seat: Seat) {
+    let written = match answer(node, held, stream, seat) {
         Ok(written) => written,
         Err(failure) => write_reply(stream, &Reply::Error(failure)),
     };
@@ -156,11 +167,18 @@ fn serve(node: &Node, stream: &UnixStream, seat: Seat) {
     }
 }
 
-fn answer(node: &Node, stream: &UnixStream, seat: Seat) -> Result<io::Result<()>, Failure> {
-    let (request, payload) = read_request(stream)?;
+fn answer(
+    node: &Node,
+    held: &HeldKeys,
+    stream: &UnixStream,
+    seat: Seat,
+) -> Result<io::Result<()>, Failure> {
+    let mut reader = BufReader::new(stream);
+    let (request, payload) = read_request(&mut reader)?;
 
     let kind = match &request.command {
         Command::Lock { .. } => Kind::Lock,
+        Command::Register(_) | Command::HoldState { .. } => Kind::Provider,
         command if command.is_following() => Kind::Follower,
         _ => Kind::Command,
     };
@@ -171,17 +189,16 @@ fn answer(node: &Node, stream: &UnixStream, seat: Seat) -> Result<io::Result<()>
             .map_err(cannot("set a timeout"))?;
     }
 
-    execute(node, stream, request, payload)
+    execute(node, held, reader, request, payload)
 }
 
-fn read_request(stream: &UnixStream) -> Result<(Envelope, Vec<u8>), Failure> {
+fn read_request(reader: &mut impl BufRead) -> Result<(Envelope, Vec<u8>), Failure> {
     #[derive(Deserialize)]
     struct Versioned {
         version: u64,
     }
 
-    let mut reader = BufReader::new(stream);
-    let line = read_line(&mut reader, MAX_REQUEST_LINE).map_err(malformed)?;
+    let line = read_line(reader, MAX_REQUEST_LINE).map_err(malformed)?;
 
     // Looks at the version first, because requests of other versions can have different keys.
     let Versioned { version } = serde_json::from_slice(&line).map_err(malformed)?;
@@ -192,7 +209,7 @@ fn read_request(stream: &UnixStream) -> Result<(Envelope, Vec<u8>), Failure> {
     }
 
     let envelope: Envelope = serde_json::from_slice(&line).map_err(malformed)?;
-    let payload = read_payload(&mut reader, envelope.payload_bytes)
+    let payload = read_payload(reader, envelope.payload_bytes)
         .map_err(|error| Failure::usage(format!("payload: {error}")))?;
     Ok((envelope, payload))
 }
@@ -212,7 +229,7 @@ mod tests {
         let (mut client, server) = UnixStream::pair().unwrap();
         client.write_all(request).unwrap();
         client.shutdown(Shutdown::Write).unwrap();
-        read_request(&server)
+        read_request(&mut BufReader::new(server))
     }
 
     fn refused(request: &[u8]) -> (Exit, String) {

@@ -19,7 +19,7 @@ use super::{
 
 /// While the thread of a client waits for events or for answers from other nodes, it checks at this interval whether
 /// the client has disconnected.
-const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn write_reply(mut stream: &UnixStream, reply: &Reply) -> io::Result<()> {
     stream.write_all(json::line(reply).as_bytes())

@@ -2,12 +2,15 @@
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand, ValueEnum, value_parser};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
 use nodosum::{ConnectionState, KeyId, MemberStatus, NodeId};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::common::{Admin, Read, TextOrJson, Watch};
+use super::{
+    act::{ForEach, Senders},
+    common::{Admin, Read, TextOrJson, Watch},
+};
 use crate::values::{
     connection_states, log_filter, member_statuses, seed, tag, timeout, watch_interval,
 };
@@ -88,6 +91,7 @@ pub(crate) enum ConnOrder {
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("senders").args(["from", "from_tags"]).multiple(true).requires("command")))]
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) read: Read,
@@ -97,6 +101,13 @@ pub(crate) struct Events {
     /// Only events about nodes whose name matches this regular expression
     #[arg(long, value_name = "RE")]
     pub(crate) name: Option<Regex>,
+    /// Only user events of this name; may be repeated
+    #[arg(long = "event", value_name = "NAME")]
+    pub(crate) events: Vec<String>,
+    #[command(flatten)]
+    pub(crate) senders: Senders,
+    #[command(flatten)]
+    pub(crate) each: ForEach,
 }
 
 #[derive(Debug, Args)]

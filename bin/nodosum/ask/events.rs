@@ -5,6 +5,7 @@ use std::io;
 use nodosum::program::json::Event;
 
 use crate::{
+    act,
     admin::{Client, Command, More, Reply},
     args::Events,
     print::{self, Cell, Exit, Failure, Format, cell, plural, print, render_one},
@@ -40,6 +41,10 @@ pub(super) const COLUMNS: [Column; 9] = [
 ];
 
 pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
+    if !args.each.command.is_empty() {
+        return act::events::run(args);
+    }
+
     let command = Command::Events {
         follow: args.follow,
     };
@@ -70,14 +75,23 @@ pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     }
 }
 
-/// Returns true if `event` passes the filter `--name`. A `lagged` event, which has the key `missed`, always passes. It
-/// reports that the client has missed events, and these may have been about a matching node.
-fn concerns(args: &Events, event: &Event) -> bool {
-    match (&args.name, &event.node) {
-        (Some(name), Some(node)) => name.is_match(node.as_str()),
-        (Some(_), None) => event.missed.is_some(),
-        (None, _) => true,
+/// Returns true if `event` passes the filters `--name` and `--event`. A `lagged` event, which has the key `missed`,
+/// always passes. It reports that the client has missed events, and these may have passed.
+pub(crate) fn concerns(args: &Events, event: &Event) -> bool {
+    if event.missed.is_some() {
+        return true;
     }
+
+    let has_node = match (&args.name, &event.node) {
+        (Some(name), Some(node)) => name.is_match(node.as_str()),
+        (Some(_), None) => false,
+        (None, _) => true,
+    };
+    let has_name = match &event.user {
+        Some(user) => args.events.contains(&user.name),
+        None => false,
+    };
+    has_node && (has_name || args.events.is_empty())
 }
 
 /// Returns the text for the column `REASON`: the details of the event, such as its reason or its payload.

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// If the node says nothing for this long, it hangs, and what it said last may no longer hold.
-const MAX_SILENCE: Duration = HOLDER_INTERVAL.saturating_mul(3);
+pub(crate) const MAX_SILENCE: Duration = HOLDER_INTERVAL.saturating_mul(3);
 
 const LEASE_COLUMNS: [Column<Lease>; 4] = [
     Column::text("LEASE", "lease", |row| cell(&row.lease)),

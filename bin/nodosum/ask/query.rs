@@ -61,7 +61,11 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
         Some(args.timeout),
     )?)?;
 
-    print(&render(args.read.layout, &COLUMNS, &rows(&report), &report))?;
+    let mut rows = rows(&report);
+    if args.read.layout.output.is_table() {
+        rows = rows.into_iter().flat_map(split_lines).collect();
+    }
+    print(&render(args.read.layout, &COLUMNS, &rows, &report))?;
     if !report.missing.is_empty() {
         return Ok(Exit::Failed);
     }
@@ -108,6 +112,21 @@ fn rows(report: &Report) -> Vec<Row> {
     let mut rows: Vec<_> = answered.chain(refused).chain(missing).collect();
     rows.sort_by(|a, b| a.node.cmp(&b.node));
     rows
+}
+
+/// Returns a row for each line of the answer. The output of a command has lines, and ends with a newline.
+fn split_lines(row: Row) -> Vec<Row> {
+    let text = row.payload.as_ref().and_then(|it| it.text.as_deref());
+    let Some(text) = text.filter(|text| !text.is_empty()) else {
+        return vec![row];
+    };
+    text.lines()
+        .map(|line| Row {
+            node: row.node.clone(),
+            payload: Some(Payload::new(line.as_bytes())),
+            error: None,
+        })
+        .collect()
 }
 
 #[cfg(test)]

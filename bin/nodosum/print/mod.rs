@@ -12,7 +12,7 @@ pub(crate) use nodosum::program::{bytes, clean, duration, plural};
 pub(crate) use self::{
     clock::{Deadline, until},
     exit::{Exit, Failure, cannot},
-    output::{is_terminal, note, print, watch, write},
+    output::{clean_lines, is_output_closed, is_terminal, note, print, watch, write},
     paint::{Paint, set_colour},
     table::{Cell, Column, Format, Layout, align, cell, join, render, render_one, table},
 };

@@ -6,9 +6,12 @@ use std::{
     time::Duration,
 };
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
 use super::{
+    clean,
     exit::{Exit, Failure},
-    table::Format,
+    table::{Format, join},
 };
 
 /// Moves the cursor to the top left corner and clears the screen.
@@ -61,4 +64,19 @@ pub(crate) fn note(text: &str) {
 /// Returns true if standard output is a terminal.
 pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
+}
+
+/// Returns true if nobody reads standard output any more, as after `| head`.
+pub(crate) fn is_output_closed() -> bool {
+    let stdout = io::stdout();
+    // `poll` always reports errors and closed pipes. Therefore this entry needs no flags.
+    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+    poll(&mut fds, Some(&Timespec::default())).is_ok()
+        && fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+}
+
+/// Escapes control characters, but keeps the lines of `text`. Indents all lines after the first, so that none of them
+/// can pose as a message of this program.
+pub(crate) fn clean_lines(text: &str) -> String {
+    join(text.lines().map(clean), "\n  ")
 }

@@ -15,7 +15,6 @@ use std::{
         fd::{AsFd, BorrowedFd, OwnedFd},
         unix::{net::UnixStream, process::CommandExt as _},
     },
-    process::Command,
 };
 
 use clap::ColorChoice;
@@ -32,7 +31,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::renewals::Reporting;
-use crate::{admin::protocol::read_payload, args};
+use crate::{act::command_without_secrets, admin::protocol::read_payload, args};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -126,8 +125,9 @@ pub(super) struct Helper {
 impl Helper {
     pub(super) fn spawn(role: Role) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
-        // This path names the running program, even if an upgrade has replaced its file.
-        let mut command = Command::new("/proc/self/exe");
+        // This path names the running program, even if an upgrade has replaced its file. The job inherits the
+        // environment of the helpers.
+        let mut command = command_without_secrets("/proc/self/exe");
         command
             .arg0(&*role.name().to_string_lossy())
             .arg(role.flag())

@@ -21,7 +21,7 @@ use std::{
     fmt::Display,
     fs,
     io::{BufRead as _, BufReader, Write},
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    process::{Child, ChildStdin, ChildStdout, Stdio},
     thread,
     time::{Duration, Instant, SystemTime},
 };
@@ -30,6 +30,7 @@ use nodosum::{ca::CertificateAuthority, program::json};
 use serde::de::DeserializeOwned;
 
 use super::host::{Crowd, Order, Outcomes, Start, VALID_FOR, text};
+use crate::act::command_without_secrets;
 
 /// The number of nodes that are killed at the end.
 const KILLED: usize = 10;
@@ -293,7 +294,7 @@ struct Host {
 impl Host {
     fn spawn(crowd: &Crowd) -> Result<Self, String> {
         let program = std::env::current_exe().map_err(text)?;
-        let mut process = Command::new(program)
+        let mut process = command_without_secrets(program)
             .arg("bench")
             .args(["--members", &crowd.members.to_string()])
             .args(["--max-connections", &crowd.max_connections.to_string()])

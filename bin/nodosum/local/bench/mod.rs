@@ -19,7 +19,7 @@ use std::{
     fs,
     io::{self, IsTerminal as _, Write},
     path::PathBuf,
-    process::{Command, Stdio},
+    process::Stdio,
     time::Instant,
 };
 
@@ -32,6 +32,7 @@ use machine::Machine;
 use report::Point;
 
 use crate::{
+    act::command_without_secrets,
     args::{Bench, BenchCommand, BenchFormat as Format},
     print::{Exit, Failure},
 };
@@ -167,7 +168,7 @@ impl Bench {
     fn child(&self, point: &Point) -> Result<BTreeMap<String, f64>, String> {
         let peers = point.peers;
         let words = |error: io::Error| error.to_string();
-        let mut command = Command::new(std::env::current_exe().map_err(words)?);
+        let mut command = command_without_secrets(std::env::current_exe().map_err(words)?);
         command.arg("bench").arg("--point").arg(peers.to_string());
         command.arg("--workers").arg(point.workers.to_string());
         command

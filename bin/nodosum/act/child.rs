@@ -1,0 +1,427 @@
+//! Runs a program once, within limits of time and output.
+//!
+//! The program gets a process group of its own, so that a limit ends its children too. Input and output flow at the same
+//! time and never block, so a program may ignore its input, or write before it reads.
+//!
+//! A run is over when the program exits. What it leaves running in the background stays, because starting a server is
+//! a usual job for a script. So the end of the output is not awaited: such a server may keep the pipe open for ever.
+
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    fmt,
+    fs::File,
+    io::{self, ErrorKind, PipeReader, PipeWriter, Read as _, Write as _},
+    os::{
+        fd::OwnedFd,
+        unix::process::{CommandExt as _, ExitStatusExt as _},
+    },
+    path::{Path, PathBuf},
+    process::{Child, ExitStatus, Stdio},
+    thread,
+    time::Duration,
+};
+
+use nodosum::NodeId;
+use parking_lot::Mutex;
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fs::{Access, access},
+    io::ioctl_fionbio,
+    process::{Pid, Signal, kill_process_group, test_kill_process_group},
+};
+
+use super::environment::command_without_secrets;
+use crate::print::{Deadline, Exit, Failure, bytes, clean, duration};
+
+/// How long the processes of a run have between SIGTERM and SIGKILL, and how often to look whether they have exited.
+pub(super) const KILL_AFTER: Duration = Duration::from_secs(2);
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How much of the end of standard error is kept. The reason for a failure usually comes last.
+const MAX_STDERR_BYTES: usize = 4 * 1024;
+
+/// The most that is read from a pipe before the limits are checked again. A pipe holds no more than this, so one round
+/// after the exit of the program gets all its output.
+const MAX_READ_BYTES: u64 = 1 << 20;
+
+/// What is the same for all runs.
+pub(super) struct Program {
+    /// The program and its arguments. Empty if the user has named none; then nothing may be run.
+    pub(super) words: Vec<OsString>,
+    pub(super) timeout: Duration,
+    pub(super) output: Output,
+    /// The socket that the user has named. The program's own calls of `nodosum` then reach the same node.
+    pub(super) admin: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Output {
+    /// The program writes where this process does.
+    Inherit,
+    Capture {
+        max_bytes: usize,
+    },
+    /// Standard error is captured, and standard output is dropped.
+    ErrorsOnly,
+}
+
+/// What one run gets.
+#[derive(Default)]
+pub(super) struct Job {
+    pub(super) input: Vec<u8>,
+    pub(super) origin: Option<Origin>,
+}
+
+/// What has caused a run.
+#[derive(Debug, Clone)]
+pub(super) struct Origin {
+    pub(super) kind: Kind,
+    /// The name of the application, query or event.
+    pub(super) name: String,
+    pub(super) from: NodeId,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Request,
+    Query,
+    Message,
+    Event,
+}
+
+impl Kind {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Request => "request",
+            Self::Query => "query",
+            Self::Message => "message",
+            Self::Event => "event",
+        }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = clean(&self.name);
+        write!(f, "{} {name} from {}", self.kind.as_str(), self.from)
+    }
+}
+
+pub(super) struct Outcome {
+    /// The captured standard output.
+    pub(super) result: Result<Vec<u8>, RunError>,
+    /// The end of the captured standard error.
+    pub(super) stderr: String,
+}
+
+impl Outcome {
+    pub(super) fn cannot_run(error: io::Error) -> Self {
+        Self {
+            result: Err(RunError::CannotRun(error)),
+            stderr: String::new(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum RunError {
+    CannotRun(io::Error),
+    Exited(ExitStatus),
+    TimedOut(Duration),
+    TooMuchOutput(usize),
+    Aborted,
+}
+
+impl RunError {
+    /// Returns the error, followed by what the program has said about it.
+    pub(super) fn with(&self, stderr: &str) -> String {
+        match stderr.lines().count() {
+            0 => self.to_string(),
+            1 => format!("{self}: {stderr}"),
+            _ => format!("{self}:\n{stderr}"),
+        }
+    }
+}
+
+impl fmt::Display for RunError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the command ")?;
+        match self {
+            Self::CannotRun(error) => write!(f, "cannot be run: {error}"),
+            Self::Exited(status) => match status.signal() {
+                Some(signal) => write!(f, "was killed by signal {signal}"),
+                None => write!(f, "exited with {}", status.code().unwrap_or_default()),
+            },
+            Self::TimedOut(timeout) => write!(f, "timed out after {}", duration(*timeout)),
+            Self::TooMuchOutput(max) => write!(f, "wrote more than {}", bytes(*max as u64)),
+            Self::Aborted => f.write_str("was terminated, because nodosum is stopping"),
+        }
+    }
+}
+
+/// A flag for which `poll` can wait. It stays raised.
+pub(super) struct Flag {
+    reader: PipeReader,
+    writer: PipeWriter,
+}
+
+impl Flag {
+    pub(super) fn new() -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        Ok(Self { reader, writer })
+    }
+
+    pub(super) fn raise(&self) {
+        // This cannot fail or block: the reader is open, and a flag is raised only a few times.
+        let _ = (&self.writer).write(&[1]);
+    }
+
+    fn poll_fd(&self) -> PollFd<'_> {
+        PollFd::new(&self.reader, PollFlags::IN)
+    }
+}
+
+impl Program {
+    /// Fails if the program is not there. Otherwise a typing error would show only when a peer asks, perhaps days later.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let Some(name) = self.words.first() else {
+            return Ok(());
+        };
+        let why = if name.as_encoded_bytes().contains(&b'/') {
+            match check_executable(Path::new(name)) {
+                Ok(()) => return Ok(()),
+                Err(error) => error.to_string(),
+            }
+        } else if may_be_in_path(name) {
+            return Ok(());
+        } else {
+            "not found in PATH".to_owned()
+        };
+
+        let message = format!("cannot run {}: {why}", clean(&name.to_string_lossy()));
+        Err(Failure::new(Exit::CANNOT_RUN, message))
+    }
+
+    /// Runs the program until it exits, exceeds a limit, or `abort` is raised.
+    pub(super) fn run(&self, job: &Job, abort: &Flag) -> Outcome {
+        self.try_run(job, abort).unwrap_or_else(Outcome::cannot_run)
+    }
+
+    fn try_run(&self, job: &Job, abort: &Flag) -> io::Result<Outcome> {
+        let exited = Flag::new()?;
+        let mut child = self.spawn(job)?;
+        let group = Pid::from_child(&child);
+        let mut pipes = Pipes::take(&mut child, &job.input);
+
+        let supervised = thread::scope(|scope| {
+            thread::Builder::new()
+                .name("nd-wait".to_owned())
+                .spawn_scoped(scope, || {
+                    // The status stays in `child`.
+                    let _ = child.wait();
+                    exited.raise();
+                })
+                .map_err(RunError::CannotRun)
+                .and_then(|_| self.supervise(&mut pipes, &exited, abort))
+                .inspect_err(|_| terminate(group))
+        });
+        let status = child.wait()?;
+
+        let result = match supervised {
+            Ok(()) if status.success() => Ok(pipes.stdout.bytes),
+            Ok(()) => Err(RunError::Exited(status)),
+            Err(error) => Err(error),
+        };
+        let stderr = String::from_utf8_lossy(&pipes.stderr.bytes);
+        Ok(Outcome {
+            result,
+            stderr: stderr.trim_end().to_owned(),
+        })
+    }
+
+    fn spawn(&self, job: &Job) -> io::Result<Child> {
+        /// Some systems cannot create a pipe that is closed on `exec` in one step. A program that starts at that moment
+        /// would inherit the input of another, which then would never end.
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+
+        let mut command = command_without_secrets(&self.words[0]);
+        command
+            .args(&self.words[1..])
+            .process_group(0)
+            .stdin(Stdio::piped());
+        match self.output {
+            Output::Inherit => &mut command,
+            Output::Capture { .. } => command.stdout(Stdio::piped()).stderr(Stdio::piped()),
+            Output::ErrorsOnly => command.stdout(Stdio::null()).stderr(Stdio::piped()),
+        };
+
+        if let Some(path) = &self.admin {
+            command.env("NODOSUM_ADMIN", path);
+        }
+        if let Some(origin) = &job.origin {
+            command
+                .env("NODOSUM_KIND", origin.kind.as_str())
+                .env("NODOSUM_NAME", &origin.name)
+                .env("NODOSUM_FROM", origin.from.as_str());
+        }
+
+        let _turn = ONE_AT_A_TIME.lock();
+        command.spawn()
+    }
+
+    /// Moves bytes until the program exits. After an error, it may still be running.
+    fn supervise(
+        &self,
+        pipes: &mut Pipes<'_>,
+        exited: &Flag,
+        abort: &Flag,
+    ) -> Result<(), RunError> {
+        pipes.set_nonblocking().map_err(RunError::CannotRun)?;
+        let deadline = Deadline::after(self.timeout);
+        loop {
+            let mut fds = vec![exited.poll_fd(), abort.poll_fd()];
+            fds.extend(pipes.poll_fds());
+            let timeout = Timespec::try_from(deadline.remaining()).unwrap_or_default();
+            // An error means that a signal has arrived.
+            let _ = poll(&mut fds, Some(&timeout));
+            let has_exited = !fds[0].revents().is_empty();
+            let is_aborted = !fds[1].revents().is_empty();
+
+            pipes.transfer();
+            if let Output::Capture { max_bytes } = self.output
+                && pipes.stdout.bytes.len() > max_bytes
+            {
+                return Err(RunError::TooMuchOutput(max_bytes));
+            }
+            if has_exited {
+                return Ok(());
+            }
+            if is_aborted {
+                return Err(RunError::Aborted);
+            }
+            if deadline.is_over() {
+                return Err(RunError::TimedOut(self.timeout));
+            }
+        }
+    }
+}
+
+fn may_be_in_path(name: &OsStr) -> bool {
+    // Without the variable, the system has a default.
+    env::var_os("PATH").is_none_or(|path| {
+        env::split_paths(&path).any(|dir| check_executable(&dir.join(name)).is_ok())
+    })
+}
+
+fn check_executable(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return Err(ErrorKind::IsADirectory.into());
+    }
+    Ok(access(path, Access::EXEC_OK)?)
+}
+
+/// Sends SIGTERM to a process group, and SIGKILL to what is left of it after [`KILL_AFTER`]. The system does not reuse
+/// the id of a group that has a member, and no signal follows once the group is empty.
+fn terminate(group: Pid) {
+    let deadline = Deadline::after(KILL_AFTER);
+    let mut found = kill_process_group(group, Signal::TERM);
+    while found.is_ok() {
+        if deadline.is_over() {
+            let _ = kill_process_group(group, Signal::KILL);
+            return;
+        }
+        thread::sleep(EXIT_CHECK_INTERVAL);
+        found = test_kill_process_group(group);
+    }
+}
+
+/// This process's ends of the standard streams of a program. Each is `None` if it is no pipe, or has ended.
+struct Pipes<'a> {
+    stdin: Option<File>,
+    unwritten: &'a [u8],
+    stdout: Capture,
+    stderr: Capture,
+}
+
+struct Capture {
+    pipe: Option<File>,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Pipes<'a> {
+    fn take(child: &mut Child, input: &'a [u8]) -> Self {
+        Self {
+            stdin: child.stdin.take().map(file),
+            unwritten: input,
+            stdout: Capture::new(child.stdout.take().map(file)),
+            stderr: Capture::new(child.stderr.take().map(file)),
+        }
+    }
+
+    fn set_nonblocking(&self) -> io::Result<()> {
+        for pipe in self.poll_fds() {
+            ioctl_fionbio(pipe, true)?;
+        }
+        Ok(())
+    }
+
+    fn poll_fds(&self) -> impl Iterator<Item = PollFd<'_>> {
+        let pipes = [
+            (&self.stdin, PollFlags::OUT),
+            (&self.stdout.pipe, PollFlags::IN),
+            (&self.stderr.pipe, PollFlags::IN),
+        ];
+        pipes
+            .into_iter()
+            .filter_map(|(pipe, flags)| Some(PollFd::new(pipe.as_ref()?, flags)))
+    }
+
+    /// Writes and reads as much as is possible without waiting.
+    fn transfer(&mut self) {
+        if let Some(stdin) = &mut self.stdin {
+            match stdin.write(self.unwritten) {
+                Ok(count) => self.unwritten = &self.unwritten[count..],
+                Err(error) if is_transient(&error) => {}
+                // The program has closed its input, which is its right.
+                Err(_) => self.unwritten = &[],
+            }
+            if self.unwritten.is_empty() {
+                self.stdin = None;
+            }
+        }
+
+        self.stdout.read();
+        self.stderr.read();
+        let excess = self.stderr.bytes.len().saturating_sub(MAX_STDERR_BYTES);
+        self.stderr.bytes.drain(..excess);
+    }
+}
+
+impl Capture {
+    fn new(pipe: Option<File>) -> Self {
+        Self {
+            pipe,
+            bytes: Vec::new(),
+        }
+    }
+
+    fn read(&mut self) {
+        let Some(pipe) = &self.pipe else {
+            return;
+        };
+        match pipe.take(MAX_READ_BYTES).read_to_end(&mut self.bytes) {
+            Ok(count) if count as u64 == MAX_READ_BYTES => {}
+            Err(error) if is_transient(&error) => {}
+            Ok(_) | Err(_) => self.pipe = None,
+        }
+    }
+}
+
+fn file(pipe: impl Into<OwnedFd>) -> File {
+    File::from(pipe.into())
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+}

@@ -1,0 +1,21 @@
+//! The environment of the programs that nodosum starts.
+
+use std::{env, ffi::OsStr, process::Command};
+
+/// Variables with these beginnings let a process join the cluster under a name of its choice.
+const SECRET_PREFIXES: [&str; 2] = ["NODOSUM_SECRET", "NODOSUM_TOKEN"];
+
+/// Prepares a child process that inherits the environment, except for the secrets of the cluster. Every child of
+/// nodosum starts from here.
+pub(crate) fn command_without_secrets(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in env::vars_os() {
+        let is_secret = SECRET_PREFIXES
+            .iter()
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
+        if is_secret {
+            command.env_remove(name);
+        }
+    }
+    command
+}

@@ -1,0 +1,242 @@
+//! Gives the main thread one thing at a time: what the node says, a run that has finished, or the order to stop.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use crossbeam_channel::{Receiver, Sender, after, bounded, never, select_biased};
+use nodosum::program::spawn_for_app;
+
+use super::{
+    child::{Flag, Job, Outcome, Program},
+    link::{self, Connection, Update},
+    stop::{self, Step},
+};
+use crate::{
+    admin::{Command, Reply, protocol::AppCommand},
+    args::Admin,
+    print::{Failure, cannot, duration, is_output_closed, note, plural},
+};
+
+/// How often a command that prints looks whether anybody still reads, as after `| head -1`.
+const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) struct Settings<'a> {
+    pub(super) admin: &'a Admin,
+    pub(super) request: Command,
+    pub(super) program: Program,
+    pub(super) parallel: u16,
+    pub(super) stop_timeout: Duration,
+    pub(super) reading: Reading,
+}
+
+/// When the loop takes replies from the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    Always,
+    /// Only while another run could start. Meanwhile the replies wait in the node.
+    WhileRoom,
+}
+
+/// `T` is what the caller has attached to a run.
+pub(super) enum Event<T> {
+    Connected,
+    Reply(Box<Reply>, Vec<u8>),
+    Disconnected,
+    Finished(T, Outcome),
+    /// A signal has arrived. The loop ends when the work that is left is done.
+    Stopping,
+    /// The stop timeout has passed before the node had delivered all that it had accepted.
+    Abandoned,
+    /// Nothing has happened that the caller must handle. Its timeout may have passed.
+    Idle,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// The application is unregistered, and the node delivers the rest.
+    Draining,
+    /// Only runs are left.
+    Finishing,
+}
+
+pub(super) struct EventLoop<T> {
+    phase: Phase,
+    stop_timeout: Duration,
+    steps: Receiver<Step>,
+
+    is_application: bool,
+    reading: Reading,
+    updates: Receiver<Update>,
+    connection: Option<Connection>,
+
+    program: Arc<Program>,
+    parallel: usize,
+    abort: Arc<Flag>,
+    /// The runs in flight, by their numbers.
+    running: BTreeMap<u64, T>,
+    started: u64,
+    finish: Sender<(u64, Outcome)>,
+    finished: Receiver<(u64, Outcome)>,
+}
+
+impl<T> EventLoop<T> {
+    pub(super) fn new(settings: Settings<'_>) -> Result<Self, Failure> {
+        settings.program.check()?;
+        let failed = cannot("start");
+        let abort = Arc::new(Flag::new().map_err(&failed)?);
+        let parallel = usize::from(settings.parallel);
+        let (finish, finished) = bounded(parallel);
+
+        Ok(Self {
+            phase: Phase::Running,
+            stop_timeout: settings.stop_timeout,
+            steps: stop::catch_signals(settings.stop_timeout, Arc::clone(&abort))
+                .map_err(&failed)?,
+            is_application: matches!(settings.request, Command::Register(_)),
+            reading: settings.reading,
+            updates: link::open(settings.admin, settings.request).map_err(&failed)?,
+            connection: None,
+            program: Arc::new(settings.program),
+            parallel,
+            abort,
+            running: BTreeMap::new(),
+            started: 0,
+            finish,
+            finished,
+        })
+    }
+
+    pub(super) fn connection(&self) -> Option<&Connection> {
+        self.connection.as_ref()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.phase != Phase::Running
+    }
+
+    /// Returns true if another run may start.
+    pub(super) fn has_room(&self) -> bool {
+        self.running.len() < self.parallel && self.phase != Phase::Finishing
+    }
+
+    /// Starts a run. Exactly one [`Event::Finished`] returns its `ticket`.
+    pub(super) fn start(&mut self, ticket: T, job: Job) {
+        assert!(self.has_room(), "the caller has checked for room");
+        self.started += 1;
+        let number = self.started;
+        self.running.insert(number, ticket);
+
+        let program = Arc::clone(&self.program);
+        let abort = Arc::clone(&self.abort);
+        let finish = self.finish.clone();
+        // The channel has a place for each run, and its receiver outlives them all.
+        let spawned = spawn_for_app("nd-run", move || {
+            let _ = finish.send((number, program.run(&job, &abort)));
+        });
+        if let Err(error) = spawned {
+            let _ = self.finish.send((number, Outcome::cannot_run(error)));
+        }
+    }
+
+    /// Waits for the next event, at most for `timeout`. Returns `None` when the process should exit.
+    pub(super) fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Event<T>>, Failure> {
+        if self.phase == Phase::Finishing {
+            self.updates = never();
+            if self.running.is_empty() {
+                return Ok(None);
+            }
+        }
+
+        let is_reading = self.reading == Reading::Always || self.has_room();
+        let updates = if is_reading {
+            self.updates.clone()
+        } else {
+            never()
+        };
+        let timer = timeout.map_or_else(never, after);
+
+        let event = select_biased! {
+            recv(self.steps) -> step => self.on_step(step.expect("nd-signals ends with the process")),
+            recv(self.finished) -> finished => {
+                let (number, outcome) = finished.expect("the loop has a sender");
+                let ticket = self.running.remove(&number).expect("each run finishes once");
+                Event::Finished(ticket, outcome)
+            },
+            recv(updates) -> update => self.on_update(update.expect("nd-link says why it ends"))?,
+            recv(timer) -> _ => Event::Idle,
+        };
+        Ok(Some(event))
+    }
+
+    /// Like [`next`](Self::next), for a command that prints. Also returns `None` when nobody reads its output.
+    pub(super) fn next_while_read(
+        &mut self,
+        timeout: Option<Duration>,
+    ) -> Result<Option<Event<T>>, Failure> {
+        let timeout = timeout.map_or(OUTPUT_CHECK_INTERVAL, |it| it.min(OUTPUT_CHECK_INTERVAL));
+        match self.next(Some(timeout))? {
+            Some(Event::Idle) if is_output_closed() => Ok(None),
+            event => Ok(event),
+        }
+    }
+
+    fn on_step(&mut self, step: Step) -> Event<T> {
+        if step == Step::Overdue {
+            let was_draining = self.phase == Phase::Draining;
+            self.phase = Phase::Finishing;
+            return if was_draining {
+                Event::Abandoned
+            } else {
+                Event::Idle
+            };
+        }
+
+        self.phase = Phase::Finishing;
+        if self.is_application
+            && let Some(connection) = &self.connection
+        {
+            connection.send(&AppCommand::Unregister, &[]);
+            self.phase = Phase::Draining;
+        }
+        if !self.running.is_empty() && !self.stop_timeout.is_zero() {
+            note(&format!(
+                "stopping: waiting up to {} for {}; a second signal ends the wait",
+                duration(self.stop_timeout),
+                plural(self.running.len(), "command")
+            ));
+        }
+        Event::Stopping
+    }
+
+    fn on_update(&mut self, update: Update) -> Result<Event<T>, Failure> {
+        let is_last = match &update {
+            Update::Reply(reply, _) => matches!(**reply, Reply::End),
+            Update::Disconnected => true,
+            Update::Connected(_) | Update::Failed(_) => false,
+        };
+        if is_last && self.phase == Phase::Draining {
+            self.phase = Phase::Finishing;
+        }
+
+        match update {
+            Update::Connected(connection) => {
+                self.connection = Some(connection);
+                Ok(Event::Connected)
+            }
+            Update::Reply(reply, payload) => Ok(Event::Reply(reply, payload)),
+            Update::Disconnected => {
+                self.connection = None;
+                Ok(Event::Disconnected)
+            }
+            Update::Failed(failure) => Err(failure),
+        }
+    }
+}
+
+/// Leaves no program behind if the command fails while some are running.
+impl<T> Drop for EventLoop<T> {
+    fn drop(&mut self) {
+        self.abort.raise();
+        self.finished.iter().take(self.running.len()).for_each(drop);
+    }
+}

@@ -1,0 +1,412 @@
+//! Makes a client an application of the node: the node's side of `nodosum answer` and `nodosum receive`.
+//!
+//! ```text
+//! inbox ── handler ──▶ channel ── nd-admin-app ──▶ socket ──▶ client
+//!                                      │ notes the call          │
+//!          sender ◀── reply ── Open ◀── nd-admin-client ◀── socket
+//! ```
+//!
+//! One thread writes to the client, and another reads its replies. Only these two ever wait for the client, and they
+//! wait as long as it takes. A message keeps its room in the inbox until it is written, and a request until it is
+//! answered. So a slow client fills its own inbox, and that makes its senders wait.
+//!
+//! Unregistering closes the sources of the writer. The writer delivers what is left in them, and then says why it ends.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufReader, BufWriter, Write as _},
+    mem,
+    net::Shutdown,
+    os::unix::net::UnixStream,
+    sync::OnceLock,
+    thread,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, TrySendError, bounded, never, select, tick, unbounded};
+use nodosum::{
+    App, Message, Node, NodeId, Query, QueryHandler, QueryResponder, RegisterError, Request,
+    Responder,
+    program::json::{self, Seconds},
+};
+use parking_lot::Mutex;
+
+use super::{
+    protocol::{AppCommand, Registration, Traffic, read_command, read_payload},
+    replies::{Call, Reply},
+    watch::stopped,
+};
+use crate::print::{Deadline, Failure, cannot, clock::now};
+
+/// How long a client waits for a name or a key that is taken. Its predecessor may have exited a moment ago.
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The most queries that wait to be written, and the most that wait for a reply. The node refuses further ones. No
+/// sender waits for room as it does with a request, because a query is for many nodes.
+const MAX_QUERIES: usize = 256;
+const TOO_MANY_QUERIES: &str = "busy: too many queries are waiting";
+
+/// How often the writer looks for calls whose senders have stopped waiting.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Serves the client until it disconnects or the node stops.
+pub(super) fn serve(
+    node: &Node,
+    mut reader: BufReader<&UnixStream>,
+    registration: Registration,
+) -> Result<io::Result<()>, Failure> {
+    let client = *reader.get_ref();
+    let failed = cannot("serve the application");
+    client.set_read_timeout(None).map_err(&failed)?;
+    client.set_write_timeout(None).map_err(&failed)?;
+
+    let (registered, sources) = register(node, &registration)?;
+    let session = Session {
+        node,
+        registration,
+        open: Mutex::default(),
+        last_line: OnceLock::new(),
+    };
+    thread::scope(|scope| {
+        let writer = thread::Builder::new()
+            .name("nd-admin-app".to_owned())
+            .spawn_scoped(scope, || session.write(client, sources))
+            .map_err(&failed)?;
+        session.read(&mut reader, registered);
+        Ok(writer.join().expect("the writer does not panic"))
+    })
+}
+
+/// Keeps the name registered. Dropping it closes the [`Sources`].
+struct Registered {
+    _app: Option<App>,
+    _queries: Option<QueryHandler>,
+}
+
+/// What arrives for the client. A source is `never()` if the client does not accept that traffic, or if it has ended.
+struct Sources {
+    requests: Receiver<(Request, Responder)>,
+    queries: Receiver<(Query, QueryResponder)>,
+    messages: Receiver<Message>,
+    /// How many of the three are still open.
+    open: usize,
+}
+
+impl Sources {
+    fn are_empty(&self) -> bool {
+        self.requests.is_empty() && self.queries.is_empty() && self.messages.is_empty()
+    }
+}
+
+fn register(node: &Node, wanted: &Registration) -> Result<(Registered, Sources), Failure> {
+    if wanted.accept.is_empty() {
+        return Err(Failure::usage("'accept' is empty"));
+    }
+
+    let deadline = Deadline::after(HANDOVER_TIMEOUT);
+    loop {
+        match try_register(node, wanted) {
+            Err(RegisterError::Taken(_)) if !deadline.is_over() => thread::sleep(HANDOVER_INTERVAL),
+            outcome => return outcome.map_err(refusal),
+        }
+    }
+}
+
+fn refusal(error: RegisterError) -> Failure {
+    match error {
+        RegisterError::Taken(_) => Failure::configuration(error)
+            .hint("a name has one client at a time, and the node itself has 'echo' and 'clock'"),
+        RegisterError::TooMany(_) => Failure::configuration(error),
+        RegisterError::Invalid(_) => Failure::usage(error),
+        RegisterError::Stopped => stopped(),
+        // The arm `_` also handles variants that later versions of the library add.
+        _ => Failure::failed(error),
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "each request in the channel takes up room in the inbox"
+)]
+fn try_register(
+    node: &Node,
+    wanted: &Registration,
+) -> Result<(Registered, Sources), RegisterError> {
+    let accepts = |traffic| wanted.accept.contains(&traffic);
+    let mut sources = Sources {
+        requests: never(),
+        queries: never(),
+        messages: never(),
+        open: wanted.accept.len(),
+    };
+
+    let mut queries = None;
+    if accepts(Traffic::Queries) {
+        let (sender, receiver) = bounded(MAX_QUERIES);
+        sources.queries = receiver;
+        queries = Some(node.on_query_later(&wanted.app, move |query, responder| {
+            if let Err(TrySendError::Full((_, responder))) = sender.try_send((query, responder)) {
+                responder.reply(Err(TOO_MANY_QUERIES.to_owned()));
+            }
+        })?);
+    }
+
+    let mut app = None;
+    if accepts(Traffic::Requests) || accepts(Traffic::Messages) {
+        let app = app.insert(node.register(&wanted.app)?);
+        if accepts(Traffic::Messages) {
+            sources.messages = app.messages().clone();
+        }
+        if accepts(Traffic::Requests) {
+            let (sender, receiver) = unbounded();
+            sources.requests = receiver;
+            app.on_request_later(1, move |request, responder| {
+                // If the client is gone, dropping the responder tells the requester.
+                let _ = sender.send((request, responder));
+            })?;
+        }
+    }
+
+    let registered = Registered {
+        _app: app,
+        _queries: queries,
+    };
+    Ok((registered, sources))
+}
+
+/// A request or a query that has no reply yet. Dropping it sends an error.
+enum Open {
+    Request(Request, Responder),
+    Query(QueryResponder),
+}
+
+impl Open {
+    fn deadline(&self) -> Instant {
+        match self {
+            Self::Request(request, _) => request.deadline(),
+            Self::Query(responder) => responder.deadline(),
+        }
+    }
+
+    fn is_given_up(&self) -> bool {
+        match self {
+            Self::Request(request, _) => request.is_given_up(),
+            Self::Query(responder) => now() >= responder.deadline(),
+        }
+    }
+
+    fn reply(self, outcome: Result<Vec<u8>, String>) {
+        match self {
+            Self::Request(_, responder) => responder.reply(outcome),
+            Self::Query(responder) => responder.reply(outcome),
+        }
+    }
+}
+
+/// What the two threads of a client share.
+struct Session<'a> {
+    node: &'a Node,
+    registration: Registration,
+    /// The calls that the client has got, by their ids.
+    open: Mutex<BTreeMap<u64, Open>>,
+    /// What the writer says when its sources have ended. If the reader has not set it, the node has stopped.
+    last_line: OnceLock<Reply>,
+}
+
+impl Session<'_> {
+    /// Passes the client's replies on, until the client closes the connection or sends nonsense.
+    fn read(&self, reader: &mut BufReader<&UnixStream>, registered: Registered) {
+        let mut registered = Some(registered);
+        let last_line = match self.read_commands(reader, &mut registered) {
+            Ok(()) => Reply::End,
+            Err(error) => Reply::Error(Failure::usage(format!("command: {error}"))),
+        };
+        let _ = self.last_line.set(last_line);
+        drop(registered);
+
+        let unanswered = mem::take(&mut *self.open.lock());
+        drop(unanswered);
+    }
+
+    fn read_commands(
+        &self,
+        reader: &mut BufReader<&UnixStream>,
+        registered: &mut Option<Registered>,
+    ) -> io::Result<()> {
+        while let Some(command) = read_command(reader)? {
+            match command {
+                AppCommand::Reply {
+                    id,
+                    payload_bytes,
+                    error,
+                } => {
+                    let payload = read_payload(reader, payload_bytes)?;
+                    // The id is unknown if the call was cancelled meanwhile.
+                    let call = self.open.lock().remove(&id);
+                    if let Some(call) = call {
+                        call.reply(error.map_or(Ok(payload), Err));
+                    }
+                }
+                AppCommand::Unregister => {
+                    let _ = self.last_line.set(Reply::End);
+                    *registered = None;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, client: &UnixStream, mut sources: Sources) -> io::Result<()> {
+        let mut writer = Writer {
+            session: self,
+            output: BufWriter::new(client),
+            last_id: 0,
+        };
+        let written = writer.run(&mut sources);
+
+        if written.is_err() || self.last_line.get().is_none() {
+            // Wakes the reader, which cannot know that the session is over.
+            let _ = client.shutdown(Shutdown::Both);
+        }
+        let messages = sources.messages.len();
+        if messages > 0 {
+            log::warn!(target: "admin", app = self.registration.app.as_str(), messages;
+                "the client of an application is gone, and its unread messages are dropped");
+        }
+        written
+    }
+}
+
+struct Writer<'a> {
+    session: &'a Session<'a>,
+    output: BufWriter<&'a UnixStream>,
+    last_id: u64,
+}
+
+impl Writer<'_> {
+    fn run(&mut self, sources: &mut Sources) -> io::Result<()> {
+        self.write(&Reply::DONE, &[])?;
+
+        let sweeps = tick(SWEEP_INTERVAL);
+        while sources.open > 0 {
+            if sources.are_empty() {
+                self.output.flush()?;
+            }
+            select! {
+                recv(sources.requests) -> request => match request {
+                    Ok((request, responder)) => self.write_request(request, responder)?,
+                    Err(_) => {
+                        sources.requests = never();
+                        sources.open -= 1;
+                    }
+                },
+                recv(sources.queries) -> query => match query {
+                    Ok((query, responder)) => self.write_query(query, responder)?,
+                    Err(_) => {
+                        sources.queries = never();
+                        sources.open -= 1;
+                    }
+                },
+                recv(sources.messages) -> message => match message {
+                    Ok(message) => self.write_message(&message)?,
+                    Err(_) => {
+                        sources.messages = never();
+                        sources.open -= 1;
+                    }
+                },
+                recv(sweeps) -> _ => self.cancel_given_up()?,
+            }
+        }
+
+        let node_stopped = Reply::Error(stopped());
+        self.write(self.session.last_line.get().unwrap_or(&node_stopped), &[])?;
+        self.output.flush()
+    }
+
+    fn write_request(&mut self, mut request: Request, responder: Responder) -> io::Result<()> {
+        let from = request.from.clone();
+        let payload = mem::take(&mut request.payload);
+        self.write_call(Open::Request(request, responder), from, &payload)
+    }
+
+    fn write_query(&mut self, query: Query, responder: QueryResponder) -> io::Result<()> {
+        let open = self.session.open.lock();
+        let queries = open.values().filter(|call| matches!(call, Open::Query(_)));
+        let is_full = queries.count() >= MAX_QUERIES;
+        drop(open);
+
+        if is_full {
+            responder.reply(Err(TOO_MANY_QUERIES.to_owned()));
+            return Ok(());
+        }
+        self.write_call(Open::Query(responder), query.from, &query.payload)
+    }
+
+    fn write_call(&mut self, open: Open, from: NodeId, payload: &[u8]) -> io::Result<()> {
+        if !self.accepts(&from) {
+            let app = &self.session.registration.app;
+            open.reply(Err(format!("{from} is not allowed to ask {app:?}")));
+            return self.write(&Reply::Refused { from }, &[]);
+        }
+        let timeout = open.deadline().saturating_duration_since(now());
+        if timeout.is_zero() {
+            return Ok(());
+        }
+
+        self.last_id += 1;
+        let call = Call {
+            id: self.last_id,
+            from,
+            timeout_seconds: Seconds(timeout),
+            payload_bytes: payload.len() as u64,
+        };
+        let line = match open {
+            Open::Request(..) => Reply::Request(call),
+            Open::Query(_) => Reply::Query(call),
+        };
+        self.session.open.lock().insert(self.last_id, open);
+        self.write(&line, payload)
+    }
+
+    fn write_message(&mut self, message: &Message) -> io::Result<()> {
+        let from = message.from.clone();
+        if !self.accepts(&from) {
+            return self.write(&Reply::Refused { from }, &[]);
+        }
+        let line = Reply::Message {
+            from,
+            payload_bytes: message.payload.len() as u64,
+        };
+        self.write(&line, &message.payload)
+    }
+
+    /// Frees the room of calls that nobody waits for. Otherwise a client that skips replies would fill its inbox.
+    fn cancel_given_up(&mut self) -> io::Result<()> {
+        let mut open = self.session.open.lock();
+        let ids: Vec<u64> = open
+            .iter()
+            .filter(|(_, call)| call.is_given_up())
+            .map(|(id, _)| *id)
+            .collect();
+        let calls: Vec<Open> = ids.iter().filter_map(|id| open.remove(id)).collect();
+        // Dropping a call sends an error, which can block.
+        drop(open);
+        drop(calls);
+
+        for id in ids {
+            self.write(&Reply::Cancelled { id }, &[])?;
+        }
+        Ok(())
+    }
+
+    fn accepts(&self, sender: &NodeId) -> bool {
+        let session = self.session;
+        session.registration.senders.include(sender, session.node)
+    }
+
+    fn write(&mut self, line: &Reply, payload: &[u8]) -> io::Result<()> {
+        self.output.write_all(json::line(line).as_bytes())?;
+        self.output.write_all(payload)
+    }
+}

@@ -1,0 +1,140 @@
+//! The node's side of `nodosum watch` for members, and of `nodosum events` with a command.
+
+use std::{io, ops::ControlFlow, os::unix::net::UnixStream, thread, time::Duration};
+
+use nodosum::{
+    EventKind, Events, Node, NotReady, Ready,
+    program::json::{self, SCHEMA},
+};
+
+use super::{
+    protocol::Senders,
+    replies::{MemberView, Reply, WatchedMember},
+    socket::is_gone,
+    streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
+};
+use crate::{
+    print::{Failure, cannot},
+    serve::run::has_stopped,
+};
+
+/// The shortest time between two views for one client. It bounds the work that a storm of changes causes.
+pub(super) const MIN_VIEW_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Some changes of the members have no event, such as new tags of this node, or a dead member that is forgotten.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Writes the members, and again after each change, until the node leaves or the client disconnects.
+pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>, Failure> {
+    await_join(node, client)?;
+    let events = subscribe(node)?;
+
+    let mut written = None;
+    while !is_gone(client) {
+        let view = member_view(node);
+        check_membership(node)?;
+        if written.as_ref() != Some(&view) {
+            if let Err(error) = write_reply(client, &Reply::MemberView(view.clone())) {
+                return Ok(Err(error));
+            }
+            written = Some(view);
+        }
+
+        // Events only say when to look. So it does not matter which they are, or whether some were dropped.
+        if events.next_within(RECHECK_INTERVAL).is_break() {
+            return Err(stopped());
+        }
+        thread::sleep(MIN_VIEW_INTERVAL);
+        let backlog = events.receiver().len();
+        events.receiver().try_iter().take(backlog).for_each(drop);
+    }
+    Ok(Ok(()))
+}
+
+fn member_view(node: &Node) -> MemberView {
+    let members = node.members().into_iter().map(|member| WatchedMember {
+        node: member.node,
+        status: member.status,
+        quic_addr: member.quic_addr,
+        gossip_addr: member.gossip_addr,
+        tags: member.tags,
+        is_self: member.is_self,
+        version: member.version,
+    });
+    MemberView {
+        schema: SCHEMA,
+        node: node.id().clone(),
+        cluster: node.cluster().clone(),
+        members: members.collect(),
+    }
+}
+
+/// Writes the user events that arrive from now on, and reports gaps. Never writes an event from the past.
+pub(super) fn user_events(
+    node: &Node,
+    client: &UnixStream,
+    senders: &Senders,
+) -> Result<io::Result<()>, Failure> {
+    // The client's command may take long. The subscription bounds what waits meanwhile, and counts what it drops.
+    client
+        .set_write_timeout(None)
+        .map_err(cannot("set a timeout"))?;
+    let events = subscribe(node)?;
+    let mut written = write_reply(client, &Reply::DONE);
+    let mut seq = 0;
+
+    while written.is_ok() && !is_gone(client) {
+        let event = match events.next_within(DISCONNECT_CHECK_INTERVAL) {
+            ControlFlow::Continue(Some(event)) => event,
+            ControlFlow::Continue(None) => continue,
+            ControlFlow::Break(()) => return Err(stopped()),
+        };
+
+        let reply = match &event.kind {
+            EventKind::UserEvent { from, .. } if !senders.include(from, node) => {
+                Reply::Refused { from: from.clone() }
+            }
+            EventKind::UserEvent { .. } | EventKind::Lagged { .. } => {
+                seq += 1;
+                Reply::Event(json::event(seq, event.at, &event.kind))
+            }
+            _ => continue,
+        };
+        written = write_reply(client, &reply);
+    }
+    Ok(written)
+}
+
+fn subscribe(node: &Node) -> Result<Events, Failure> {
+    check_membership(node)?;
+    // The seats of followers are fewer than the subscribers that a node allows.
+    Ok(node.events())
+}
+
+/// Waits until the node has tried to join. Until then it knows only itself, and a client that acted on that view would
+/// take all other members for gone.
+pub(super) fn await_join(node: &Node, client: &UnixStream) -> Result<(), Failure> {
+    loop {
+        match node.wait_ready(Ready::Started, DISCONNECT_CHECK_INTERVAL) {
+            Ok(()) => return Ok(()),
+            Err(NotReady::Timeout { .. }) if !is_gone(client) => {}
+            // If the client has disconnected, nobody reads the text.
+            Err(_) => return Err(stopped()),
+        }
+    }
+}
+
+/// Fails if the node is no longer a member. It then loses sight of the others, although they are still there.
+pub(super) fn check_membership(node: &Node) -> Result<(), Failure> {
+    if has_stopped(node) {
+        return Err(stopped());
+    }
+    if node.status().leaving {
+        return Err(Failure::unreachable("the node has left the cluster"));
+    }
+    Ok(())
+}
+
+pub(super) fn stopped() -> Failure {
+    Failure::unreachable("the node has stopped")
+}
