@@ -182,6 +182,9 @@ package() {
         apt-get:busybox) echo busybox-static ;;
         *:dockerd) echo docker ;;
         *:flock | *:unshare) echo util-linux ;;
+        apt-get:uptime) echo procps ;;
+        *:uptime) echo procps-ng ;;
+        pacman:python3) echo python ;;
         *:nft) echo nftables ;;
         apt-get:faketime) echo faketime ;;
         *:faketime) echo libfaketime ;;
@@ -330,6 +333,14 @@ setup_promtool() {
     unpack_from_debian prometheus ./usr/bin/promtool
 }
 
+setup_nginx() {
+    if have nginx || ! have dpkg-deb || ! may_install; then
+        return
+    fi
+    say "== nginx is the load balancer of a recipe; taking its server out of Debian's package"
+    unpack_from_debian nginx ./usr/sbin/nginx
+}
+
 setup_nats() {
     PATH="$PATH:/usr/sbin:$PWD/$tools/usr/sbin"
     export PATH
@@ -407,6 +418,7 @@ setup_tools() {
 # Tools that only checks use. Their absence skips a check, loudly, and stops nothing.
 setup_test_tools() {
     setup_namespace_tools nft ip
+    setup_tools "The recipes of the manual need" curl jq python3 uptime
     ! docker info >/dev/null 2>&1 || setup_tools "Containers need" busybox flock
 
     for component in fmt clippy; do
@@ -416,8 +428,9 @@ setup_test_tools() {
         may_install && have rustup && rustup component add "$component" </dev/null >&2
     done
 
-    PATH="$PATH:$PWD/$tools/bin:$PWD/$tools/usr/bin"
+    PATH="$PATH:$PWD/$tools/bin:$PWD/$tools/usr/bin:$PWD/$tools/usr/sbin"
     export PATH
     setup_browser
     setup_promtool
+    setup_nginx
 }
