@@ -29,7 +29,8 @@ use nodosum::{
     crossbeam_channel::{Receiver, bounded, select},
 };
 
-pub(crate) const PRESENCE: &str = "presence";
+// The slash keeps a watch of this prefix from matching other keys.
+pub(crate) const PRESENCE: &str = "presence/";
 
 /// Tells every member, also those that join later. The entry vanishes with this process.
 pub(crate) fn set_presence(state: &State, text: &str) -> Result<(), StateError> {

@@ -24,7 +24,8 @@ use std::{error::Error, io, thread, time::Duration};
 
 use nodosum::{Builder, Identity, Node, State, StateChange, StateError};
 
-const KEY: &str = "setting";
+// The slash keeps a watch of this prefix from matching other keys.
+const KEY: &str = "setting/";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -80,7 +81,7 @@ pub(crate) fn get(node: &Node) -> Option<String> {
     Some(Versioned::decode(&bytes)?.value)
 }
 
-/// Changes the setting. This needs a quorum of the voters.
+/// Changes the setting. This needs a quorum of the voters. After `Ok`, the value survives the end of this node.
 pub(crate) fn set(node: &Node, value: &str) -> Result<(), Box<dyn Error>> {
     let lease = node.lease(KEY, TIMEOUT)?;
     let new = Versioned {
@@ -90,7 +91,19 @@ pub(crate) fn set(node: &Node, value: &str) -> Result<(), Box<dyn Error>> {
     if !new.adopt(&node.state())? {
         return Err("another node has changed the setting meanwhile".into());
     }
-    Ok(())
+
+    // A write does not wait for other nodes, and neither does a shutdown.
+    let watch = node.state().watch(KEY);
+    loop {
+        for change in watch.recv_timeout(TIMEOUT)? {
+            if let StateChange::Set(entry) = change
+                && entry.node != *node.id()
+                && Versioned::decode(&entry.value).is_some_and(|it| it.version >= new.version)
+            {
+                return Ok(());
+            }
+        }
+    }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -107,7 +120,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     for line in io::stdin().lines() {
         if let Err(error) = set(&node, &line?) {
-            eprintln!("{error}; the setting is still {:?}", get(&node));
+            eprintln!("{error}; this node has {:?}", get(&node));
         }
     }
 

@@ -181,6 +181,9 @@ pub enum StateError {
         /// The members whose state is missing.
         omitted: Vec<NodeId>,
     },
+    /// The node has left the cluster or is shutting down, so no member would see the write.
+    #[error("this node has left the cluster")]
+    Left,
     /// The node has stopped.
     #[error("node is shut down")]
     Stopped,

@@ -182,7 +182,6 @@ impl Builder {
             awareness_max: 2,
             ..membership::Config::local()
         };
-        self.transport.ping_interval = Duration::from_millis(250);
         self
     }
 

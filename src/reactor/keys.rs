@@ -248,6 +248,7 @@ impl Reactor {
         if !self.is_expelling {
             return false;
         }
+        self.drop_distrusted_state(now);
 
         let certificates = &self.verifier.certificates;
         let own = self.identity.fingerprint();

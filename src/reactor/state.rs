@@ -11,12 +11,13 @@ use std::{
 use crate::{
     cluster::Cluster,
     names::{BootId, ConnectionId, NodeId},
+    observe::rows::MemberStatus,
     published::state::Progress,
     reactor::{
         Reactor,
         rate_limit::{Rate, RateLimiter},
     },
-    state::{self, Members, Replica, Replicator, Unsynced},
+    state::{self, Members, Replica, Replicator, Signer, Unsynced},
     transport::Context,
     trust::Verifier,
     wire::{control::Control, record::Signed, state::StateFrame},
@@ -77,12 +78,12 @@ impl Members for KnownMembers<'_> {
         member.status.is_here().then_some(member.record.record.boot)
     }
 
-    fn verify(&mut self, node: &NodeId, head: &Signed) -> bool {
-        let is_valid = self.verifier.verify_state(node, head).is_ok();
-        if !is_valid {
+    fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {
+        let signer = self.verifier.verify_state(node, head);
+        if signer.is_none() {
             self.unverified.push(node.clone());
         }
-        is_valid
+        signer
     }
 }
 
@@ -127,6 +128,15 @@ impl Reactor {
         if self.cluster.swim.member(node).is_none() {
             core.forget(node);
         }
+    }
+
+    /// Drops the maps that were signed with a certificate which is now denied, or of a removed CA.
+    pub(super) fn drop_distrusted_state(&mut self, now: Instant) {
+        let members = KnownMembers::new(&self.cluster, &self.verifier);
+        let is_trusted = |signer: &Signer| self.verifier.certificates.der(signer).is_some();
+        self.replication
+            .core
+            .handle_distrust(now, &members, is_trusted);
     }
 
     /// Lets applications see the maps that have changed.
@@ -224,7 +234,24 @@ impl Reactor {
         self.show_state();
         let members = KnownMembers::new(&self.cluster, &self.verifier);
         let core = &self.replication.core;
-        let omitted = core.omitted().iter().cloned().collect();
-        (core.unsynced(now, &members), omitted)
+        let mut lacking = core.unsynced(now, &members);
+
+        // The first peer may know nothing: it may be old, or have just joined itself. So the peers that are about to
+        // connect count too.
+        let listed = core.listed_peers();
+        for member in self.cluster.swim.members() {
+            let record = &member.record.record;
+            let is_expected = member.status == MemberStatus::Alive
+                && record.shares_state()
+                && self
+                    .cluster
+                    .mesh
+                    .peer(&record.node)
+                    .is_some_and(|it| it.is_kept && !it.is_failing);
+            if is_expected && !listed.contains(&record.node) {
+                lacking.insert(Unsynced::Offers(record.node.clone()));
+            }
+        }
+        (lacking, core.omitted().iter().cloned().collect())
     }
 }

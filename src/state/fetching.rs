@@ -11,8 +11,7 @@ use std::{
 };
 
 use super::{
-    Behind, Members, Replica, Replicator, Version,
-    map::MAX_STATE_BYTES,
+    Behind, Members, Replica, Replicator, Signer, Version,
     source::{Claim, OpenFetch},
 };
 use crate::{
@@ -153,8 +152,7 @@ impl Replicator {
             Some(replica) => Arc::clone(&replica.map),
             None => Arc::default(),
         };
-        let offered_bytes = from.claim.bytes.min(MAX_STATE_BYTES);
-        let expected_bytes = offered_bytes.saturating_sub(base.bytes());
+        let expected_bytes = from.claim.bytes.saturating_sub(base.bytes());
 
         let link = self.link(from.connection);
         let doublings = u32::try_from(overdue).map_or(MAX_DOUBLINGS, |it| it.min(MAX_DOUBLINGS));
@@ -196,12 +194,13 @@ impl Replicator {
         // An empty answer is no fault: the peer may have dropped the map after its offer.
         let mut is_delivered = false;
         if !answer.is_empty() {
-            match Replica::from_delta(node, fetch.wanted.boot, &fetch.base, answer) {
-                Ok(replica) if members.verify(node, &replica.head) => {
-                    let is_as_offered = replica.map.version() >= fetch.wanted.number;
-                    is_delivered = self.accept(node, replica) && is_as_offered;
-                }
-                Ok(_) | Err(_) => self.counters.refused += 1,
+            if let Ok(replica) = Replica::from_delta(node, fetch.wanted.boot, &fetch.base, answer)
+                && let Some(signer) = members.verify(node, &replica.head)
+            {
+                let is_as_offered = replica.map.version() >= fetch.wanted.number;
+                is_delivered = self.accept(node, replica, signer) && is_as_offered;
+            } else {
+                self.counters.refused += 1;
             }
         }
 
@@ -214,10 +213,11 @@ impl Replicator {
     }
 
     /// Stores a verified replica, unless this node has seen a newer one. Returns false if there is no room for it.
-    fn accept(&mut self, node: &NodeId, replica: Replica) -> bool {
+    fn accept(&mut self, node: &NodeId, replica: Replica, signer: Signer) -> bool {
         if replica.map.version() < self.lowest_acceptable(node, replica.boot) {
             return true;
         }
+        self.signers.insert(node.clone(), signer);
 
         let old_bytes = self.replicas.get(node).map_or(0, |old| old.map.bytes());
         let held_bytes = self.held_bytes - old_bytes + replica.map.bytes();
@@ -235,7 +235,7 @@ impl Replicator {
         true
     }
 
-    fn drop_replica(&mut self, node: &NodeId) {
+    pub(super) fn drop_replica(&mut self, node: &NodeId) {
         if let Some(replica) = self.replicas.remove(node) {
             self.floors.insert(node.clone(), Version::of(&replica));
             self.note_changed(node, self.held_bytes - replica.map.bytes());

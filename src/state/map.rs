@@ -32,13 +32,14 @@ pub(super) struct Entry {
     pub(super) number: u64,
     pub(super) key: Arc<str>,
     pub(super) value: Bytes,
+    /// The hash of the key and the value.
     hash: [u8; 32],
 }
 
 impl Entry {
     pub(super) fn new(number: u64, key: &str, value: Bytes) -> Self {
         let key_length = (key.len() as u64).to_be_bytes();
-        let hash = sha256(&[&number.to_be_bytes(), &key_length, key.as_bytes(), &value]);
+        let hash = sha256(&[&key_length, key.as_bytes(), &value]);
         Self {
             number,
             key: key.into(),
@@ -64,6 +65,7 @@ pub struct Map {
 #[derive(Debug)]
 pub struct Edit {
     removed: Vec<Arc<str>>,
+    /// These get their numbers only in [`Map::commit`], because [`Map::touch`] can come in between.
     written: Vec<Entry>,
 }
 
@@ -130,8 +132,7 @@ impl Map {
                 continue;
             };
             check_key(&key)?;
-            let number = self.version + 1 + edit.written.len() as u64;
-            let entry = Entry::new(number, &key, value);
+            let entry = Entry::new(0, &key, value);
             keys += 1;
             bytes += entry.bytes();
             edit.written.push(entry);
@@ -143,12 +144,14 @@ impl Map {
 
     /// Applies an edit that [`prepare`](Self::prepare) has made for this map.
     pub fn commit(&mut self, edit: Edit) {
-        self.version += (edit.removed.len() + edit.written.len()) as u64;
         for key in edit.removed {
+            self.version += 1;
             let old = self.entries.remove(&key).expect("the edit is for this map");
             self.bytes -= old.bytes();
         }
-        for entry in edit.written {
+        for mut entry in edit.written {
+            self.version += 1;
+            entry.number = self.version;
             self.insert(Arc::new(entry));
         }
     }
@@ -176,8 +179,12 @@ impl Map {
 
     /// Returns a hash that covers the number, the key and the value of every entry.
     pub(super) fn digest(&self) -> [u8; 32] {
-        let hashes: Vec<[u8; 32]> = self.entries().map(|entry| entry.hash).collect();
-        sha256(&[hashes.as_flattened()])
+        let mut bytes = Vec::new();
+        for entry in self.entries() {
+            bytes.extend_from_slice(&entry.number.to_be_bytes());
+            bytes.extend_from_slice(&entry.hash);
+        }
+        sha256(&[&bytes])
     }
 
     fn insert(&mut self, entry: Arc<Entry>) {

@@ -53,13 +53,16 @@ const MAX_OFFERS: usize = 2 * 16_384;
 /// the maps of unknown processes. It cannot wait for ever, because this node may have denied them.
 const MEMBERSHIP_GRACE: Duration = Duration::from_secs(5);
 
+/// The fingerprint of a certificate.
+pub type Signer = [u8; 32];
+
 /// What the replicator needs to know about the cluster.
 pub trait Members {
     /// Returns the process of `node`, if `node` is alive or suspect.
     fn living(&self, node: &NodeId) -> Option<BootId>;
 
-    /// Returns true if `node` has signed `head`.
-    fn verify(&mut self, node: &NodeId, head: &Signed) -> bool;
+    /// Returns the certificate with which `node` has signed `head`, or `None` if the signature is invalid.
+    fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer>;
 }
 
 /// One version of the map of one process.
@@ -135,6 +138,8 @@ pub struct Replicator {
     replicas: BTreeMap<NodeId, Replica>,
     /// The highest version that this node has seen, for each member whose map it has dropped.
     floors: BTreeMap<NodeId, Version>,
+    /// The certificate that vouches for the replica or the floor of each member.
+    signers: BTreeMap<NodeId, Signer>,
     /// The size of the maps of all other nodes, and the limit for it.
     held_bytes: usize,
     capacity_bytes: usize,
@@ -160,6 +165,7 @@ impl Replicator {
             me,
             replicas: BTreeMap::new(),
             floors: BTreeMap::new(),
+            signers: BTreeMap::new(),
             held_bytes: 0,
             capacity_bytes,
             omitted: BTreeSet::new(),
@@ -246,9 +252,32 @@ impl Replicator {
     /// Forgets a node that is no longer in the table of members. [`handle_member`](Self::handle_member) comes first.
     pub fn forget(&mut self, node: &NodeId) {
         self.floors.remove(node);
+        self.signers.remove(node);
         for link in self.links.values_mut() {
             link.source.end_backoff(node);
         }
+    }
+
+    /// Discards what certificates have signed that are no longer trusted, also the floors. The thief of a key could
+    /// otherwise leave a version behind that the owner never reaches.
+    pub fn handle_distrust(
+        &mut self,
+        now: Instant,
+        members: &impl Members,
+        is_trusted: impl Fn(&Signer) -> bool,
+    ) {
+        let distrusted: Vec<NodeId> = self
+            .signers
+            .iter()
+            .filter(|(_, signer)| !is_trusted(signer))
+            .map(|(node, _)| node.clone())
+            .collect();
+        for node in distrusted {
+            self.drop_replica(&node);
+            self.forget(&node);
+            self.unsettled.insert(node);
+        }
+        self.settle(now, members);
     }
 
     /// Handles a frame of a peer. Ignores an unknown connection.
@@ -276,11 +305,16 @@ impl Replicator {
         }
 
         for offer in &frame.offers {
-            match link.source.handle_offer(offer) {
-                Some(node) => {
-                    self.unsettled.insert(node);
-                }
-                None => self.counters.refused += 1,
+            let Some(node) = link.source.handle_offer(offer) else {
+                self.counters.refused += 1;
+                continue;
+            };
+            // In a full mesh, nearly all offers are old news, and each look at a node costs a pass over all links.
+            let is_held = self.replicas.get(&node).is_some_and(|replica| {
+                offer.boot == replica.boot.0 && offer.version <= replica.map.version()
+            });
+            if !is_held || self.behind.contains_key(&node) {
+                self.unsettled.insert(node);
             }
         }
         if frame.ends_first_offers {
@@ -384,6 +418,15 @@ impl Replicator {
     /// Returns the counters.
     pub fn counters(&self) -> Counters {
         self.counters
+    }
+
+    /// Returns the peers whose first list of offers has arrived.
+    pub fn listed_peers(&self) -> BTreeSet<&NodeId> {
+        self.links
+            .values()
+            .filter(|link| link.source.has_listed_all)
+            .map(|link| &link.peer)
+            .collect()
     }
 
     /// Returns what this node lacks of what its peers had when they connected. Omitted maps are not listed.

@@ -7,7 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{MAX_OFFERS, Version, delta::MAX_DELTA_BYTES, map::Map};
+use super::{
+    MAX_OFFERS, Version,
+    delta::MAX_DELTA_BYTES,
+    map::{MAX_STATE_BYTES, Map},
+};
 use crate::{
     names::{BootId, NodeId},
     wire::state::{Offer, Part},
@@ -88,6 +92,9 @@ impl Source {
         }
 
         let boot = BootId::from_slice(&offer.boot)?;
+        if offer.bytes as usize > MAX_STATE_BYTES {
+            return None;
+        }
         let first_number = match self.claims.get(&node) {
             None if self.claims.len() >= MAX_OFFERS => return None,
             _ if !self.has_listed_all => offer.version,

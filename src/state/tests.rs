@@ -49,8 +49,8 @@ impl Members for Everybody {
         Some(BOOT)
     }
 
-    fn verify(&mut self, _: &NodeId, head: &Signed) -> bool {
-        head.signature == b"valid"
+    fn verify(&mut self, _: &NodeId, head: &Signed) -> Option<Signer> {
+        (head.signature == b"valid").then_some([0; 32])
     }
 }
 
@@ -266,4 +266,38 @@ fn offers_and_answers_that_nobody_wants_are_bounded_and_counted() {
         node.handle_frame(now, &mut Everybody, FIRST, frame);
     }
     assert_eq!(node.counters().refused, 11);
+}
+
+#[test]
+fn a_new_signature_between_the_two_steps_of_a_write_loses_nothing() {
+    let mut map = Map::default();
+    write(&mut map, "old", Some(b"1")).unwrap();
+    let edit = map.prepare([("new".to_owned(), Some(Bytes::from("2")))].into());
+    map.touch();
+    let held = map.clone();
+    map.commit(edit.unwrap());
+
+    let bytes = delta(&map, held.version());
+    let copy = Replica::from_delta(&id("owner"), BOOT, &held, &bytes).unwrap();
+    assert_eq!(copy.map.keys(), 2);
+}
+
+#[test]
+fn a_version_of_a_stolen_key_gives_way_to_a_lower_one_when_the_key_is_denied() {
+    let mut real = Map::default();
+    write(&mut real, "k", Some(b"real")).unwrap();
+    let mut forged = real.clone();
+    write(&mut forged, "k", Some(b"forged")).unwrap();
+    let now = Instant::now();
+    let mut node = with_two_peers(now, usize::MAX);
+    node.handle_frame(now, &mut Everybody, FIRST, offering(2, 0));
+    assert_eq!(asked(&mut node), [FIRST]);
+    node.handle_frame(now, &mut Everybody, FIRST, answering(delta(&forged, 0)));
+    node.handle_down(now, &Everybody, FIRST);
+    node.handle_frame(now, &mut Everybody, SECOND, offering(1, 0));
+    assert!(asked(&mut node).is_empty());
+
+    node.handle_distrust(now, &Everybody, |_| false);
+    assert!(node.replica(&id("owner")).is_none());
+    assert_eq!(asked(&mut node), [SECOND]);
 }

@@ -222,9 +222,12 @@ impl Verifier {
         self.verify_in(EVENT_CONTEXT, node, event)
     }
 
-    /// Checks that `node` has signed this head of its shared state. Tries all known certificates of the node.
-    pub(crate) fn verify_state(&self, node: &NodeId, head: &Signed) -> Result<(), Refusal> {
-        self.verify_in(STATE_CONTEXT, node, head)
+    /// Returns the fingerprint of the known certificate with which `node` has signed this head of its shared state.
+    pub(crate) fn verify_state(&self, node: &NodeId, head: &Signed) -> Option<[u8; 32]> {
+        self.certificates
+            .of(node)
+            .find(|certificate| is_signed_by(certificate, STATE_CONTEXT, head))
+            .map(|certificate| certificate.fingerprint)
     }
 
     fn verify_in(&self, context: &[u8], node: &NodeId, signed: &Signed) -> Result<(), Refusal> {

@@ -143,6 +143,11 @@ struct RecordWire {
 }
 
 impl Record {
+    /// Returns true if the node takes part in shared state.
+    pub fn shares_state(&self) -> bool {
+        self.protocol.1 >= 3
+    }
+
     /// Encodes the record. The node signs this encoding.
     pub fn encode(&self) -> Vec<u8> {
         RecordWire {

@@ -7,7 +7,7 @@ use std::{
 
 use nodosum::{
     BootId, Bytes, NodeId,
-    state::{self, Map, Members, Replica, Replicator},
+    state::{self, Map, Members, Replica, Replicator, Signer},
     unversioned::{ConnectionId, record::Signed},
     wire::{
         control::Control,
@@ -27,8 +27,8 @@ impl Members for Credulous {
         Some(BOOT)
     }
 
-    fn verify(&mut self, _: &NodeId, _: &Signed) -> bool {
-        true
+    fn verify(&mut self, _: &NodeId, _: &Signed) -> Option<Signer> {
+        Some(Signer::default())
     }
 }
 

@@ -23,9 +23,10 @@ use crate::{
     sys::waker::deadline_after,
 };
 
-/// The time between two checks of [`State::wait_synced`]. A program calls it about once, so polling is cheaper than
-/// having the reactor track the condition all the time.
+/// The shortest time between two checks of [`State::wait_synced`]. It grows with the wait. A program calls that about
+/// once, so polling is cheaper than having the reactor track the condition all the time.
 const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time that the reactor gets for one such check, even beyond the caller's timeout.
 const SYNC_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -174,13 +175,14 @@ impl State {
     ///
     /// # Errors
     ///
-    /// [`StateError::Stopped`] if the node has stopped.
+    /// [`StateError::Left`] or [`StateError::Stopped`].
     pub fn remove(&self, key: &str) -> Result<bool, StateError> {
         self.update(|own| own.remove(key))
     }
 
     /// Changes several keys of this node at once: every reader sees all of the changes or none. Other writers of this
-    /// node wait while `change` runs, so it can also read and then write.
+    /// node wait while `change` runs, so it can also read and then write. Write only through its argument: a
+    /// [`set`](Self::set) on this handle is a separate update, even inside `change`.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -198,7 +200,7 @@ impl State {
     /// # Errors
     ///
     /// - [`StateError::InvalidKey`], [`StateError::TooManyKeys`] or [`StateError::TooLarge`].
-    /// - [`StateError::Stopped`] if the node has stopped.
+    /// - [`StateError::Left`] or [`StateError::Stopped`].
     ///
     /// After an error, nothing has changed.
     pub fn update<T>(&self, change: impl FnOnce(&mut StateUpdate) -> T) -> Result<T, StateError> {
@@ -213,8 +215,10 @@ impl State {
         // A reference to the map would make the write copy it.
         drop(update.before);
         let edit = self.own_map().prepare(update.changes)?;
-        if snapshot.is_stopped() {
-            return Err(StateError::Stopped);
+        match snapshot.stage() {
+            Stage::Joining | Stage::Started => {}
+            Stage::Leaving => return Err(StateError::Left),
+            Stage::Failed(_) | Stage::Stopped => return Err(StateError::Stopped),
         }
         if !edit.is_empty() && snapshot.state.write(&self.0.me, |map| map.commit(edit)) {
             snapshot.wake_reactor();
@@ -254,6 +258,9 @@ impl State {
     /// Waits until this node has joined the cluster, and has all state that its peers had when they connected. Call it
     /// after the start, before you conclude anything from a missing key.
     ///
+    /// The call also waits for the members that are about to connect. A member that has just crashed can therefore
+    /// delay it by some seconds.
+    ///
     /// A node without seeds is synced at once. A node with seeds is not synced while it has no peer, unless it is its own
     /// only seed.
     ///
@@ -264,7 +271,8 @@ impl State {
     ///   [`state_capacity`](crate::Builder::state_capacity).
     /// - [`StateError::Stopped`] if the node has stopped.
     pub fn wait_synced(&self, timeout: Duration) -> Result<(), StateError> {
-        let deadline = deadline_after(Instant::now(), timeout);
+        let started_at = Instant::now();
+        let deadline = deadline_after(started_at, timeout);
         loop {
             let mut missing = self.unsynced()?;
             if missing.is_empty() {
@@ -277,7 +285,9 @@ impl State {
                 let waited = timeout;
                 return Err(StateError::Timeout { waited, missing });
             }
-            thread::sleep(remaining.min(SYNC_CHECK_INTERVAL));
+            let pause =
+                (started_at.elapsed() / 10).clamp(SYNC_CHECK_INTERVAL, MAX_SYNC_CHECK_INTERVAL);
+            thread::sleep(pause.min(remaining));
         }
     }
 

@@ -39,7 +39,7 @@ impl World {
             let versions = [1, offer.version, offer.version.saturating_add(1), u64::MAX];
             reply.offers.push(Offer {
                 version: versions[self.rng.index(4)],
-                bytes: [0, offer.bytes, u32::MAX][self.rng.index(3)],
+                bytes: [0, offer.bytes, 1 << 20, u32::MAX][self.rng.index(4)],
                 ..offer.clone()
             });
         }

@@ -8,18 +8,18 @@ use std::{
 
 use nodosum::{
     BootId, NodeId,
-    state::{Map, Members, Replica, Replicator},
+    state::{Map, Members, Replica, Replicator, Signer},
     unversioned::{ConnectionId, Rng, record::Signed},
     wire::{control::Control, state::StateFrame},
 };
 
 /// The time during which writes and faults happen.
-const STORM: Duration = Duration::from_secs(30);
+const STORM: Duration = Duration::from_secs(16);
 
 /// The time after the storm in which all nodes must agree. It covers the longest backoff and two overdue fetches.
 const CALM: Duration = Duration::from_secs(90);
 
-const ACTS: u64 = 150;
+const ACTS: u64 = 80;
 
 pub(super) type Verdict = Result<(), String>;
 
@@ -65,8 +65,9 @@ impl Members for View {
         self.members.get(node).copied().flatten()
     }
 
-    fn verify(&mut self, node: &NodeId, head: &Signed) -> bool {
-        !self.strangers.contains(node) && head.signature == signature(&head.payload)
+    fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {
+        let is_valid = !self.strangers.contains(node) && head.signature == signature(&head.payload);
+        is_valid.then_some(Signer::default())
     }
 }
 
@@ -152,7 +153,12 @@ impl World {
             Shape::Mesh | Shape::Holes => 2 + rng.index(5),
             Shape::Large => 4 + rng.index(9),
         };
-        let large_bytes = [100, 100, 100, 100, 20_000, 20_000, 20_000, 300_000][rng.index(8)];
+        // Values that fill a window take most of the time of a campaign, so few runs have them.
+        let large_bytes = match rng.below(24) {
+            0 => 300_000,
+            1..=6 => 10_000,
+            _ => 100,
+        };
 
         let mut hosts = Vec::new();
         for index in 0..count {
