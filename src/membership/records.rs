@@ -171,6 +171,19 @@ impl Swim {
         self.refute(claim.incarnation);
     }
 
+    /// Handles a record with this node's name that `from` has sent in a sync, and that this node cannot verify.
+    ///
+    /// An earlier process may have signed it under a certificate that has expired since. The others keep such a record
+    /// until this node signs a newer one. Without a signature it counts only as much as an accusation.
+    pub fn handle_unverified_own(&mut self, now: Instant, from: &NodeId, claim: &Record) {
+        let own = &self.own.record;
+        if claim.incarnation > own.incarnation.saturating_add(MAX_STATEMENT_STEP) {
+            self.counters.implausible += 1;
+        } else if !own.left {
+            self.on_record_about_us(now, claim, Source::Sync(from));
+        }
+    }
+
     /// Returns whether this node may now *outbid* `claim`: sign a record with a higher incarnation.
     /// `claim` comes from a *rival*, which is another process with this node's name.
     ///

@@ -14,7 +14,7 @@ use crate::{
     wire::{
         close::CloseCode,
         control::{Entry, Known, SyncFrame},
-        record::VerifiedRecord,
+        record::{Record, VerifiedRecord},
     },
 };
 
@@ -130,6 +130,14 @@ impl Reactor {
         }
 
         let verified = self.verify(now, std::slice::from_ref(&entry.record)).pop();
+        if verified.is_none()
+            && let Ok(claim) = Record::decode(&entry.record.payload)
+            && claim.node == self.shared.node
+            && let Some(peer) = self.cluster.peer_of(key.connection).cloned()
+        {
+            self.cluster.swim.handle_unverified_own(now, &peer, &claim);
+        }
+
         // `released` holds the records that were waiting for this entry's certificate. Drops those that
         // the entry's own record makes obsolete: same node, and no higher incarnation.
         if let Some(VerifiedRecord { record, .. }) = verified.as_deref() {
