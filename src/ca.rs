@@ -16,9 +16,10 @@
 //! must be invalid. This test detects a root certificate that has expired, has no name constraint, or does
 //! not belong to a CA.
 //!
-//! Keep the CA's key on the operator's machine. Never copy it to a node.
+//! Keep the CA's key on the operator's machine, and on the nodes that are [issuers](crate::Builder::issuer).
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -32,12 +33,14 @@ use rcgen::{
 
 use crate::{
     names::{ClusterName, NAME_SUFFIX, NodeId},
+    observe::certificates::IssuerRefusal,
     trust::{
-        Identity,
+        self, Identity, JoinToken, TokenScope,
         chain::verify_chain,
         leaf::validity_of,
         load::{belongs_to, certificates_and_key},
     },
+    wire::enrollment::{Reply, Request},
 };
 
 /// The validity of a new certificate starts a few minutes before its creation. Otherwise, a node with a slow
@@ -68,6 +71,9 @@ pub enum CaError {
     /// The requested validity is zero, or it lies outside the years 1970 to 9999.
     #[error("validity: {0}")]
     Validity(String),
+    /// The prefix of a join token leaves no room for the rest of a node's name.
+    #[error("a prefix has at most {0} characters")]
+    PrefixTooLong(usize),
     /// The system could not create a key or a signature.
     #[error("cannot sign: {0}")]
     Crypto(String),
@@ -223,6 +229,52 @@ impl CertificateAuthority {
     pub fn issue(&self, node: &NodeId, valid_for: Duration) -> Result<Issued, CaError> {
         let params = self.params(node.as_str(), self.cluster.as_str(), valid_for)?;
         self.sign(&params)
+    }
+
+    /// Creates a token with which new nodes get their certificates from the cluster's [issuers](crate::Builder::issuer).
+    /// The token expires after `valid_for`, or with the CA.
+    ///
+    /// # Errors
+    ///
+    /// [`CaError::PrefixTooLong`], and the errors of [`issue`](Self::issue).
+    pub fn join_token(
+        &self,
+        scope: &TokenScope,
+        valid_for: Duration,
+    ) -> Result<JoinToken, CaError> {
+        if let TokenScope::Prefix(prefix) = scope
+            && prefix.as_str().len() > TokenScope::MAX_PREFIX_BYTES
+        {
+            return Err(CaError::PrefixTooLong(TokenScope::MAX_PREFIX_BYTES));
+        }
+
+        let (not_before, _) = validity(valid_for)?;
+        self.to_issuer()
+            .map_err(CaError::NotAnAuthority)?
+            .join_token(scope, valid_for, not_before + BACKDATED)
+            .map_err(crypto)
+    }
+
+    /// Answers a request for a certificate as an issuer with default settings does. The fuzzer uses this function.
+    #[doc(hidden)]
+    pub fn answer(&self, request: &[u8]) -> Reply {
+        let (Ok(issuer), Ok(request), Ok((now, _))) = (
+            self.to_issuer(),
+            Request::from_bytes(request),
+            validity(BACKDATED),
+        ) else {
+            return Err(IssuerRefusal::Invalid);
+        };
+
+        let now = now + BACKDATED;
+        let policy = trust::Policy::default();
+        let denied = BTreeSet::new();
+        let approval = issuer.approve(&request, policy, &denied, now)?;
+        issuer.issue(&approval, policy, &denied, now)
+    }
+
+    pub(crate) fn to_issuer(&self) -> Result<trust::Issuer, String> {
+        trust::Issuer::from_pem(&self.cluster, &self.certificate_pem, &self.key_pem())
     }
 
     /// Returns the parameters for a node's certificate. Does not validate `node` or `cluster`.

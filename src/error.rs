@@ -3,7 +3,10 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
-use crate::names::{KeyId, NodeId};
+use crate::{
+    names::{KeyId, NodeId},
+    observe::certificates::IssuerRefusal,
+};
 
 /// The reason why a node did not start. After this error, no part of the node is running.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +42,9 @@ pub enum StartError {
         /// The reason why the node cannot use the directory.
         why: String,
     },
+    /// The node needs a new certificate to start, and has got none from the issuers.
+    #[error("cannot renew the certificate: {0}")]
+    Enroll(#[from] EnrollError),
     /// The operating system refused a resource, such as a thread or a file descriptor.
     #[error("cannot start: {0}")]
     System(#[from] io::Error),
@@ -116,6 +122,88 @@ pub enum IdentityError {
         configured: String,
         /// The name in the certificate.
         certified: String,
+    },
+    /// A secret, a join token or an issuer's CA belongs to another cluster than the node.
+    #[error("the {what} is of another cluster: of {found}, not of {expected}")]
+    OtherCluster {
+        /// `secret`, `token` or `CA`.
+        what: &'static str,
+        /// Its cluster.
+        found: String,
+        /// The cluster of the node.
+        expected: String,
+    },
+}
+
+/// The reason why a text is no [`Secret`](crate::Secret) or [`JoinToken`](crate::JoinToken). It never repeats the text.
+/// In each variant, `what` is `secret` or `token`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the fields are the same in all variants")]
+pub enum CredentialError {
+    /// The text is blank.
+    #[error("the {what} is empty")]
+    Empty { what: &'static str },
+    /// The text lacks the prefix. It may be a passphrase, or have lost its beginning.
+    #[error(
+        "this is no {what} of nodosum: one begins with nodosum_{what}_, and 'nodosum {what} create' makes it"
+    )]
+    Unrecognized { what: &'static str },
+    /// The text is a token instead of a secret, or the other way round.
+    #[error("this is a {found}, not a {what}")]
+    WrongKind {
+        what: &'static str,
+        found: &'static str,
+    },
+    /// The checksum is wrong. Copy the text again.
+    #[error("the {what} is damaged: a part is missing, added or changed")]
+    Damaged { what: &'static str },
+    /// A later version of nodosum has made the text.
+    #[error("the {what} is of a later version of nodosum")]
+    UnknownVersion { what: &'static str },
+    /// The text has several, where one is needed.
+    #[error("there is more than one {what}")]
+    Several { what: &'static str },
+}
+
+/// The reason why a node has got no certificate from the cluster's issuers.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EnrollError {
+    /// The join token has expired. Create a new one.
+    #[error("the token expired on {on}")]
+    TokenExpired {
+        /// The date and the time.
+        on: String,
+    },
+    /// There is no seed to ask.
+    #[error("a node with a token needs a seed")]
+    NoSeed,
+    /// No seed has a CA in common with the token or the certificate.
+    #[error("the token or certificate is of another cluster or CA than the node at {seed}")]
+    OtherCluster {
+        /// One of the seeds.
+        seed: SocketAddr,
+    },
+    /// An issuer has refused, or a member on the way to one.
+    #[error("{0}")]
+    Refused(IssuerRefusal),
+    /// No issuer has answered in time. A later attempt can succeed.
+    #[error("no issuer was reached: {}", reasons.join("; "))]
+    Unavailable {
+        /// What happened at each address.
+        reasons: Vec<String>,
+    },
+    /// The new or the saved identity is unusable.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The directory for the identity is not writable.
+    #[error("cannot save the identity in {}: {source}", path.display())]
+    Save {
+        /// The directory.
+        path: PathBuf,
+        /// The error from the operating system.
+        source: io::Error,
     },
 }
 

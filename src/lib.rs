@@ -1,7 +1,7 @@
 //! nodosum joins several processes into one cluster, without an async runtime.
 //!
 //! Each process starts a [`Node`]. A node needs an [`Identity`], which contains a certificate that proves the node's
-//! name. Each node:
+//! name. It comes from a [`Secret`] that all nodes share, from files, or from a [`JoinToken`]. Each node:
 //!
 //! - finds the other nodes through *seeds*, which are the addresses of some nodes,
 //! - learns which nodes are alive ([`Node::members`]),
@@ -15,12 +15,11 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use nodosum::{Node, Ready, ca::CertificateAuthority};
+//! use nodosum::{Identity, Node, Ready, Secret};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let hour = Duration::from_secs(3_600);
-//! let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
-//! let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+//! let secret = Secret::generate(&"test".parse()?)?;
+//! let node = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
 //! node.wait_ready(Ready::Started, Duration::from_secs(5))?;
 //! assert_eq!(node.members().len(), 1);
 //! node.shutdown(Duration::from_secs(5));
@@ -39,7 +38,7 @@
 //! - `node` (default): the program `nodosum` and all other features in this list. Disable this feature if you need only
 //!   the library.
 //! - `srv`: finds seeds through DNS SRV records.
-//! - `ca`: creates CAs and certificates, in [`ca`].
+//! - `ca`: creates CAs, certificates and join tokens, in [`ca`], and lets a node be an issuer.
 //! - `serde`: implements `Serialize` and `Deserialize` for [`NodeId`] and [`ClusterName`].
 //! - `testing`: runs a cluster with partitions and crashes inside a test, with `nodosum::testing`. `node` does not
 //!   include it.
@@ -102,8 +101,8 @@ pub use delivery::{
     stream::Stream,
 };
 pub use error::{
-    CommandError, DatagramError, EventError, IdentityError, NotReady, RegisterError, RenewError,
-    RequestError, SendError, SendErrorKind, StartError, StateError,
+    CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError, NotReady,
+    RegisterError, RenewError, RequestError, SendError, SendErrorKind, StartError, StateError,
 };
 pub use lease::{LeaseLoss, LeaseWarning, VoterState, error::LeaseError};
 pub use membership::{MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, QueryFilter};
@@ -111,10 +110,11 @@ pub use names::{
     BootId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId, NodeId,
 };
 pub use node::{
-    Builder, LeaveReport, Node, Profile, ShutdownReport, State, StateChange, StateEntry,
-    StateUpdate, StateWatch, WeakNode,
+    Builder, Enrollment, LeaveReport, Node, Profile, ShutdownReport, State, StateChange,
+    StateEntry, StateUpdate, StateWatch, WeakNode,
 };
 pub use observe::{
+    certificates::{CertificateSource, CertificateStatus, IssuerRefusal},
     counts::{
         AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
         PeerStats, QueueStats, RequestOutcome, Stats,
@@ -129,7 +129,7 @@ pub use observe::{
 pub use published::Ready;
 pub use reactor::explain::{Explanation, Moment};
 pub use state::{MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS};
-pub use trust::Identity;
+pub use trust::{Identity, JoinToken, Secret, TokenScope};
 pub use wire::{
     close::{CloseCode, CloseReason},
     record::MAX_TAG_BYTES,
@@ -179,7 +179,7 @@ pub mod program {
             udp::forbid_fragments,
         },
         transport::{MAX_WORKERS, Offload},
-        trust::{fingerprint, identity::read_file, pem, split_name},
+        trust::{fingerprint, identity::read_file, pem, redact, split_name},
     };
 }
 

@@ -17,13 +17,13 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sys", &["names"]),
     ("observe", &["names"]),
     ("wire", &["names", "observe"]),
-    ("error", &["names", "wire"]),
+    ("error", &["names", "observe", "wire"]),
     ("delivery", &["names", "observe", "error", "sys"]),
     (
         "trust",
         &["names", "pure", "observe", "wire", "error", "sys"],
     ),
-    ("ca", &["names", "trust"]),
+    ("ca", &["names", "observe", "wire", "trust"]),
     (
         "membership",
         &["names", "observe", "pure", "strain", "wire", "error"],

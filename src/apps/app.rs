@@ -109,6 +109,17 @@ impl App {
         Self::new(context, context.snapshot.registry.register_internal(name))
     }
 
+    /// Registers the application with which an issuer answers.
+    pub(crate) fn certificate_server(context: &Arc<AppContext>) -> Self {
+        Self::register_internal(context, internal::CERTIFICATES)
+    }
+
+    /// Returns an application that can only ask issuers.
+    pub(crate) fn certificate_client(context: &Arc<AppContext>) -> Self {
+        let registry = &context.snapshot.registry;
+        Self::new(context, registry.inbox(internal::CERTIFICATES, true))
+    }
+
     /// Returns an application that only sends. It gets no data, and other nodes do not learn about it.
     pub(crate) fn sender(context: &Arc<AppContext>, name: &str) -> Result<Self, RegisterError> {
         check_name(context, name)?;

@@ -3,6 +3,9 @@
 /// Receives the answers to queries.
 pub(super) const QUERIES: &str = "nodosum.query";
 
+/// Issues certificates. Only issuers have it.
+pub(super) const CERTIFICATES: &str = "nodosum.certificates";
+
 /// Answers requests for round-trip times.
 pub(super) const RTTS: &str = "nodosum.rtts";
 
@@ -10,5 +13,5 @@ pub(super) const RTTS: &str = "nodosum.rtts";
 pub(super) const LEASES: &str = "nodosum.lease";
 
 pub(super) fn is_reserved(name: &str) -> bool {
-    matches!(name, QUERIES | RTTS | LEASES)
+    matches!(name, CERTIFICATES | QUERIES | RTTS | LEASES)
 }

@@ -144,6 +144,10 @@ impl Page<'_> {
             add(Warning, &text);
         }
 
+        if let Some(why) = &status.certificate.renewal_error {
+            let text = format!("This node cannot renew its certificate: {why}.");
+            add(Warning, &text);
+        }
         if let Ok(left) = status.certificate_expires().duration_since(self.wall) {
             if status.renewal_due() <= self.wall {
                 let left = text::duration(left);
@@ -407,6 +411,7 @@ mod tests {
                 roster_failures: 0,
                 http_addr: None,
                 quic_addr: addr(),
+                certificate: crate::observe::certificates::CertificateStatus::default(),
                 certificate_begins: wall - 65 * DAY,
                 certificate_ends: wall + 300 * DAY,
             },

@@ -21,6 +21,7 @@ use crate::{
     apps::{events::EventKind, leases::LeaseList},
     lease::VoterState,
     names::{ClusterName, NodeId},
+    observe::certificates::CertificateSource,
     observe::rows::{
         self, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
         MemberCounts, MemberInfo, MemberStatus, RefusedCounts, SeedInfo, Side,
@@ -265,6 +266,21 @@ pub struct Status {
     pub certificate_remaining_seconds: Seconds,
     #[serde(default)]
     pub certificate_renewal_due: bool,
+    #[serde(default)]
+    pub certificate_source: CertificateSource,
+    #[serde(default)]
+    pub certificate_renewals: u64,
+    #[serde(default)]
+    pub certificate_renewal_failures: u64,
+    pub certificate_renewal_error: Option<String>,
+    #[serde(default)]
+    pub trusts_secret: bool,
+    #[serde(default)]
+    pub issuers: Vec<NodeId>,
+    #[serde(default)]
+    pub certificates_issued: u64,
+    #[serde(default)]
+    pub certificate_requests_refused: u64,
     pub http: Option<SocketAddr>,
     /// `None` if an older node has not sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -306,6 +322,14 @@ pub fn status(status: &rows::Status) -> Status {
         certificate_expires: rfc3339(expires),
         certificate_remaining_seconds: Seconds(Duration::from_secs(remaining.as_secs())),
         certificate_renewal_due: status.renewal_due() <= now,
+        certificate_source: status.certificate.source,
+        certificate_renewals: status.certificate.renewals,
+        certificate_renewal_failures: status.certificate.renewal_failures,
+        certificate_renewal_error: status.certificate.renewal_error.clone(),
+        trusts_secret: status.certificate.trusts_secret,
+        issuers: status.certificate.issuers.clone(),
+        certificates_issued: status.certificate.issued,
+        certificate_requests_refused: status.certificate.refused.values().sum(),
         http: status.http_addr,
         quic_addr: Some(status.quic_addr),
     }

@@ -18,6 +18,7 @@ use std::{
 
 use crate::{
     observe::{
+        certificates::{CertificateStatus, IssuerRefusal},
         counts::{AppStats, DropReason, Durations, OTHERS, PeerStats, Stats},
         rows::{ConnectionInfo, Counters, Status, by_peer},
         state::StateStats,
@@ -50,6 +51,7 @@ pub(crate) fn encode(shared: &Shared, format: Format) -> String {
     let stats = shared.stats();
 
     node(&mut out, &status);
+    renewals(&mut out, &status.certificate);
     if let Some(leases) = &shared.leases {
         out.gauge("nodosum_leases", "Leases that this node holds")
             .value(leases.held_count());
@@ -173,6 +175,40 @@ fn shared_state(out: &mut Encoder, status: &Status, state: &StateStats) {
         "Offers, fetches and answers about shared state that were malformed or not signed by the owner",
     )
     .value(state.refused);
+}
+
+fn renewals(out: &mut Encoder, status: &CertificateStatus) {
+    out.gauge(
+        "nodosum_certificate_issuers",
+        "Issuers that are alive or suspect",
+    )
+    .value(status.issuers.len());
+    out.gauge(
+        "nodosum_certificate_renewal_failing",
+        "1 if the last attempt to renew this node's certificate has failed",
+    )
+    .value(u8::from(status.renewal_error.is_some()));
+    out.counter(
+        "nodosum_certificate_renewals",
+        "Attempts to renew this node's certificate, by outcome",
+    )
+    .by(
+        "outcome",
+        [("ok", status.renewals), ("failed", status.renewal_failures)],
+    );
+
+    let refused = IssuerRefusal::ALL.map(|refusal| {
+        let count = status.refused.get(&refusal).copied().unwrap_or_default();
+        (refusal.as_str(), count)
+    });
+    out.counter(
+        "nodosum_certificate_requests",
+        "Requests of others for a certificate: issued, or why they were refused",
+    )
+    .by(
+        "outcome",
+        [("issued", status.issued)].into_iter().chain(refused),
+    );
 }
 
 fn connections(out: &mut Encoder, status: &Status, stats: &Stats) {

@@ -19,7 +19,7 @@ use crate::{
     membership, mesh,
     names::{Fingerprint, NodeId},
     transport::{self, gate::Gate},
-    trust::Identity,
+    trust::{Identity, Issuer, Policy},
 };
 
 /// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
@@ -58,6 +58,9 @@ pub struct Builder {
     pub(super) mesh: mesh::Config,
     pub(super) expected: ExpectedNames,
     pub(super) denied: BTreeSet<Fingerprint>,
+    /// The CA of an issuer, or why it is unusable.
+    pub(super) issuer: Option<Result<Issuer, String>>,
+    pub(super) policy: Policy,
     voters: Vec<String>,
     pub(super) lease_time: Option<Duration>,
     pub(super) transport: transport::Config,
@@ -255,6 +258,33 @@ impl Builder {
         self
     }
 
+    /// Makes this node an *issuer*. It renews the certificates of all members, and gives certificates to new nodes that
+    /// have a [`JoinToken`](crate::JoinToken). The other nodes need no setting. Default: the node issues nothing.
+    ///
+    /// Two or three issuers are enough. Whoever breaks into one of them has the CA, and can be any node. The issuer's own
+    /// certificate must be of this CA, or of another one in its [PEM](crate::ca::CertificateAuthority::from_pem).
+    #[cfg(feature = "ca")]
+    pub fn issuer(mut self, authority: &crate::ca::CertificateAuthority) -> Self {
+        self.issuer = Some(authority.to_issuer());
+        self
+    }
+
+    /// Sets how long the certificates of this issuer are valid, at least 5 s. Nodes renew them after about half of that
+    /// time, so the cluster works for a third of it without any issuer. Default: 90 days.
+    #[cfg(feature = "ca")]
+    pub fn certificate_lifetime(mut self, lifetime: Duration) -> Self {
+        self.policy.lifetime = lifetime;
+        self
+    }
+
+    /// Sets how long after its expiry this issuer still renews a certificate. A node can be stopped for that long, and a
+    /// stolen key stays useful for that long unless it is denied. Default: 365 days.
+    #[cfg(feature = "ca")]
+    pub fn renewal_grace(mut self, grace: Duration) -> Self {
+        self.policy.grace = grace;
+        self
+    }
+
     /// Sets the voters: the nodes that decide together who holds a [lease](Node::lease). A quorum, more than half of
     /// them, must be alive, so name three or five. Default: none, and then there are no leases.
     ///
@@ -406,6 +436,8 @@ impl Node {
             mesh: mesh::Config::default(),
             expected: ExpectedNames::default(),
             denied: BTreeSet::new(),
+            issuer: None,
+            policy: Policy::default(),
             voters: Vec::new(),
             lease_time: None,
             transport: transport::Config::default(),

@@ -19,11 +19,12 @@ use crate::{
     node::{
         Node,
         checks::{ExpectedNames, check_identity, check_seed, check_seed_count},
+        denials::warn_if_unsaved,
     },
     observe::rows::Keys,
     reactor::{Reactor, explain::Explanation},
     sys::waker::deadline_after,
-    transport::{must_not_wait, quic_config},
+    transport::must_not_wait,
     trust::{self, Identity, KeyId},
     wire::framing::is_app_name,
 };
@@ -140,32 +141,25 @@ impl Node {
     /// [denied ones](Self::set_denied). It also replaces the connections that renewed members opened under that CA.
     /// Messages and requests are not affected, but a stream on such a connection ends after 10 s.
     ///
+    /// If an issuer has renewed the certificate in `identity` meanwhile, the node keeps the renewed one.
+    ///
     /// # Errors
     ///
     /// [`RenewError`]. After a timeout, the node may already use the new certificate. After any other error, the node
     /// keeps the old certificate.
     pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
-        let shared = Arc::clone(&self.handle.shared);
         let expected = ExpectedNames {
             node: Some(self.id().to_string()),
             cluster: Some(self.cluster().to_string()),
         };
-        let denied = Arc::clone(&shared.context.denied.lock());
-        check_identity(&identity, &expected, &denied)?;
-        let quic = quic_config(&identity, &shared.context.config).map_err(RenewError::Tls)?;
+        let denied = Arc::clone(&self.handle.shared.context.denied.lock());
 
         let renewed = self.ask(move |reactor, now| {
-            reactor.not_left()?;
-            // Makes all changes together, on the reactor's thread. Otherwise, two renewals at the same time could leave
-            // TLS and the reactor with different certificates.
-            *shared.context.quic.lock() = quic;
-            *shared.certificate.lock() = (identity.not_before(), identity.not_after());
-            reactor.renew(now, identity);
-            Ok(())
+            let identity = identity.or_renewed(reactor.identity().chain());
+            check_identity(&identity, &expected, &denied)?;
+            reactor.install(now, identity)
         });
-        renewed
-            .and_then(|outcome| outcome)
-            .map_err(RenewError::Command)
+        renewed.map_err(RenewError::Command)?
     }
 
     /// Replaces the deny-list, with which this node revokes certificates. Use this call if somebody has stolen the key of a node or has broken
@@ -176,6 +170,11 @@ impl Node {
     /// certificate, and reports each of them as [`EventKind::MemberLeft`](crate::EventKind::MemberLeft). These members
     /// still know the gossip key. So if the list contains newly denied certificates, the node makes a new gossip key
     /// within 10 s. A removed node can join again under the same name if it has a new certificate.
+    ///
+    /// An entry is the fingerprint of a certificate, of a [join token](crate::JoinToken::fingerprint), of a public key
+    /// (the SHA-256 hash of its SubjectPublicKeyInfo), or of a [name](Fingerprint::of_node). It also denies all that
+    /// issuers have made from a certificate or a token. For a certificate from an issuer, that needs this node to know
+    /// the certificate. A name needs nothing, so prefer it in a cluster with issuers.
     ///
     /// The list applies only to this node, so deny the certificates on all other nodes too.
     ///
@@ -191,13 +190,21 @@ impl Node {
         if denied.len() > trust::MAX_DENIED {
             return Err(CommandError::TooManyDenied(trust::MAX_DENIED));
         }
-        self.ask(move |reactor, now| reactor.deny(now, Arc::new(denied)))
+
+        let denials = Arc::clone(&self.handle.denials);
+        self.ask(move |reactor, now| {
+            let all = denials.lock().replace(denied, reactor.known_certificates());
+            reactor.deny(now, all);
+        })?;
+
+        let saved = self.handle.denials.lock().save();
+        warn_if_unsaved(saved);
+        Ok(())
     }
 
     /// Returns the list of denied certificates; see [`set_denied`](Self::set_denied).
     pub fn denied(&self) -> BTreeSet<Fingerprint> {
-        let denied = Arc::clone(&self.handle.shared.context.denied.lock());
-        (*denied).clone()
+        self.handle.denials.lock().listed.clone()
     }
 
     /// Declares that a dead member will not come back. All nodes then treat the member as if it had left the cluster,

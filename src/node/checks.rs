@@ -8,7 +8,7 @@ use crate::{
     mesh,
     names::Fingerprint,
     sys::resolver,
-    trust::{Identity, MAX_DENIED},
+    trust::{self, Identity, MAX_DENIED},
     wire::record::{MAX_TAG_BYTES, tag_bytes},
 };
 
@@ -28,6 +28,7 @@ impl Builder {
     /// invalid.
     pub fn check(&self) -> Result<(), StartError> {
         check_identity(&self.identity, &self.expected, &self.denied)?;
+        self.load_issuer()?;
         self.parse_voters()?;
         self.check_settings().map_err(StartError::Config)
     }
@@ -68,7 +69,7 @@ pub(super) fn check_identity(
     )?;
     identity.check(SystemTime::now())?;
 
-    if denied.contains(&Fingerprint(identity.fingerprint())) {
+    if trust::is_denied(identity.certificate_der(), denied) {
         let name = identity.certificate_name();
         return Err(IdentityError::Denied { name });
     }

@@ -9,6 +9,8 @@ mod builder;
 mod calls;
 mod checks;
 mod choice;
+mod denials;
+mod enrollment;
 mod leases;
 mod sockets;
 mod start;
@@ -45,6 +47,7 @@ use crate::{
 pub use crate::reactor::commands::LeaveReport;
 pub use builder::{Builder, Profile};
 pub use checks::check_seed;
+pub use enrollment::Enrollment;
 pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};
 pub use stop::ShutdownReport;
 
@@ -99,6 +102,7 @@ impl WeakNode {
 struct Handle {
     shared: Arc<Shared>,
     state: State,
+    denials: Arc<Mutex<denials::Denials>>,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
     /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the

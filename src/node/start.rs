@@ -12,7 +12,11 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-use super::{Builder, Handle, Node, Profile, State, sockets::Addresses};
+use super::{
+    Builder, Handle, Node, Profile, State,
+    denials::{Denials, warn_if_unsaved},
+    sockets::Addresses,
+};
 #[cfg(feature = "http")]
 use crate::http;
 use crate::{
@@ -24,6 +28,7 @@ use crate::{
     reactor::{
         self, Reactor,
         commands::Command,
+        issuing::Issuing,
         shared::{AdvertisedAddrs, Shared},
     },
     roster::{
@@ -57,15 +62,20 @@ const MIN_LEASE_TIME: Duration = Duration::from_millis(500);
 /// lease time before they can take over. A longer wait would make the lease useless.
 const MAX_LEASE_TIME: Duration = Duration::from_secs(600);
 
+/// How long the start waits for the renewal of an expired certificate. Issuers that start at the same time need less.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
+
 impl Builder {
     /// Starts the node. This call checks the settings, opens the sockets and starts the threads of the node. The call
-    /// does not wait until the node has joined the cluster. Call [`Node::wait_ready`] to wait for that.
+    /// does not wait until the node has joined the cluster. Call [`Node::wait_ready`] to wait for that. It only waits if the
+    /// certificate has expired; see [`renew_if_expired`](Self::renew_if_expired).
     ///
     /// # Errors
     ///
     /// [`StartError`] for every problem that would make the node useless, for example if a port is already in use.
     /// After an error, no part of the node is running.
     pub fn start(mut self) -> Result<Node, StartError> {
+        self.renew_if_expired(RENEWAL_TIMEOUT)?;
         let started_at = Instant::now();
         self.check()?;
         log::debug!(target: "node", node:% = self.identity.node(); "start: identity checked");
@@ -75,6 +85,13 @@ impl Builder {
             Some(dir) => dir.load(self.identity.cluster(), self.identity.node())?,
             None => None,
         };
+
+        let mut denials = Denials::load(self.state_dir.as_deref())?;
+        let remembered = image.iter().flat_map(|image| &image.entries);
+        let listed = std::mem::take(&mut self.denied);
+        let denied = denials.replace(listed, remembered.map(|entry| &entry.certificate));
+        self.denied = Arc::unwrap_or_clone(denied);
+        warn_if_unsaved(denials.save());
 
         let offload = self.transport.offload.granted();
         let sockets = self.addresses.open_sockets(offload)?;
@@ -112,7 +129,7 @@ impl Builder {
         );
         reactor.advertised = addresses.updates;
         let handle = Arc::new(spawn_reactor(
-            shared, self.state, reactor, self.seeds, image,
+            shared, self.state, denials, reactor, self.seeds, image,
         )?);
         self.apps.is_started = true;
 
@@ -210,12 +227,22 @@ impl Builder {
             Some(config) => Some(Leases::start(apps, config).map_err(io::Error::other)?),
             None => None,
         };
+        let issuing = Issuing::start(
+            apps,
+            &context,
+            &self.identity,
+            self.load_issuer()?,
+            self.policy,
+            self.state_dir.clone(),
+        )
+        .map_err(io::Error::other)?;
         let writer = state_dir.map(Writer::start).transpose()?;
 
         Ok(Arc::new(Shared {
             node: context.node.clone(),
             cluster: context.cluster.clone(),
             certificate: Mutex::new((self.identity.not_before(), self.identity.not_after())),
+            issuing,
             context,
             snapshot: Arc::clone(&apps.snapshot),
             apps: Arc::clone(apps),
@@ -273,6 +300,7 @@ impl Builder {
 fn spawn_reactor(
     shared: Arc<Shared>,
     state: State,
+    denials: Denials,
     reactor: Reactor,
     seeds: Vec<String>,
     image: Option<Image>,
@@ -292,6 +320,7 @@ fn spawn_reactor(
     Ok(Handle {
         shared,
         state,
+        denials: Arc::new(Mutex::new(denials)),
         reactor: Mutex::new(Some(thread)),
         has_left: AtomicBool::new(false),
         ended: Mutex::new(None),

@@ -10,7 +10,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::names::{BootId, ClusterName, Fingerprint, KeyId, NodeId};
+use crate::{
+    names::{BootId, ClusterName, Fingerprint, KeyId, NodeId},
+    observe::certificates::CertificateStatus,
+};
 
 named! {
     /// The status of a member in the view of this node. Other nodes can see a different status.
@@ -587,6 +590,8 @@ pub struct Status {
     pub http_addr: Option<SocketAddr>,
     /// The QUIC address that this node advertises. Other nodes dial this address.
     pub quic_addr: SocketAddr,
+    /// Where the certificate comes from, and how its renewals go.
+    pub certificate: CertificateStatus,
     /// The old name of [`certificate_valid_from`](Self::certificate_valid_from).
     #[doc(hidden)]
     pub certificate_begins: SystemTime,

@@ -94,6 +94,7 @@ impl Reactor {
             Notice::Worn => self.cluster.mesh.replace(now, connection),
             Notice::Eviction { is_agreed } => self.on_eviction(now, connection, is_agreed),
             Notice::Pinged(pong) => self.tell(connection, vec![Control::Pong(pong)]),
+            Notice::Enroll { request } => self.handle_enrollment(connection, request),
             Notice::Control(frame) => self.handle_control(now, connection, frame),
             Notice::Sync { .. } | Notice::SyncEnd { .. }
                 if self.overloading.contains(&connection) => {}
@@ -262,7 +263,14 @@ impl Reactor {
             Side::Dialed => addr,
             Side::Accepted => SocketAddr::new(addr.ip(), 0),
         };
-        if self.limiters.refusal_lines.try_acquire_for(now, &key) {
+        if !self.limiters.refusal_lines.try_acquire_for(now, &key) {
+            return;
+        }
+
+        if self.identity.trusts_secret() && why.kind() == "tls" {
+            log::warn!(target: "transport", addr:%, side = side.as_str(), error:% = why;
+                "peer and this node do not accept each other: the secret is of another cluster, or not the same");
+        } else {
             log::warn!(target: "transport", addr:%, side = side.as_str(), error:% = why;
                 "peer and this node do not accept each other");
         }

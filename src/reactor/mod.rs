@@ -26,6 +26,7 @@ pub(crate) mod explain;
 mod fetching;
 mod gaps;
 mod gossip;
+pub(crate) mod issuing;
 mod keys;
 mod members;
 pub(crate) mod publish;
@@ -126,6 +127,8 @@ pub(crate) struct Reactor {
     resolver: Resolver,
     verifier: Verifier,
     trust: Trust,
+    /// When to check next whether the certificate is due. `None` if no issuer would renew it.
+    renewal_check_at: Option<Instant>,
     fetches: Fetches,
     saved: Saved,
     census: Census,
@@ -223,6 +226,7 @@ impl Reactor {
             resolver: Resolver::new(Arc::clone(&context.reactor)),
             verifier,
             trust: Trust::default(),
+            renewal_check_at: Some(context.started_at),
             fetches: Fetches::default(),
             saved: Saved::default(),
             census: Census::default(),
@@ -317,6 +321,7 @@ impl Reactor {
                 .min(),
             self.next_look_up(),
             self.trust.poll_timeout(),
+            self.renewal_check_at,
             self.fetches.poll_timeout(),
             self.census.poll_timeout(),
             self.next_replication(),
@@ -360,6 +365,7 @@ impl Reactor {
         }
 
         self.replace_stale(now);
+        self.renew_if_due(now);
         self.fetch_certificates(now);
         self.advance_census(now);
         self.cluster.handle_timeout(now);

@@ -63,6 +63,7 @@ impl Reactor {
     /// application that gets an event can already read the new state.
     pub(super) fn publish_changes(&mut self) {
         while let Some(node) = self.cluster.poll_changed() {
+            self.note_issuer(&node);
             let cluster = &self.cluster;
             let own = &cluster.swim.me().record;
             *self.shared.advertised.lock() = AdvertisedAddrs {
@@ -197,6 +198,7 @@ impl Shared {
             transport: transport.counts(),
             http_addr: self.http_addr,
             quic_addr: self.advertised.lock().quic,
+            certificate: self.issuing.status(),
             certificate_begins,
             certificate_ends,
         }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    sync::Arc,
     time::Instant,
 };
 
@@ -36,10 +37,14 @@ impl Reactor {
         log::info!(target: "node", members = image.entries.len(),
             incarnation = image.incarnation; "members restored from the state directory");
 
+        let denied = Arc::clone(&self.shared.context.denied.lock());
         let mut has_denied = false;
         for entry in image.entries {
             match Record::decode(&entry.record.payload) {
-                Ok(record) if self.verifier.certificates.is_denied(&record.certificate) => {
+                Ok(record)
+                    if self.verifier.certificates.is_denied(&record.certificate)
+                        || trust::is_denied(&entry.certificate, &denied) =>
+                {
                     log::debug!(target: "swim", node:% = record.node; "saved member is denied");
                     has_denied = true;
                 }

@@ -22,7 +22,7 @@ use crate::{
         rows::{DroppedCounts, RefusedCounts},
     },
     published::Snapshot,
-    reactor::{Reactor, THREAD, commands::Command},
+    reactor::{Reactor, THREAD, commands::Command, issuing::Issuing},
     roster::disk,
     sys::waker::deadline_after,
     transport::{Context, holds_lock},
@@ -59,6 +59,7 @@ pub(crate) struct Shared {
     pub(crate) cluster: ClusterName,
     /// The start and the end of the validity of this node's certificate.
     pub(crate) certificate: Mutex<(SystemTime, SystemTime)>,
+    pub(crate) issuing: Arc<Issuing>,
     pub(crate) context: Arc<Context>,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) counts: Mutex<Counts>,

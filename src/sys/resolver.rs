@@ -145,7 +145,7 @@ pub fn avoid_nss_modules() {
     }
 }
 
-fn look_up(seed: &str) -> Result<Vec<SocketAddr>, String> {
+pub(crate) fn look_up(seed: &str) -> Result<Vec<SocketAddr>, String> {
     #[cfg(feature = "srv")]
     if is_srv(seed) {
         return crate::sys::srv::look_up(seed);

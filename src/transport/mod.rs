@@ -41,6 +41,7 @@ mod drive;
 mod due;
 mod ending;
 pub(crate) mod endpoint;
+mod enrollment;
 pub(crate) mod gate;
 mod history;
 mod memory;
@@ -75,6 +76,7 @@ use config::MIN_DATAGRAM_BYTES;
 pub use config::{Config, MAX_WORKERS};
 pub(crate) use connection::{Connection, Counted};
 pub(crate) use endpoint::Endpoint;
+pub(crate) use enrollment::ask_for_certificate;
 pub(crate) use history::History;
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
@@ -244,6 +246,8 @@ pub(crate) enum Notice {
     Eviction { is_agreed: bool },
     /// The peer has sent a control frame that the reactor must handle.
     Control(Control),
+    /// Somebody who is no peer asks for a certificate. The reactor must answer with [`Control::Enrolled`].
+    Enroll { request: Vec<u8> },
     /// The peer has sent a frame of a sync.
     Sync { stream: u64, frame: SyncFrame },
     /// The peer sends no more frames of this sync. `is_whole` is false if the sync failed.

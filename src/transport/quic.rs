@@ -40,6 +40,9 @@ const MAX_RECEIVED_DATAGRAM_BYTES: usize = crate::sys::udp::MAX_BATCH_BYTES;
 /// The name of this protocol in the TLS handshake (ALPN, RFC 7301).
 pub(crate) const ALPN: &[u8] = b"nodosum/1";
 
+/// The name of the protocol in which somebody asks a member for a certificate.
+pub(super) const ENROLLMENT_ALPN: &[u8] = b"nodosum-enroll/1";
+
 /// The version of quiche that this build uses. quiche does not export its version, so this text
 /// must be the same as in Cargo.lock.
 pub(crate) const QUICHE_VERSION: &str = "0.30.0";
@@ -54,7 +57,7 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     let tls = tls_context(identity, config).map_err(|error| error.to_string())?;
     let mut quic = quiche::Config::with_boring_ssl_ctx_builder(quiche::PROTOCOL_VERSION, tls)
         .map_err(|error| error.to_string())?;
-    quic.set_application_protos(&[ALPN])
+    quic.set_application_protos(&[ALPN, ENROLLMENT_ALPN])
         .map_err(|error| error.to_string())?;
     let idle_ms = u64::try_from(config.idle_timeout.as_millis()).unwrap_or(u64::MAX);
     quic.set_max_idle_timeout(idle_ms);

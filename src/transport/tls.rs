@@ -11,11 +11,18 @@
 
 use std::time::SystemTime;
 
-use boring::ssl::{
-    SelectCertError, SslContextBuilder, SslMethod, SslOptions, SslRef, SslVerifyMode, SslVersion,
+use boring::{
+    ssl::{
+        SelectCertError, SslContextBuilder, SslMethod, SslOptions, SslRef, SslVerifyMode,
+        SslVersion,
+    },
+    x509::{X509StoreContext, X509StoreContextRef},
 };
 
-use super::{Config, quic::Quic};
+use super::{
+    Config,
+    quic::{ENROLLMENT_ALPN, Quic},
+};
 use crate::trust::Identity;
 
 /// Returns true if the connection's key may encrypt only a limited number of packets (the AEAD confidentiality limit).
@@ -40,6 +47,14 @@ pub(super) fn closing_config() -> Result<quiche::Config, quiche::Error> {
     quiche::Config::with_boring_ssl_ctx_builder(quiche::PROTOCOL_VERSION, tls)
 }
 
+/// Returns true if this node is the server of a connection on which the client asks for a certificate.
+fn is_enrollment(context: &X509StoreContextRef) -> bool {
+    let tls = X509StoreContext::ssl_idx()
+        .ok()
+        .and_then(|index| context.ex_data(index));
+    tls.is_some_and(|tls| tls.is_server() && tls.selected_alpn_protocol() == Some(ENROLLMENT_ALPN))
+}
+
 #[expect(clippy::disallowed_methods, reason = "handshakes need the time")]
 pub(super) fn tls_context(
     identity: &Identity,
@@ -57,7 +72,13 @@ pub(super) fn tls_context(
     tls.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);
     tls.set_cert_store_builder(identity.trust_store()?);
     let own = identity.clone();
-    tls.set_cert_verify_callback(move |context| own.verify(context, SystemTime::now()));
+    tls.set_cert_verify_callback(move |context| {
+        if is_enrollment(context) {
+            own.verify_enrollee(context)
+        } else {
+            own.verify(context, SystemTime::now())
+        }
+    });
     let [leaf, intermediates @ ..] = identity.chain() else {
         // This branch never runs, because an `Identity` always contains a certificate.
         return Ok(tls);

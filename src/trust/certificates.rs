@@ -210,6 +210,11 @@ impl Certificates {
         self.get(fingerprint).map(|leaf| &leaf.node)
     }
 
+    /// Returns whether the certificate with this fingerprint says that its node is an issuer.
+    pub(crate) fn is_issuer(&self, fingerprint: &[u8; 32]) -> bool {
+        self.get(fingerprint).is_some_and(|leaf| leaf.is_issuer)
+    }
+
     /// Returns the certificates of a node. There are at most two.
     pub(super) fn of(&self, node: &NodeId) -> impl Iterator<Item = &Leaf> {
         self.by_node

@@ -14,7 +14,7 @@ use boring::{
 use super::leaf::serves_both_ends;
 
 /// BoringSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which the crate `boring` has no name.
-const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
+pub(super) const NO_CHECK_TIME: X509VerifyFlags = X509VerifyFlags::from_bits_retain(0x20_0000);
 
 /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to a certificate in `authority`.
 /// The chain can contain certificates from `intermediates`. Without `now`, ignores all validity periods.

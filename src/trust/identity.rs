@@ -15,7 +15,12 @@
 //!   applications
 //! - to derive secrets that must stay the same after a restart
 
-use std::{fmt, path::Path, sync::Arc, time::SystemTime};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::SystemTime,
+};
 
 use boring::{
     error::ErrorStack,
@@ -29,14 +34,15 @@ use ring::hkdf;
 
 pub use super::load::read_file;
 use super::{
-    chain::{chain_of, clear_errors, contains_all, trusting, verify, verify_chain},
+    chain::{NO_CHECK_TIME, chain_of, clear_errors, contains_all, trusting, verify, verify_chain},
     leaf::{Leaf, validity_of},
-    load::{Malformed, belongs_to, certificates, certificates_and_key},
+    load::{MAX_PEM_CERTIFICATES, Malformed, belongs_to, certificates, certificates_and_key},
+    marks,
 };
 use crate::{
     error::IdentityError,
     names::{ClusterName, NodeId, full_name},
-    observe::rows::renewal_due,
+    observe::{certificates::CertificateSource, rows::renewal_due},
     wire::{
         DecodeError,
         record::{Record, SignedRecord, VerifiedRecord},
@@ -60,6 +66,8 @@ struct Inner {
     authority: Vec<X509>,
     private_key: PKey<Private>,
     derivation: hkdf::Prk,
+    /// The file from which the certificate was read, and to which a renewed one goes.
+    file: Option<PathBuf>,
 }
 
 /// The reason why a node cannot sign a record, a statement or an event.
@@ -100,7 +108,16 @@ impl Identity {
         let (chain, private_key) =
             certificates_and_key(certificate, key).map_err(Malformed::into_error)?;
         let authority = certificates("authority", authority).map_err(Malformed::into_error)?;
+        Self::from_parts(chain, private_key, authority, None)
+    }
 
+    /// Makes an identity. `chain` begins with the node's certificate.
+    pub(super) fn from_parts(
+        chain: Vec<X509>,
+        private_key: PKey<Private>,
+        authority: Vec<X509>,
+        file: Option<PathBuf>,
+    ) -> Result<Self, IdentityError> {
         let der = chain[0]
             .to_der()
             .map_err(|why| Malformed::new("certificate", why.to_string()).into_error())?;
@@ -118,6 +135,7 @@ impl Identity {
             authority,
             private_key,
             derivation,
+            file,
         })))
     }
 
@@ -137,8 +155,11 @@ impl Identity {
             &read_file(key.as_ref(), true)?,
             &read_file(authority.as_ref(), false)?,
         );
-        let Err(IdentityError::Malformed { what, why }) = identity else {
-            return identity;
+        let (what, why) = match identity {
+            Ok(identity) if certificate.as_ref() == authority.as_ref() => return Ok(identity),
+            Ok(identity) => return identity.read_from(certificate.as_ref()),
+            Err(IdentityError::Malformed { what, why }) => (what, why),
+            Err(error) => return Err(error),
         };
 
         let path = match what {
@@ -152,6 +173,8 @@ impl Identity {
 
     /// Reads an identity from the files `node.pem`, `node.key` and `ca.pem` in a directory.
     ///
+    /// If the cluster has issuers, the node writes its renewed certificates to `node.pem`.
+    ///
     /// # Errors
     ///
     /// Returns the errors of [`Identity::from_files`].
@@ -162,6 +185,102 @@ impl Identity {
             dir.join("node.key"),
             dir.join("ca.pem"),
         )
+    }
+
+    fn read_from(&self, file: &Path) -> Result<Self, IdentityError> {
+        Self::from_parts(
+            self.0.chain.clone(),
+            self.0.private_key.clone(),
+            self.0.authority.clone(),
+            std::path::absolute(file).ok(),
+        )
+    }
+
+    /// Returns this identity with additional trust in the CAs whose certificates are in `pem`.
+    ///
+    /// # Errors
+    ///
+    /// [`IdentityError::Malformed`] if `pem` is unreadable.
+    pub fn trusting_ca(&self, pem: &[u8]) -> Result<Self, IdentityError> {
+        self.trusting(certificates("authority", pem).map_err(Malformed::into_error)?)
+    }
+
+    pub(super) fn trusting(&self, more: Vec<X509>) -> Result<Self, IdentityError> {
+        let mut authority = self.0.authority.clone();
+        for certificate in more {
+            if !contains_all(&authority, std::slice::from_ref(&certificate)) {
+                authority.push(certificate);
+            }
+        }
+        Self::from_parts(
+            self.0.chain.clone(),
+            self.0.private_key.clone(),
+            authority,
+            self.0.file.clone(),
+        )
+    }
+
+    /// Returns this identity with another certificate for the same name and key.
+    pub(super) fn with_chain(&self, mut chain: Vec<X509>) -> Result<Self, IdentityError> {
+        // The certificates of peers can need intermediate ones that this node's new certificate does not.
+        for intermediate in self.intermediates() {
+            if !contains_all(&chain, std::slice::from_ref(intermediate)) {
+                chain.push(intermediate.clone());
+            }
+        }
+        chain.truncate(MAX_PEM_CERTIFICATES);
+
+        let renewed = Self::from_parts(
+            chain,
+            self.0.private_key.clone(),
+            self.0.authority.clone(),
+            self.0.file.clone(),
+        )?;
+        if renewed.certificate_name() != self.certificate_name() {
+            return Err(IdentityError::Contradiction {
+                what: "node",
+                configured: self.certificate_name(),
+                certified: renewed.certificate_name(),
+            });
+        }
+        Ok(renewed)
+    }
+
+    /// Returns this identity with `chain`, if that is a trusted renewal of its certificate by an issuer.
+    pub(crate) fn or_renewed(&self, chain: &[X509]) -> Self {
+        match self.with_chain(chain.to_vec()) {
+            Ok(renewed)
+                if renewed.source() == CertificateSource::Issuer
+                    && renewed.not_before() >= self.not_before()
+                    && renewed.is_trusted_by(self) =>
+            {
+                renewed
+            }
+            Ok(_) | Err(_) => self.clone(),
+        }
+    }
+
+    /// Returns who has made the certificate.
+    pub fn source(&self) -> CertificateSource {
+        marks::source(&self.chain()[0])
+    }
+
+    /// Returns whether the certificate says that its node is an issuer.
+    pub(crate) fn is_issuer(&self) -> bool {
+        self.0.leaf.is_issuer
+    }
+
+    pub(crate) fn trusts_secret(&self) -> bool {
+        let mut sources = self.0.authority.iter().map(|ca| marks::source(ca));
+        sources.any(|source| source == CertificateSource::Secret)
+    }
+
+    pub(super) fn authority(&self) -> &[X509] {
+        &self.0.authority
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.0.file.as_deref()
     }
 
     /// Returns the node that the certificate names.
@@ -329,6 +448,15 @@ impl Identity {
         let is_valid = verify_chain(&self.0.authority, leaf, issuers, Some(now)).is_ok();
         clear_errors();
         is_valid
+    }
+
+    /// Verifies the certificate of a client that asks for a new one. Leaves the dates to the issuer.
+    pub(crate) fn verify_enrollee(&self, context: &mut X509StoreContextRef) -> bool {
+        context
+            .verify_param_mut()
+            .try_set_flags(NO_CHECK_TIME)
+            .is_ok()
+            && verify(context, &self.0.authority, None)
     }
 
     /// Returns whether a CA that this identity trusts has issued the certificate `der`. Ignores the validity period,

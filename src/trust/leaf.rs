@@ -32,7 +32,7 @@ use boring::{
 
 use super::{
     der::{BIT_STRING, BOOLEAN, Der, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, element},
-    sha256,
+    marks, sha256,
 };
 use crate::names::{ClusterName, Fingerprint, NAME_SUFFIX, NodeId};
 
@@ -52,6 +52,9 @@ pub(super) struct Leaf {
     /// has two valid forms; see [`is_denied`]. This node compares each new deny-list with thousands of
     /// certificates. So it computes this fingerprint only once and stores it here.
     pub(super) twin: Option<[u8; 32]>,
+    /// The other entries of a deny-list that deny this certificate: its origin, its key and its name.
+    aliases: Vec<Fingerprint>,
+    pub(super) is_issuer: bool,
     pub(super) node: NodeId,
     pub(super) cluster: ClusterName,
     pub(super) public_key: [u8; PUBLIC_KEY_BYTES],
@@ -71,6 +74,8 @@ impl Leaf {
             der: der.into(),
             fingerprint: fingerprint(der),
             twin: twin(der),
+            aliases: marks::aliases(&certificate),
+            is_issuer: marks::has_issuer_mark(&certificate),
             node,
             cluster,
             public_key: fields.public_key()?,
@@ -86,6 +91,7 @@ impl Leaf {
             || self
                 .twin
                 .is_some_and(|twin| denied.contains(&Fingerprint(twin)))
+            || self.aliases.iter().any(|alias| denied.contains(alias))
     }
 }
 
@@ -94,8 +100,8 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
     sha256(&[der])
 }
 
-/// Returns whether a certificate in DER is on a deny-list. Looks for both fingerprints that the certificate
-/// can have.
+/// Returns whether a certificate in DER is on a deny-list. Looks for its origin, its key and its name, and for both
+/// fingerprints that the certificate can have.
 ///
 /// An ECDSA signature is a pair of numbers (r, s). The pair (r, n − s) is also a valid signature, where n is the order
 /// of the curve. So an attacker can replace the signature of a certificate without knowing any key (signature
@@ -104,8 +110,17 @@ pub fn is_denied(der: &[u8], denied: &BTreeSet<Fingerprint>) -> bool {
     if denied.is_empty() {
         return false;
     }
-    denied.contains(&Fingerprint(fingerprint(der)))
-        || twin(der).is_some_and(|twin| denied.contains(&Fingerprint(twin)))
+    let mut entries = fingerprints(der);
+    if let Ok(certificate) = X509::from_der(der) {
+        entries.extend(marks::aliases(&certificate));
+    }
+    entries.iter().any(|entry| denied.contains(entry))
+}
+
+/// Returns the one or two fingerprints of a certificate; see [`is_denied`].
+pub(super) fn fingerprints(der: &[u8]) -> Vec<Fingerprint> {
+    let both = [Some(fingerprint(der)), twin(der)];
+    both.into_iter().flatten().map(Fingerprint).collect()
 }
 
 /// Returns the certificate's second fingerprint. A certificate has two fingerprints, because its ECDSA
@@ -176,7 +191,7 @@ pub(super) fn serves_both_ends(der: &[u8]) -> Result<(), String> {
     Fields::read(der)?.serves_both_ends()
 }
 
-fn parse_x509(der: &[u8]) -> Result<X509, String> {
+pub(super) fn parse_x509(der: &[u8]) -> Result<X509, String> {
     if der.len() > MAX_CERTIFICATE_BYTES {
         let bytes = der.len();
         return Err(format!(
@@ -217,16 +232,16 @@ fn system_time(time: &Asn1TimeRef) -> Option<SystemTime> {
 }
 
 /// The DER tag of the version of a certificate (`[0]` in RFC 5280 §4.1).
-const VERSION: u8 = 0xa0;
+pub(super) const VERSION: u8 = 0xa0;
 /// The DER tag of the extensions of a certificate (`[3]` in RFC 5280 §4.1).
-const EXTENSIONS: u8 = 0xa3;
+pub(super) const EXTENSIONS: u8 = 0xa3;
 /// The DER tag of a DNS name in a list of names (`[2]` in RFC 5280 §4.2.1.6).
-const DNS_NAME: u8 = 0x82;
+pub(super) const DNS_NAME: u8 = 0x82;
 
-const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
-const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
+pub(super) const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
+pub(super) const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
+pub(super) const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
+pub(super) const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
 
 /// The extensions that this module reads.
 const READ_EXTENSIONS: [&[u8]; 4] = [
@@ -236,8 +251,8 @@ const READ_EXTENSIONS: [&[u8]; 4] = [
     EXTENDED_KEY_USAGE,
 ];
 
-const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
-const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
+pub(super) const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
+pub(super) const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
 
 /// The first bytes of a SubjectPublicKeyInfo with an uncompressed P-256 point (RFC 5480 §2). Certificates in
 /// practice use no other form for P-256 keys. So it is enough to compare the bytes.

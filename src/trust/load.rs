@@ -59,6 +59,10 @@ pub(crate) fn certificates_and_key(
     Ok((found, key))
 }
 
+pub(super) fn unusable_key(error: impl ToString) -> IdentityError {
+    Malformed::new("key", error.to_string()).into_error()
+}
+
 pub(crate) fn belongs_to(key: &PKey<Private>, certificate: &X509) -> bool {
     certificate
         .public_key()

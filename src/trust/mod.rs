@@ -1,18 +1,31 @@
 //! The identities of nodes, their signatures, and the keys that encrypt gossip.
 //!
-//! This module has no clock, no thread and no socket. Only `load` reads files. No other module
+//! This module has no clock, no thread and no socket. Only `load` and `store` use files. No other module
 //! verifies records, decrypts gossip datagrams or reads the certificates of peers.
 
+mod armor;
 mod certificates;
 pub(crate) mod chain;
 mod checked;
 mod der;
+mod draft;
 pub mod identity;
+#[cfg_attr(
+    not(feature = "ca"),
+    expect(dead_code, reason = "only `ca` loads a CA")
+)]
+mod issuer;
+mod join_token;
 mod keyring;
+mod keys;
 pub(crate) mod leaf;
 pub(crate) mod load;
+mod marks;
 pub mod pem;
+mod proof;
 mod seal;
+mod secret;
+mod store;
 #[cfg(test)]
 #[cfg(feature = "ca")]
 pub(crate) mod testing;
@@ -23,11 +36,18 @@ use std::{collections::BTreeSet, sync::Arc};
 use ring::digest;
 
 pub use crate::names::{Fingerprint, KeyId};
+pub use armor::redact;
 pub use certificates::Certificates;
 pub use identity::{Identity, SignError};
+pub(crate) use issuer::{Issuer, Policy};
+pub(crate) use join_token::cluster_of_token;
+pub use join_token::{JoinToken, TokenScope};
 pub use keyring::{GroupKey, Keyring, Merged};
 pub use leaf::{certified_names, fingerprint, is_denied, split_name};
+pub(crate) use marks::{is_issuer, renewable_key};
+pub(crate) use proof::Proof;
 pub use seal::{Header, OpenError, Opener, Sealer, overhead};
+pub use secret::Secret;
 pub use verifier::{Refusal, Verdict, Verifier};
 
 /// The fingerprints of the certificates that this node refuses, although the cluster's certificate authority

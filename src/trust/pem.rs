@@ -60,7 +60,7 @@ pub fn normalize(bytes: &[u8]) -> Result<String, String> {
 
 /// Returns the ASCII characters of `bytes`. PEM has no others, so this removes byte order marks, no-break spaces and
 /// the zero bytes of UTF-16, wherever they are.
-fn ascii_of(bytes: &[u8]) -> String {
+pub(super) fn ascii_of(bytes: &[u8]) -> String {
     bytes
         .iter()
         .filter(|byte| byte.is_ascii() && **byte != 0)
@@ -69,7 +69,7 @@ fn ascii_of(bytes: &[u8]) -> String {
 }
 
 /// Removes comments. If only the BEGIN line of a block is commented out, removes the whole block.
-fn without_comments(text: &str) -> String {
+pub(super) fn without_comments(text: &str) -> String {
     let mut kept = String::new();
     let mut is_in_disabled_block = false;
 

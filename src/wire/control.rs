@@ -226,6 +226,12 @@ pub enum Control {
     /// Offers, fetches and answers of shared state; see [`Hello::shares_state`].
     #[prost(message, boxed, tag = "60")]
     State(Box<StateFrame>),
+    /// Asks for a certificate; see [`enrollment`](super::enrollment). It is the only frame of its connection.
+    #[prost(bytes = "vec", tag = "70")]
+    Enroll(Vec<u8>),
+    /// The answer to `Enroll`.
+    #[prost(bytes = "vec", tag = "71")]
+    Enrolled(Vec<u8>),
 }
 
 /// The maximum number of [`Known::marks`] in one frame. Each mark identifies one record and has 8 bytes, so the frame
@@ -297,7 +303,7 @@ pub struct HelloWire {
 struct ControlWire {
     #[prost(
         oneof = "Control",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34, 50, 51, 60"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 30, 31, 32, 33, 34, 50, 51, 60, 70, 71"
     )]
     body: Option<Control>,
 }

@@ -4,6 +4,7 @@
 
 pub mod close;
 pub mod control;
+pub mod enrollment;
 pub mod framing;
 pub mod record;
 pub mod state;

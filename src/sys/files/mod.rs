@@ -3,7 +3,11 @@
 //! On Unix, this module sets and checks owners and modes. On Windows, files inherit the access control list of their
 //! directory, and nothing is checked.
 
-use std::io;
+use std::{
+    fs,
+    io::{self, Write as _},
+    path::Path,
+};
 
 #[cfg(unix)]
 mod unix;
@@ -19,6 +23,28 @@ pub use system::is_secret;
 pub(crate) use system::{
     check_private_dir, create_private, create_private_dir, lock, mode, open_without_links, sync_dir,
 };
+
+/// Replaces or creates a file for this user alone. Readers and a crash find either the old content or the new one.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    let temporary = Path::new(&temporary);
+
+    // A crash may have left one behind.
+    let _ = fs::remove_file(temporary);
+    let written = create_private(temporary)
+        .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
+        .and_then(|()| fs::rename(temporary, path));
+    if written.is_err() {
+        let _ = fs::remove_file(temporary);
+    }
+    written?;
+
+    match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => sync_dir(dir),
+        Some(_) | None => sync_dir(Path::new(".")),
+    }
+}
 
 /// Why [`lock`] has failed.
 #[derive(Debug)]

@@ -8,7 +8,7 @@
 
 use std::time::Instant;
 
-use super::{CONTROL, Host, Phase, Refusal, Session, Turn, protocol, refusal};
+use super::{CONTROL, Enrollment, Host, Phase, Refusal, Session, Turn, protocol, refusal};
 use crate::{
     names::NodeId,
     observe::rows::Side,
@@ -28,6 +28,17 @@ impl Session {
     pub(super) fn advance(&mut self, turn: &Turn<'_>) {
         let is_checked = self.refusal.is_some() || self.closing.is_some();
         if is_checked || !self.quic.is_established() {
+            return;
+        }
+
+        if self.is_for_enrollment() {
+            match self.check_enrollee(turn.host) {
+                Ok(()) => {
+                    self.enrollment = Some(Enrollment::AwaitingRequest);
+                    self.phase = Phase::Hello;
+                }
+                Err(refusal) => self.refusal = Some(refusal),
+            }
             return;
         }
 
@@ -66,7 +77,11 @@ impl Session {
             return Err(wrong_identity("no certificate".into()));
         };
 
-        let (node, cluster) = trust::certified_names(leaf).map_err(wrong_identity)?;
+        let (node, cluster) =
+            trust::certified_names(leaf).map_err(|why| match trust::cluster_of_token(leaf) {
+                Some(_) => wrong_identity("a join token is no member".into()),
+                None => wrong_identity(why),
+            })?;
         let own = host.hello();
         if cluster != own.cluster {
             return Err(wrong_identity(format!(

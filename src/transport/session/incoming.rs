@@ -511,6 +511,7 @@ impl Session {
         let max_message = self.config.max_message_bytes;
         let kind = preamble.kind;
         let (fits, max_unit) = match kind {
+            StreamKind::Control if self.enrollment.is_some() => (id == CONTROL, MAX_CONTROL_BYTES),
             StreamKind::Control => (id == CONTROL, MAX_HELLO_BYTES),
             StreamKind::Sync => (id != CONTROL && is_bidirectional(id), MAX_CONTROL_BYTES),
             StreamKind::Raw => (id != CONTROL && self.is_theirs(id), 0),
@@ -691,6 +692,10 @@ impl Session {
 
     #[cold]
     fn take_control(&mut self, turn: &mut Turn<'_>, frame: Option<Control>) -> Result<(), Refusal> {
+        if self.enrollment.is_some() {
+            return self.take_enrollment(frame);
+        }
+
         match (self.phase, frame) {
             (Phase::Hello, Some(Control::Hello(hello))) => {
                 let hello =

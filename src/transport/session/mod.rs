@@ -10,6 +10,7 @@
 mod abort;
 mod black_hole;
 mod drain;
+mod enrollment;
 mod eviction;
 mod handshake;
 mod health;
@@ -36,6 +37,7 @@ pub(super) use self::raw_read::RawRead;
 use self::{
     black_hole::BlackHole,
     drain::Drain,
+    enrollment::Enrollment,
     eviction::Eviction,
     health::Health,
     incoming::Incoming,
@@ -189,6 +191,8 @@ pub(super) struct Session {
     /// The peer's HELLO frame, kept until its READY frame completes the handshake. Always `None` if
     /// this node has dialled.
     greeted: Option<Hello>,
+    /// Set if the other end is no peer, and only asks for a certificate.
+    enrollment: Option<Enrollment>,
     /// The time by which the handshake must finish or, in the phase `Draining`, the connection must
     /// close. `None` in the phases `Up` and `InUse`, and while a draining connection has work.
     deadline: Option<Instant>,
@@ -255,6 +259,7 @@ impl Session {
             notices: VecDeque::new(),
             expected: start.expected,
             greeted: None,
+            enrollment: None,
             deadline: Some(now + config.dial_timeout),
             up_at: None,
             health: Health::new(now),
@@ -477,6 +482,7 @@ impl Session {
         self.read_datagrams(turn.host);
         self.acknowledge();
         self.watch_excess(stats.recv_bytes);
+        self.limit_enrollment(stats.recv_bytes);
 
         // Sends the list of this node's applications if it is new to the peer. The list must wait until the handshake
         // is complete, because the peer would treat an earlier list as a protocol error.
@@ -812,7 +818,7 @@ pub(super) fn protocol(_: FramingError) -> Refusal {
 /// Converts an error code of QUIC into the reason why a connection ended. The codes 0x100 to 0x1ff are TLS
 /// alerts (RFC 9001 §4.8).
 #[cold]
-fn classify(is_app: bool, code: u64, by_peer: bool) -> CloseReason {
+pub(super) fn classify(is_app: bool, code: u64, by_peer: bool) -> CloseReason {
     match (is_app, by_peer) {
         (true, true) => CloseReason::Peer(CloseCode::from_wire(code)),
         (true, false) => CloseReason::Local(CloseCode::from_wire(code)),

@@ -1,0 +1,88 @@
+//! Where a node's certificate comes from, and how its renewals go.
+
+use std::collections::BTreeMap;
+
+use crate::names::NodeId;
+
+named! {
+    /// Who has made a node's certificate.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub enum CertificateSource {
+        /// A person or a tool, with the key of a CA.
+        #[default]
+        Manual = "manual",
+        /// The node itself, from a [`Secret`](crate::Secret). The certificate never expires.
+        Secret = "secret",
+        /// An issuer of the cluster.
+        Issuer = "issuer",
+    }
+
+    /// Why a node has got no certificate from an issuer.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    #[non_exhaustive]
+    pub enum IssuerRefusal {
+        /// The request is malformed, or a signature in it is wrong.
+        Invalid = "invalid",
+        /// The issuer's CA has not made the token or the certificate.
+        Untrusted = "untrusted",
+        /// The token has expired, or the certificate has expired longer ago than the issuer's grace period.
+        Expired = "expired",
+        /// The deny-list has the token, the certificate, its key or its name.
+        Denied = "denied",
+        /// The token does not allow the requested name.
+        Name = "name",
+        /// The CA expires no later than the certificate, so a renewal would gain nothing.
+        CaExpiring = "ca_expiring",
+        /// There were too many requests. A later one can succeed.
+        Busy = "busy",
+        /// No issuer is alive, or none has answered.
+        NoIssuer = "no_issuer",
+    }
+}
+
+impl IssuerRefusal {
+    /// Returns true if asking again cannot help until a person acts.
+    pub fn is_final(self) -> bool {
+        !matches!(self, Self::Busy | Self::NoIssuer)
+    }
+}
+
+impl std::fmt::Display for IssuerRefusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Invalid => "the request is malformed or wrongly signed",
+            Self::Untrusted => "the token or certificate is of another CA than the issuer's",
+            Self::Expired => {
+                "the token has expired, or the certificate has expired too long ago, or a clock is wrong"
+            }
+            Self::Denied => "the token, certificate, key or name is on the deny-list",
+            Self::Name => "the token does not allow this node name",
+            Self::CaExpiring => "the CA expires no later than the certificate; replace the CA",
+            Self::Busy => "too many requests for certificates",
+            Self::NoIssuer => "no issuer answers",
+        })
+    }
+}
+
+/// The state of a node's certificate, and what the node has done for the certificates of others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateStatus {
+    /// Who has made the certificate.
+    pub source: CertificateSource,
+    /// True if this node trusts a shared secret. Every holder of that secret can be any node.
+    pub trusts_secret: bool,
+    /// The issuers that are alive or suspect, ordered by name. This node is among them if it is one.
+    pub issuers: Vec<NodeId>,
+    /// The number of times that this process has renewed its certificate.
+    pub renewals: u64,
+    /// The number of attempts that have failed.
+    pub renewal_failures: u64,
+    /// Why the last attempt has failed. `None` once the node has a new certificate.
+    pub renewal_error: Option<String>,
+    /// The number of certificates that this node has issued to others.
+    pub issued: u64,
+    /// The number of requests of others that this node has refused, as an issuer or on their way to one.
+    pub refused: BTreeMap<IssuerRefusal, u64>,
+}

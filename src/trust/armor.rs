@@ -1,0 +1,142 @@
+//! The text form of secrets and join tokens: `nodosum_<kind>_<cluster>_<data>`.
+//!
+//! The prefix lets people and secret scanners recognise the text. The data is in URL-safe Base64 without padding, so it
+//! needs no quotes in a shell or in YAML. It consists of a version, the payload and a checksum. The checksum tells a
+//! damaged text from one of another cluster.
+
+use boring::base64;
+
+use super::{
+    pem::{ascii_of, without_comments},
+    sha256,
+};
+use crate::{error::CredentialError, names::ClusterName};
+
+const VERSION: u8 = 1;
+const CHECKSUM_BYTES: usize = 4;
+
+/// The length of the shortest secret. Shorter words with the same prefix are names, for example of files.
+const MIN_TEXT_BYTES: usize = 67;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Secret,
+    Token,
+}
+
+impl Kind {
+    const ALL: [Self; 2] = [Self::Secret, Self::Token];
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Secret => "nodosum_secret_",
+            Self::Token => "nodosum_token_",
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Secret => "secret",
+            Self::Token => "token",
+        }
+    }
+}
+
+pub(super) fn encode(kind: Kind, cluster: &ClusterName, payload: &[u8]) -> String {
+    let body = [&[VERSION], payload].concat();
+    let data = [&body[..], &checksum(kind, cluster, &body)].concat();
+    format!("{}{cluster}_{}", kind.prefix(), to_base64(&data))
+}
+
+/// Returns the cluster and the payload in `word`.
+pub(super) fn decode(kind: Kind, word: &str) -> Result<(ClusterName, Vec<u8>), CredentialError> {
+    let what = kind.name();
+    let Some(rest) = word.strip_prefix(kind.prefix()) else {
+        let other = Kind::ALL
+            .into_iter()
+            .find(|other| word.starts_with(other.prefix()));
+        return Err(match other {
+            Some(other) => CredentialError::WrongKind {
+                what,
+                found: other.name(),
+            },
+            None if word.is_empty() => CredentialError::Empty { what },
+            None => CredentialError::Unrecognized { what },
+        });
+    };
+
+    let (cluster, body) = checked_body(kind, rest).ok_or(CredentialError::Damaged { what })?;
+    match body.split_first() {
+        Some((&VERSION, payload)) => Ok((cluster, payload.to_vec())),
+        Some(_) | None => Err(CredentialError::UnknownVersion { what }),
+    }
+}
+
+fn checked_body(kind: Kind, text: &str) -> Option<(ClusterName, Vec<u8>)> {
+    let (cluster, data) = text.split_once('_')?;
+    let cluster = ClusterName::new(cluster).ok()?;
+    let data = from_base64(data)?;
+    let (body, sum) = data.split_last_chunk()?;
+    if *sum != checksum(kind, &cluster, body) {
+        return None;
+    }
+    Some((cluster, body.to_vec()))
+}
+
+fn checksum(kind: Kind, cluster: &ClusterName, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let head = format!("{}{cluster}_", kind.prefix());
+    let [a, b, c, d, ..] = sha256(&[head.as_bytes(), body]);
+    [a, b, c, d]
+}
+
+fn to_base64(bytes: &[u8]) -> String {
+    base64::encode_block(bytes)
+        .replace('+', "-")
+        .replace('/', "_")
+        .replace('=', "")
+}
+
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    if !text.chars().all(is_digit) || text.len() % 4 == 1 {
+        return None;
+    }
+    let mut standard = text.replace('-', "+").replace('_', "/");
+    while !standard.len().is_multiple_of(4) {
+        standard.push('=');
+    }
+
+    let bytes = base64::decode_block(&standard).ok()?;
+    // The last digit has unused bits, which the checksum does not cover.
+    (to_base64(&bytes) == text).then_some(bytes)
+}
+
+fn is_digit(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '-' || c == '_'
+}
+
+/// Splits pasted text into words. Drops blanks, commas, quotes, byte order marks, and lines that begin with `#`.
+pub(super) fn words(text: &[u8]) -> Vec<String> {
+    without_comments(&ascii_of(text))
+        .split(|c: char| c.is_whitespace() || matches!(c, ',' | '"' | '\'' | '`'))
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns `text` without the secrets and tokens in it. Use it for messages that repeat what somebody has typed.
+pub fn redact(text: &str) -> String {
+    let mut redacted = String::new();
+    for piece in text.split_inclusive(|c| !is_digit(c)) {
+        let word = piece.trim_end_matches(|c| !is_digit(c));
+        let found = Kind::ALL
+            .into_iter()
+            .find_map(|kind| Some((kind, word.find(kind.prefix())?)));
+        match found {
+            Some((kind, at)) if word.len() - at >= MIN_TEXT_BYTES => {
+                redacted += &format!("{}({}){}", &word[..at], kind.name(), &piece[word.len()..]);
+            }
+            Some(_) | None => redacted += piece,
+        }
+    }
+    redacted
+}

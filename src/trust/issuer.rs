@@ -1,0 +1,309 @@
+//! Decides who gets a certificate, and signs it.
+//!
+//! An issuer answers one question: *sign this public key*. The request comes with a [proof](super::Proof), which
+//! determines the name:
+//!
+//! | proof | key | name |
+//! |---|---|---|
+//! | a node's certificate, valid or expired within the grace period | the same | the same |
+//! | a valid join token | any that the requester holds | by the token's [`TokenScope`] |
+//!
+//! No name comes from the request. So issuers need no register of names, and share no state.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    time::{Duration, SystemTime},
+};
+
+use boring::{
+    error::ErrorStack,
+    pkey::{PKey, Private},
+    x509::X509,
+};
+
+use super::{
+    Identity, JoinToken, TokenScope,
+    chain::{clear_errors, verify_chain},
+    draft::{self, COMMON_NAME, Draft, ORGANIZATION, Role, UNIT},
+    keys,
+    leaf::{self, Leaf, is_denied, validity_of},
+    load::certificates_and_key,
+    marks::{self, ISSUER_ORGANIZATION},
+    proof::signed_bytes,
+};
+use crate::{
+    names::{ClusterName, Fingerprint, NodeId, full_name},
+    observe::certificates::IssuerRefusal,
+    wire::enrollment::Request,
+};
+
+/// How long before its creation a certificate becomes valid, for nodes with a slow clock. A short-lived certificate
+/// gets a tenth of its lifetime instead, or it would be due for renewal from the start.
+const MAX_BACKDATING: Duration = Duration::from_secs(5 * 60);
+
+/// The maximum size of the CA's certificate. With it, a reply fits into one control frame.
+const MAX_AUTHORITY_BYTES: usize = 4_096;
+
+/// The settings of an issuer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Policy {
+    pub(crate) lifetime: Duration,
+    /// How long after its expiry a certificate can be renewed.
+    pub(crate) grace: Duration,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        const DAY: Duration = Duration::from_secs(86_400);
+        Self {
+            lifetime: 90 * DAY,
+            grace: 365 * DAY,
+        }
+    }
+}
+
+/// A CA with its key.
+#[derive(Clone)]
+pub(crate) struct Issuer {
+    cluster: ClusterName,
+    /// The CA's certificate, followed by those of other CAs whose proofs count too.
+    authority: Vec<X509>,
+    key: PKey<Private>,
+    not_after: SystemTime,
+}
+
+/// What an issuer has agreed to sign.
+pub(crate) struct Approval {
+    pub(crate) node: NodeId,
+    /// The fingerprint of the join token, if the proof is one.
+    pub(crate) token: Option<Fingerprint>,
+    key_info: Vec<u8>,
+    origins: Vec<Fingerprint>,
+    is_issuer: bool,
+}
+
+impl Issuer {
+    /// Loads a CA that the module `ca` has checked.
+    pub(crate) fn from_pem(
+        cluster: &ClusterName,
+        certificates: &str,
+        key: &str,
+    ) -> Result<Self, String> {
+        let (authority, key) = certificates_and_key(certificates.as_bytes(), key.as_bytes())
+            .map_err(|error| error.why)?;
+        let der = authority[0].to_der().map_err(|error| error.to_string())?;
+        if der.len() > MAX_AUTHORITY_BYTES {
+            return Err(format!("it has more than {MAX_AUTHORITY_BYTES} bytes"));
+        }
+
+        let (_, not_after) = validity_of(&authority[0])?;
+        Ok(Self {
+            cluster: cluster.clone(),
+            authority,
+            key,
+            not_after,
+        })
+    }
+
+    pub(crate) fn cluster(&self) -> &ClusterName {
+        &self.cluster
+    }
+
+    /// Judges the request of another node.
+    pub(crate) fn approve(
+        &self,
+        request: &Request,
+        policy: Policy,
+        denied: &BTreeSet<Fingerprint>,
+        now: SystemTime,
+    ) -> Result<Approval, IssuerRefusal> {
+        let proof = self.check_proof(&request.proof, denied)?;
+        let proof_key = proof.public_key().map_err(invalid)?;
+        let key = PKey::public_key_from_der(&request.key_info).map_err(invalid)?;
+        let signed = signed_bytes(request);
+        if !keys::has_signed(&proof_key, &signed, &request.proof_signature)
+            || !keys::has_signed(&key, &signed, &request.key_signature)
+        {
+            return Err(IssuerRefusal::Invalid);
+        }
+
+        let (not_before, not_after) = validity_of(&proof).map_err(invalid)?;
+        let (approval, usable_until) = match TokenScope::of(&proof) {
+            Some((scope, cluster)) if cluster == self.cluster => {
+                let key_info = key.public_key_to_der().map_err(invalid)?;
+                let approval = Approval {
+                    node: scope.name_for(&key_info).ok_or(IssuerRefusal::Invalid)?,
+                    token: Some(Fingerprint(leaf::fingerprint(&request.proof))),
+                    key_info,
+                    origins: leaf::fingerprints(&request.proof),
+                    is_issuer: false,
+                };
+                (approval, Some(not_after))
+            }
+            Some(_) => return Err(IssuerRefusal::Untrusted),
+            // With a new key, a node could leave a denied key behind.
+            None if !key.public_eq(&proof_key) => return Err(IssuerRefusal::Invalid),
+            None => (
+                self.renewal(&request.proof, now)?,
+                not_after.checked_add(policy.grace),
+            ),
+        };
+
+        if now < not_before || usable_until.is_some_and(|end| now >= end) {
+            return Err(IssuerRefusal::Expired);
+        }
+        if !request.name.is_empty() && request.name != approval.node.as_str() {
+            return Err(IssuerRefusal::Name);
+        }
+        if approval.token.is_none() && not_after == self.not_after {
+            return Err(IssuerRefusal::CaExpiring);
+        }
+        Ok(approval)
+    }
+
+    /// Approves a new certificate for the issuer itself, however long ago its certificate has expired.
+    pub(crate) fn approve_own(
+        &self,
+        own: &Identity,
+        denied: &BTreeSet<Fingerprint>,
+        now: SystemTime,
+    ) -> Result<Approval, IssuerRefusal> {
+        self.check_proof(own.certificate_der(), denied)?;
+        if own.is_issuer() && own.not_after() == self.not_after {
+            return Err(IssuerRefusal::CaExpiring);
+        }
+        Ok(Approval {
+            is_issuer: true,
+            ..self.renewal(own.certificate_der(), now)?
+        })
+    }
+
+    /// Checks a proof against the issuer's own CAs. What else its node trusts does not count: the holder of a shared
+    /// secret could otherwise trade it for certificates that outlast it.
+    fn check_proof(
+        &self,
+        der: &[u8],
+        denied: &BTreeSet<Fingerprint>,
+    ) -> Result<X509, IssuerRefusal> {
+        let proof = leaf::parse_x509(der).map_err(invalid)?;
+        if verify_chain(&self.authority, &proof, &[], None).is_err() {
+            clear_errors();
+            return Err(IssuerRefusal::Untrusted);
+        }
+        if is_denied(der, denied) {
+            return Err(IssuerRefusal::Denied);
+        }
+        Ok(proof)
+    }
+
+    fn renewal(&self, der: &[u8], now: SystemTime) -> Result<Approval, IssuerRefusal> {
+        let (leaf, certificate) = Leaf::parse(der).map_err(invalid)?;
+        if leaf.cluster != self.cluster {
+            return Err(IssuerRefusal::Untrusted);
+        }
+        if now >= self.not_after {
+            return Err(IssuerRefusal::CaExpiring);
+        }
+
+        let mut origins = marks::origins(&certificate);
+        if origins.is_empty() {
+            origins = leaf::fingerprints(der);
+        }
+        let key = certificate.public_key().map_err(invalid)?;
+        Ok(Approval {
+            node: leaf.node,
+            token: None,
+            key_info: key.public_key_to_der().map_err(invalid)?,
+            origins,
+            is_issuer: false,
+        })
+    }
+
+    /// Returns the new certificate in DER, followed by the CA's if that is an intermediate one.
+    pub(crate) fn issue(
+        &self,
+        approval: &Approval,
+        policy: Policy,
+        denied: &BTreeSet<Fingerprint>,
+        now: SystemTime,
+    ) -> Result<Vec<Vec<u8>>, IssuerRefusal> {
+        if now >= self.not_after {
+            return Err(IssuerRefusal::CaExpiring);
+        }
+
+        let origins: Vec<String> = approval.origins.iter().map(ToString::to_string).collect();
+        let mut subject = vec![(COMMON_NAME, approval.node.as_str())];
+        if approval.is_issuer {
+            subject.push((ORGANIZATION, ISSUER_ORGANIZATION));
+        }
+        subject.extend(origins.iter().map(|origin| (UNIT, origin.as_str())));
+
+        let role = Role::Node(&full_name(&approval.node, &self.cluster));
+        let certificate = self
+            .sign(&subject, &approval.key_info, role, policy.lifetime, now)
+            .and_then(|certificate| certificate.to_der())
+            .map_err(invalid)?;
+        // A token can ask for a denied name or key, and for a key in a form that nodes refuse.
+        Leaf::parse(&certificate).map_err(invalid)?;
+        if is_denied(&certificate, denied) {
+            return Err(IssuerRefusal::Denied);
+        }
+
+        let mut chain = vec![certificate];
+        let own = &self.authority[0];
+        if own.issued(own).is_err() {
+            chain.push(own.to_der().map_err(invalid)?);
+        }
+        Ok(chain)
+    }
+
+    pub(crate) fn join_token(
+        &self,
+        scope: &TokenScope,
+        valid_for: Duration,
+        now: SystemTime,
+    ) -> Result<JoinToken, Box<dyn std::error::Error>> {
+        let key = keys::generate()?;
+        let certificate = self.sign(
+            &[(COMMON_NAME, "join token")],
+            &key.public_key_to_der()?,
+            Role::Token(&scope.dns_name(&self.cluster)),
+            valid_for,
+            now,
+        )?;
+        JoinToken::new(&self.cluster, &certificate, &key, &self.authority)
+    }
+
+    fn sign(
+        &self,
+        subject: &[(&[u8], &str)],
+        key_info: &[u8],
+        role: Role<'_>,
+        lifetime: Duration,
+        now: SystemTime,
+    ) -> Result<X509, ErrorStack> {
+        let own = &self.authority[0];
+        let wanted_end = now.checked_add(lifetime).unwrap_or(self.not_after);
+        let draft = Draft {
+            issuer: &own.subject_name().to_der()?,
+            issuer_key_id: own.subject_key_id().map(|id| id.as_slice()),
+            subject: &draft::name(subject),
+            key_info,
+            not_before: now - MAX_BACKDATING.min(lifetime / 10),
+            not_after: wanted_end.min(self.not_after),
+            role,
+        };
+        draft.sign(&self.key)
+    }
+}
+
+impl fmt::Debug for Issuer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Issuer({})", self.cluster)
+    }
+}
+
+fn invalid<E>(_: E) -> IssuerRefusal {
+    IssuerRefusal::Invalid
+}

@@ -1,0 +1,101 @@
+//! What a certificate says besides its name: where it comes from, and whether its node is an issuer.
+//!
+//! These facts stand in the subject, so the CA vouches for them, every tool shows them, and nodes of every version
+//! pass them on:
+//!
+//! - `O=nodosum issuer`: the node holds the CA. This is how the others find it.
+//! - `OU=<fingerprint>`: the *origin* of a certificate from an issuer. That is the hand-made certificate or the join
+//!   token with which the node first asked. Renewals keep the origin, so a deny-list that names it catches them all.
+//!   The origin has two entries if it has two fingerprints; see [`is_denied`](super::is_denied).
+
+use boring::{
+    nid::Nid,
+    x509::{X509, X509NameRef, X509Ref},
+};
+
+use super::{leaf::split_name, sha256};
+use crate::{
+    names::{ClusterName, Fingerprint, NodeId},
+    observe::certificates::CertificateSource,
+};
+
+pub(super) const ISSUER_ORGANIZATION: &str = "nodosum issuer";
+pub(super) const SECRET_ORGANIZATION: &str = "nodosum shared secret";
+
+const MAX_ORIGINS: usize = 2;
+
+impl Fingerprint {
+    /// Returns the entry of a deny-list that denies every certificate with this node's name, also future ones.
+    pub fn of_node(node: &NodeId) -> Self {
+        Self(sha256(&[b"nodosum node name\0", node.as_str().as_bytes()]))
+    }
+}
+
+pub(super) fn origins(certificate: &X509Ref) -> Vec<Fingerprint> {
+    texts(certificate.subject_name(), Nid::ORGANIZATIONALUNITNAME)
+        .filter_map(|text| text.parse().ok())
+        .take(MAX_ORIGINS)
+        .collect()
+}
+
+/// Returns whether the certificate `der` says that its node is an issuer.
+pub(crate) fn is_issuer(der: &[u8]) -> bool {
+    X509::from_der(der).is_ok_and(|certificate| has_issuer_mark(&certificate))
+}
+
+/// Returns the fingerprint of the key in `der`, if an issuer has made that certificate.
+pub(crate) fn renewable_key(der: &[u8]) -> Option<Fingerprint> {
+    let certificate = X509::from_der(der).ok()?;
+    if source(&certificate) != CertificateSource::Issuer {
+        return None;
+    }
+    key_fingerprint(&certificate)
+}
+
+pub(super) fn has_issuer_mark(certificate: &X509Ref) -> bool {
+    texts(certificate.subject_name(), Nid::ORGANIZATIONNAME).any(|text| text == ISSUER_ORGANIZATION)
+}
+
+pub(super) fn source(certificate: &X509Ref) -> CertificateSource {
+    let mut organizations = texts(certificate.issuer_name(), Nid::ORGANIZATIONNAME);
+    if organizations.any(|text| text == SECRET_ORGANIZATION) {
+        CertificateSource::Secret
+    } else if origins(certificate).is_empty() {
+        CertificateSource::Manual
+    } else {
+        CertificateSource::Issuer
+    }
+}
+
+/// Returns the SHA-256 hash of the certificate's SubjectPublicKeyInfo.
+fn key_fingerprint(certificate: &X509Ref) -> Option<Fingerprint> {
+    let key_info = certificate.public_key().ok()?.public_key_to_der().ok()?;
+    Some(Fingerprint(sha256(&[&key_info])))
+}
+
+/// Returns the entries of a deny-list that deny this certificate, apart from its own fingerprints: those of its
+/// origin, its key and its name.
+pub(super) fn aliases(certificate: &X509Ref) -> Vec<Fingerprint> {
+    let mut aliases = origins(certificate);
+    aliases.extend(key_fingerprint(certificate));
+    aliases.extend(node_of(certificate).map(|(node, _)| Fingerprint::of_node(&node)));
+    aliases
+}
+
+fn node_of(certificate: &X509Ref) -> Option<(NodeId, ClusterName)> {
+    split_name(dns_name(certificate)?.as_bytes())
+}
+
+/// Returns the certificate's alternative name, if it has exactly one, and that is a DNS name.
+pub(super) fn dns_name(certificate: &X509Ref) -> Option<String> {
+    let names = certificate.subject_alt_names()?;
+    if names.len() != 1 {
+        return None;
+    }
+    names.get(0)?.dnsname().map(str::to_owned)
+}
+
+fn texts(name: &X509NameRef, attribute: Nid) -> impl Iterator<Item = &str> {
+    name.entries_by_nid(attribute)
+        .filter_map(|entry| std::str::from_utf8(entry.data().as_slice()).ok())
+}

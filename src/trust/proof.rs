@@ -1,0 +1,127 @@
+//! What a node shows to get a certificate, and the request that it signs with that.
+
+use std::time::SystemTime;
+
+use boring::{
+    error::ErrorStack,
+    pkey::{PKey, Private},
+    ssl::SslContextBuilder,
+    x509::X509,
+};
+
+use super::{
+    Identity,
+    chain::{trusting, verify},
+    keys,
+    load::{Malformed, unusable_key},
+    sha256,
+};
+use crate::{error::IdentityError, names::NodeId, wire::enrollment::Request};
+
+/// A certificate with its key, and the CAs that its holder trusts. The certificate is a node's, valid or expired, or a
+/// join token's.
+#[derive(Clone)]
+pub(crate) struct Proof {
+    /// The certificate, followed by any intermediate ones.
+    pub(super) chain: Vec<X509>,
+    pub(super) key: PKey<Private>,
+    pub(super) authority: Vec<X509>,
+}
+
+impl Proof {
+    /// Makes a key, and the request to certify it. With `name`, the issuer refuses to give another name.
+    pub(crate) fn request_for_new_key(
+        &self,
+        name: Option<&NodeId>,
+    ) -> Result<(PKey<Private>, Request), IdentityError> {
+        let key = keys::generate().map_err(unusable_key)?;
+        let request = self.request(&key, name).map_err(unusable_key)?;
+        Ok((key, request))
+    }
+
+    fn request(&self, key: &PKey<Private>, name: Option<&NodeId>) -> Result<Request, ErrorStack> {
+        let mut request = Request {
+            proof: self.chain[0].to_der()?,
+            key_info: key.public_key_to_der()?,
+            name: name.map(NodeId::to_string).unwrap_or_default(),
+            ..Request::default()
+        };
+        let signed = signed_bytes(&request);
+        request.proof_signature = keys::sign(&self.key, &signed)?;
+        request.key_signature = keys::sign(key, &signed)?;
+        Ok(request)
+    }
+
+    /// Returns the identity that consists of an issuer's reply and the certified key.
+    pub(crate) fn identity(
+        &self,
+        chain: &[Vec<u8>],
+        key: PKey<Private>,
+    ) -> Result<Identity, IdentityError> {
+        Identity::from_parts(parse_chain(chain)?, key, self.authority.clone(), None)
+    }
+
+    /// Returns the day and the time at which the certificate expires, for people.
+    pub(crate) fn expiry_in_words(&self) -> String {
+        self.chain[0].not_after().to_string()
+    }
+
+    /// Makes a TLS client show this proof, and trust only servers of its CAs that are valid at `now`.
+    pub(crate) fn configure(
+        &self,
+        tls: &mut SslContextBuilder,
+        now: SystemTime,
+    ) -> Result<(), ErrorStack> {
+        tls.set_cert_store_builder(trusting(&self.authority)?);
+        let authority = self.authority.clone();
+        tls.set_cert_verify_callback(move |context| verify(context, &authority, Some(now)));
+
+        tls.set_certificate(&self.chain[0])?;
+        for intermediate in &self.chain[1..] {
+            tls.add_extra_chain_cert(intermediate.clone())?;
+        }
+        tls.set_private_key(&self.key)
+    }
+}
+
+impl Identity {
+    pub(crate) fn proof(&self) -> Proof {
+        Proof {
+            chain: self.chain().to_vec(),
+            key: self.private_key().clone(),
+            authority: self.authority().to_vec(),
+        }
+    }
+
+    /// Returns the request for a new certificate with the same name and key.
+    #[doc(hidden)]
+    pub fn renewal_request(&self) -> Result<Request, IdentityError> {
+        self.proof()
+            .request(self.private_key(), Some(self.node()))
+            .map_err(unusable_key)
+    }
+
+    /// Returns this identity with the certificate from an issuer's reply.
+    pub(crate) fn with_issued(&self, chain: &[Vec<u8>]) -> Result<Self, IdentityError> {
+        self.with_chain(parse_chain(chain)?)
+    }
+}
+
+fn parse_chain(chain: &[Vec<u8>]) -> Result<Vec<X509>, IdentityError> {
+    chain
+        .iter()
+        .map(|der| X509::from_der(der))
+        .collect::<Result<_, _>>()
+        .map_err(|error| Malformed::new("certificate", error.to_string()).into_error())
+}
+
+/// Returns the bytes that both keys of a request sign.
+pub(super) fn signed_bytes(request: &Request) -> Vec<u8> {
+    [
+        &b"nodosum certificate request v1\0"[..],
+        &sha256(&[&request.proof]),
+        &sha256(&[&request.key_info]),
+        request.name.as_bytes(),
+    ]
+    .concat()
+}
