@@ -72,7 +72,7 @@ fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-const COMMANDS: [&[&str]; 55] = [
+const COMMANDS: [&[&str]; 60] = [
     &["run"],
     &["demo"],
     &["tls"],
@@ -126,6 +126,11 @@ const COMMANDS: [&[&str]; 55] = [
     &["config", "show"],
     &["completions"],
     &["man"],
+    &["secret"],
+    &["secret", "create"],
+    &["token"],
+    &["token", "create"],
+    &["token", "inspect"],
     &["bench"],
     &["bench", "compare"],
 ];

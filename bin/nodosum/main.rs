@@ -35,7 +35,7 @@ use crate::{
         cluster, conns, debug, doctor, events, keys, leases, lock, members, messages, node, query,
         status, top, wait,
     },
-    local::{bench, config, demo, manual, tls},
+    local::{bench, config, credentials, demo, manual, tls},
     print::{Exit, Failure, Paint},
     serve::{logging, run},
 };
@@ -90,6 +90,8 @@ fn report(failure: &Failure) {
     // An empty message means that the reader of standard output has closed the pipe, as `head` does. That is not an
     // error, so nothing is printed.
     if !text.is_empty() {
+        // Somebody may have typed a secret in the place of a file name.
+        let text = nodosum::program::redact(&text);
         let text = logging::between_lines(log::Level::Error, &text);
         // Ignores an error of `write!`, because the exit code also reports the failure.
         let _ = write!(std::io::stderr(), "{text}");
@@ -120,6 +122,8 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
     match command {
         Command::Run(_) => run::run(),
         Command::Demo(args) => demo::run(&args),
+        Command::Secret(args) => credentials::secret(&args),
+        Command::Token(args) => credentials::token(&args),
         Command::Tls(args) => tls::run(&args),
         Command::Members(args) => members::run(&args),
         Command::Conns(args) => conns::run(&args),

@@ -22,7 +22,8 @@ use std::{
 };
 
 use nodosum::{
-    BootId, CloseCode, CloseReason, ClusterName, NodeId, Side,
+    BootId, CloseCode, CloseReason, ClusterName, Identity, JoinToken, NodeId, Secret, Side,
+    ca::CertificateAuthority,
     unversioned::{
         ConnectionId,
         cluster::{Action, Cluster, Event},
@@ -33,12 +34,13 @@ use nodosum::{
         mesh,
         record::{Record, SignedRecord, VerifiedRecord},
         roster::Image,
-        trust::{Header, Keyring, Opener, Sealer},
+        trust::{self, Header, Keyring, Opener, Sealer},
     },
     wire::framing::{Decoder, FramingError, Preamble},
     wire::{
         self,
         control::{Control, Known, SyncFrame},
+        enrollment,
     },
 };
 use ring::{digest, rand::SystemRandom};
@@ -55,12 +57,14 @@ mod state;
 /// The name and the function of a fuzz target.
 pub type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 12] = [
     ("gossip_sealed", gossip_sealed),
     ("gossip", gossip),
     ("frames", frames),
     ("stream", stream),
     ("retry_token", retry_token),
+    ("credentials", credentials),
+    ("certificate_request", certificate_request),
     ("roster", roster),
     ("http_head", http_head),
     ("state", state::play),
@@ -179,6 +183,71 @@ pub fn frames(data: &[u8]) {
         // Other nodes must be able to read the encoded keys.
         Keyring::decode(&ring.encode()).unwrap();
         assert!(!ring.merge(&offer).changed);
+    }
+}
+
+/// Reads a secret and a join token: from text, and from a payload that has the right checksum.
+pub fn credentials(data: &[u8]) {
+    trust::redact(&String::from_utf8_lossy(data));
+
+    for text in [
+        data.to_vec(),
+        armored("secret", data),
+        armored("token", data),
+    ] {
+        for secret in Secret::parse_list(&text).unwrap_or_default() {
+            let text = secret.expose();
+            assert_eq!(text.parse::<Secret>().unwrap().expose(), text);
+            assert_eq!(trust::redact(&text), "(secret)");
+        }
+        if let Ok(token) = JoinToken::from_bytes(&text) {
+            let again: JoinToken = token.expose().parse().unwrap();
+            assert_eq!(again.fingerprint(), token.fingerprint());
+        }
+    }
+}
+
+fn armored(kind: &str, body: &[u8]) -> Vec<u8> {
+    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let mut text = format!("nodosum_{kind}_fuzz_").into_bytes();
+    let sum = digest::digest(&digest::SHA256, &[&text, body].concat());
+
+    for group in [body, &sum.as_ref()[..4]].concat().chunks(3) {
+        let mut bytes = [0; 4];
+        bytes[1..=group.len()].copy_from_slice(group);
+        let bits = u32::from_be_bytes(bytes) as usize;
+        text.extend((0..=group.len()).map(|at| DIGITS[(bits >> (18 - 6 * at)) & 63]));
+    }
+    text
+}
+
+/// Lets an issuer judge the input, and a valid request that the input has changed. Also decodes the input as a reply.
+pub fn certificate_request(data: &[u8]) {
+    static ISSUER: LazyLock<(CertificateAuthority, Identity, Vec<u8>)> = LazyLock::new(|| {
+        let day = Duration::from_secs(86_400);
+        let authority = CertificateAuthority::new(&cluster(), 1_000 * day).unwrap();
+        let identity = authority.identity(&node(0), 100 * day).unwrap();
+        let request = identity.renewal_request().unwrap().to_bytes();
+        (authority, identity, request)
+    });
+    let (authority, identity, valid) = &*ISSUER;
+
+    if let Ok(reply) = enrollment::decode_reply(data) {
+        let again = enrollment::decode_reply(&enrollment::encode_reply(reply.clone()));
+        assert_eq!(again, Ok(reply));
+    }
+    assert!(authority.answer(data).is_err(), "a forgery was signed");
+
+    let mut changed = valid.clone();
+    for [high, low, flipped] in data.as_chunks().0.iter().take(4) {
+        changed[usize::from(u16::from_be_bytes([*high, *low])) % valid.len()] ^= flipped;
+    }
+    match authority.answer(&changed) {
+        Ok(chain) => assert_eq!(
+            &trust::certified_names(&chain[0]).unwrap().0,
+            identity.node()
+        ),
+        Err(refusal) => assert!(changed != *valid, "{refusal}"),
     }
 }
 

@@ -25,6 +25,67 @@ pub(crate) struct Demo {
 }
 
 #[derive(Debug, Subcommand)]
+pub(crate) enum Secret {
+    /// Print a new secret
+    #[command(after_help = "\
+Example:
+  nodosum secret create --cluster prod > secret
+  nodosum run --secret-file secret --bind 0.0.0.0:7946 --seed host1:7946
+
+Give it to every node, as a file or in NODOSUM_SECRET. It never expires. Every holder can be any
+node of the cluster.")]
+    Create {
+        /// Name of the cluster
+        #[arg(long, value_name = "NAME")]
+        cluster: ClusterName,
+        /// The file to write, which must not exist [default: standard output]
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Token {
+    /// Print a new join token
+    #[command(after_help = "\
+Example:
+  nodosum token create --ca ca --prefix web --valid-for 30d > token
+  nodosum run --token-file token --state-dir state --bind 0.0.0.0:7946 --seed host1:7946
+
+Give it to new nodes, as a file or in NODOSUM_TOKEN. Each gets its own name and certificate from an
+issuer, which is a node that runs with --ca. They stay members when the token expires.")]
+    Create(TokenCreate),
+
+    /// Show what a token allows, and its fingerprint for the deny-list
+    #[command(after_help = "\
+Example:
+  nodosum token inspect token")]
+    Inspect {
+        /// A file with a token
+        file: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TokenCreate {
+    /// Directory with ca.pem and ca.key
+    #[arg(long, value_name = "DIR")]
+    pub(crate) ca: PathBuf,
+    /// Admit any number of nodes, with names such as PREFIX-k3vq7mzt2xa5
+    #[arg(long, value_name = "PREFIX", default_value = "node")]
+    pub(crate) prefix: NodeId,
+    /// Admit the node with exactly this name instead
+    #[arg(long, value_name = "NAME", conflicts_with = "prefix")]
+    pub(crate) node: Option<NodeId>,
+    /// How long nodes can join with the token
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = validity)]
+    pub(crate) valid_for: Duration,
+    /// The file to write, which must not exist [default: standard output]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) out: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
 pub(crate) enum Tls {
     /// The CA (certificate authority) of a cluster
     #[command(
@@ -64,7 +125,7 @@ pub(crate) enum Ca {
 Example:
   nodosum tls ca create --cluster prod --out ca
 
-With ca.key, anybody can impersonate any node of the cluster. Keep it off the nodes.")]
+With ca.key, anybody can impersonate any node of the cluster. Give it only to issuers.")]
     Create(CaCreate),
 }
 

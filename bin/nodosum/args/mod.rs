@@ -25,11 +25,11 @@ use crate::values::timeout;
 pub(crate) const FIRST_STEPS: &str = "\
 nodosum turns several processes into one cluster. To begin with:
 
-  nodosum demo --for 30s                                a cluster that checks itself
-  nodosum tls ca create --cluster test --out ca         a certificate authority
-  nodosum tls cert create --ca ca --node n1 --out n1    a certificate for a node
-  nodosum run --tls-dir n1                              the node
-  nodosum members                                       what it sees
+  nodosum demo --for 30s                           a cluster that checks itself
+  nodosum secret create --cluster test > secret    a secret for all nodes
+  nodosum tls ca create --cluster test --out ca    or a CA, for an identity per node
+  nodosum run --secret-file secret                 a node
+  nodosum members                                  what it sees
 
 All commands: nodosum --help";
 
@@ -115,7 +115,7 @@ pub(crate) enum Command {
     /// Run a node in the foreground
     #[command(after_help = "\
 Example:
-  nodosum run --tls-dir n1 --bind 127.0.0.1:7946
+  nodosum run --secret-file secret --bind 0.0.0.0:7946 --seed host1:7946
   nodosum run --tls-dir n2 --bind 127.0.0.1:8946 --seed 127.0.0.1:7946
 
 Across hosts, --bind needs an address that the others can reach. Flags override environment
@@ -130,6 +130,25 @@ Example:
 The nodes find each other, exchange requests between every pair, lose one and get it back. The last
 line is PASS or FAIL. On a terminal and without --for, the demo runs until Ctrl-C.")]
     Demo(Demo),
+
+    /// Create a secret that all nodes share
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  nodosum secret create --cluster prod > secret"
+    )]
+    Secret(Secret),
+
+    /// Create and inspect tokens with which new nodes join
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  nodosum token create --ca ca --prefix web --valid-for 30d > token
+  nodosum token inspect token"
+    )]
+    Token(Token),
 
     /// Create and inspect certificates
     #[command(

@@ -14,7 +14,7 @@ pub(crate) struct Run {
     /// TOML file with any of these settings; see 'nodosum config init'
     #[arg(long, value_name = "FILE", env = "NODOSUM_CONFIG", hide_env = true)]
     pub(crate) config: Option<PathBuf>,
-    /// Name of this node; must agree with its certificate
+    /// Name of this node [default: the certificate's, or the host's]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<NodeId>,
     /// Name of the cluster; must agree with the certificate
@@ -38,10 +38,25 @@ pub(crate) struct Run {
     /// File with more seeds, one per line; reread every second
     #[arg(long, value_name = "FILE")]
     pub(crate) seeds_file: Option<PathBuf>,
+    /// File with the cluster's shared secret; or set NODOSUM_SECRET
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// File with a join token; or set NODOSUM_TOKEN
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
     /// Directory with ca.pem, node.pem and node.key
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
-    /// File with fingerprints of certificates to refuse
+    /// Directory with ca.pem and ca.key; makes this node an issuer
+    #[arg(long, value_name = "DIR")]
+    pub(crate) ca: Option<PathBuf>,
+    /// Validity of what this issuer signs
+    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = validity)]
+    pub(crate) cert_lifetime: Duration,
+    /// How long after expiry this issuer renews
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = validity)]
+    pub(crate) renewal_grace: Duration,
+    /// File with the certificates and nodes to refuse
     #[arg(long, value_name = "FILE")]
     pub(crate) denied_file: Option<PathBuf>,
     /// Status page, metrics, health checks (plain HTTP) [default: off]
@@ -112,6 +127,9 @@ impl Run {
             "gossip_advertise" => "203.0.113.5:7947",
             "seeds" => "10.0.0.2:7946",
             "seeds_file" => "/etc/nodosum/seeds",
+            "secret_file" => "/etc/nodosum/secret",
+            "token_file" => "/etc/nodosum/token",
+            "ca" => "/etc/nodosum/ca",
             "tls_dir" => "/etc/nodosum/tls",
             "denied_file" => "/etc/nodosum/denied",
             "admin" => "/run/nodosum/n1.sock",

@@ -1,7 +1,7 @@
 //! `nodosum status` shows the state of a running node.
 
 use nodosum::{
-    SeedInfo,
+    CertificateSource, SeedInfo,
     program::{Counters, json::Status},
 };
 
@@ -70,7 +70,7 @@ fn page(status: &Status) -> String {
         status.roster_failures
     );
 
-    let lines = [
+    let mut lines = vec![
         ("node", status.node.to_string()),
         ("cluster", status.cluster.to_string()),
         ("version", status.version.clone()),
@@ -91,13 +91,42 @@ fn page(status: &Status) -> String {
         ("memory", or_unknown(status.rss_bytes.map(bytes))),
         ("roster", roster),
         ("certificate", certificate(status)),
+    ];
+    lines.extend(renewal(status));
+    lines.extend([
         ("refused", counts(&status.refused)),
         ("dropped", counts(&status.dropped)),
         ("events", counts(&status.events)),
-    ];
+    ]);
     lines
-        .map(|(name, value)| format!("{name:<14}{}\n", clean(&value)))
-        .concat()
+        .iter()
+        .map(|(name, value)| format!("{name:<14}{}\n", clean(value)))
+        .collect()
+}
+
+/// Returns the lines about a shared secret and about issuers. A cluster with neither has none.
+fn renewal(status: &Status) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if status.trusts_secret {
+        lines.push(("shared secret", "every holder can be any node".to_owned()));
+    }
+
+    if !status.issuers.is_empty() {
+        lines.push(("issuers", join(&status.issuers, ", ")));
+    } else if status.certificate_source == CertificateSource::Issuer {
+        lines.push(("issuers", "NONE is alive".to_owned()));
+    }
+    if let Some(why) = &status.certificate_renewal_error {
+        lines.push(("renewal", format!("FAILING: {why}")));
+    }
+
+    let issued = status.certificates_issued;
+    let refused = status.certificate_requests_refused;
+    if issued > 0 || refused > 0 {
+        let issued = plural(issued, "certificate");
+        lines.push(("issued", format!("{issued}, {refused} refused")));
+    }
+    lines
 }
 
 fn or_unknown(value: Option<impl ToString>) -> String {
@@ -154,7 +183,9 @@ fn certificate(status: &Status) -> String {
         .unwrap_or_default();
     let remaining = status.certificate_remaining_seconds;
 
-    if remaining.0.is_zero() {
+    if status.certificate_source == CertificateSource::Secret {
+        "from the shared secret, never expires".to_owned()
+    } else if remaining.0.is_zero() {
         format!("EXPIRED on {day}: renew it")
     } else if status.certificate_renewal_due {
         format!("expires on {day}, in {remaining}: renew it")

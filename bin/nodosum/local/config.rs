@@ -7,11 +7,11 @@ use nodosum::program::json;
 use serde::Serialize;
 
 use crate::{
-    args::{Config, ConfigFormat, ConfigShow},
+    args::{Config, ConfigFormat, ConfigShow, Run},
     local::tls,
     print::{Exit, Failure, join, print},
     serve::{
-        config_file, configure, lists,
+        config_file, configure, credentials, lists,
         settings::{self, Setting},
     },
 };
@@ -52,19 +52,29 @@ fn check(file: &Path) -> Result<Exit, Failure> {
     }
     configure::check_settings(&run)?;
 
-    let whose = match run.tls_dir.as_deref() {
-        // The file does not name a certificate. This is no error, because the user can pass `--tls-dir` to
-        // `nodosum run`.
-        None => "a node also needs a certificate (tls_dir)".to_owned(),
-        dir => {
-            let identity = configure::load_identity(dir)?;
-            identity
-                .check(Timestamp::now().into())
-                .map_err(|error| configure::start_failure(error.into()))?;
-            format!("node {} of cluster {}", identity.node(), identity.cluster())
-        }
-    };
+    let whose = describe_identity(&run)?;
     print(&format!("{} is good: {whose}\n", file.display()))
+}
+
+fn describe_identity(run: &Run) -> Result<String, Failure> {
+    // This is no error, because the user can pass a flag to `nodosum run`.
+    if !credentials::is_configured(run) {
+        return Ok(
+            "a node also needs secret_file, token_file or a certificate (tls_dir)".to_owned(),
+        );
+    }
+
+    let Some(identity) = credentials::load(run, None)? else {
+        return credentials::describe_first_start(run);
+    };
+    identity
+        .check(Timestamp::now().into())
+        .map_err(|error| configure::start_failure(error.into()))?;
+    Ok(format!(
+        "node {} of cluster {}",
+        identity.node(),
+        identity.cluster()
+    ))
 }
 
 #[derive(Serialize)]

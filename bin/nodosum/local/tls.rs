@@ -64,7 +64,7 @@ fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure> {
+pub(crate) fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure> {
     let key_path = dir.join("ca.key");
     let certificate_path = dir.join("ca.pem");
     let key = read_pem(&key_path, true)?;
@@ -104,9 +104,9 @@ pub(crate) fn write_identity(
     write_new(dir, &files)
 }
 
-fn ca_failure(error: CaError) -> Failure {
+pub(super) fn ca_failure(error: CaError) -> Failure {
     let exit = match error {
-        CaError::Validity(_) => Exit::Usage,
+        CaError::Validity(_) | CaError::PrefixTooLong(_) => Exit::Usage,
         CaError::Malformed { .. } | CaError::NotAnAuthority(_) => Exit::Configuration,
         // The arm `_` also handles variants that later versions of the library add.
         _ => Exit::Failed,

@@ -1,15 +1,19 @@
 //! Passes the settings of `nodosum run` to a new node. Also adds hints to the errors that can occur when a node starts.
 
-use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr, path::Path};
+use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr};
 
 use jiff::Timestamp;
-use nodosum::{Builder, Identity, IdentityError, Node, NodeId, StartError, program::is_here};
+use nodosum::{Builder, IdentityError, Node, NodeId, StartError, program::is_here};
 use rustix::process::geteuid;
 
 use crate::{
     args::Run,
+    local::tls::load_authority,
     print::Failure,
-    serve::lists::{denied_of, seeds_of},
+    serve::{
+        credentials,
+        lists::{denied_of, seeds_of},
+    },
     values::check_tags,
 };
 
@@ -35,13 +39,6 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
         }
         _ => "docs/OPERATING.md lists the requirements, under 'Certificates of another authority'",
     }
-}
-
-pub(crate) fn load_identity(dir: Option<&Path>) -> Result<Identity, Failure> {
-    let missing = || Failure::configuration("a node needs a certificate: --tls-dir DIR");
-    let dir = dir.ok_or_else(|| missing().hint(NEW_CERTIFICATE))?;
-    Identity::from_dir(dir)
-        .map_err(|error| Failure::configuration(&error).hint(identity_hint(&error)))
 }
 
 /// Returns an error if two settings contradict each other. Also returns an error if the settings advertise an address
@@ -126,9 +123,9 @@ pub(crate) fn wrong_address(
 /// function then skips the checks that need a certificate.
 pub(crate) fn check_settings(args: &Run) -> Result<(), Failure> {
     check_combination(args)?;
-    let identity = args.tls_dir.as_deref().map(Identity::from_dir);
-    match identity {
-        Some(Ok(identity)) if identity.check(Timestamp::now().into()).is_ok() => {
+    args.ca.as_deref().map(load_authority).transpose()?;
+    match credentials::load(args, None) {
+        Ok(Some(identity)) if identity.check(Timestamp::now().into()).is_ok() => {
             let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
             let builder = configure(Node::builder(identity), args, &seeds)?;
             builder.check().map_err(start_failure)
@@ -149,8 +146,13 @@ pub(crate) fn configure(
         .workers(args.workers.into())
         .max_connections(args.max_connections.into())
         .state_capacity(usize::from(args.state_capacity).saturating_mul(1 << 20))
+        .certificate_lifetime(args.cert_lifetime)
+        .renewal_grace(args.renewal_grace)
         .profile(args.profile);
 
+    if let Some(dir) = &args.ca {
+        builder = builder.issuer(&load_authority(dir)?);
+    }
     if let Some(addr) = args.http {
         builder = builder.http(addr);
     }
@@ -205,9 +207,10 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
             "choose another --state-dir DIR, where user {} can write, for this node alone",
             geteuid().as_raw()
         )),
-        StartError::Identity(_) | StartError::Config(_) | StartError::Tls(_) => {
-            Failure::configuration(message)
-        }
+        StartError::Identity(_)
+        | StartError::Enroll(_)
+        | StartError::Config(_)
+        | StartError::Tls(_) => Failure::configuration(message),
         StartError::Bind {
             purpose, source, ..
         } => {

@@ -5,14 +5,14 @@
 //! symbolic link that gets a new target, as with a Kubernetes ConfigMap.
 //!
 //! The deny-list contains certificates that this node refuses, for example because somebody has stolen them. Each line
-//! contains the SHA-256 fingerprint of one certificate. The node reads the deny-list at its start, and again when the
+//! contains a SHA-256 fingerprint, or `node NAME`. The node reads the deny-list at its start, and again when the
 //! file changes. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
 //! it would accept a certificate that the user wants to deny.
 
 use std::{collections::BTreeSet, fs::File, io, path::Path};
 
 use nodosum::{
-    Fingerprint,
+    Fingerprint, NodeId,
     program::{check_seed, text_file},
 };
 
@@ -71,6 +71,12 @@ pub(crate) fn denied_of(run: &Run) -> Result<BTreeSet<Fingerprint>, String> {
 }
 
 fn parse_fingerprint(entry: &str) -> Result<Fingerprint, String> {
+    if let Some(("node", name)) = entry.split_once(char::is_whitespace) {
+        return NodeId::new(name.trim())
+            .map(|node| Fingerprint::of_node(&node))
+            .map_err(|error| error.to_string());
+    }
+
     // Without an option, OpenSSL prints SHA-1, from which nobody can compute the SHA-256 fingerprint.
     if entry.to_ascii_lowercase().starts_with("sha1 fingerprint=") {
         return Err("a SHA-1 fingerprint; add -sha256 to 'openssl x509 -fingerprint'".to_owned());

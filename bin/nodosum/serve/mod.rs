@@ -2,6 +2,7 @@
 
 pub(crate) mod config_file;
 pub(crate) mod configure;
+pub(crate) mod credentials;
 pub(crate) mod limits;
 pub(crate) mod lists;
 pub(crate) mod log_writer;

@@ -2,7 +2,7 @@
 //!
 //! The command starts with these steps, in this order:
 //!
-//! - Load the settings and the certificate.
+//! - Load the settings and the certificate. With a token or an expired certificate, wait for an issuer.
 //! - Create the admin socket, through which commands such as `nodosum members` will reach the node.
 //! - Register the built-in application `echo`.
 //! - Start the node.
@@ -35,7 +35,8 @@ use crate::{
     ask::status,
     print::{Exit, Failure, cannot},
     serve::{
-        configure::{check_combination, configure, load_identity, start_failure},
+        configure::{check_combination, configure, start_failure},
+        credentials,
         lists::seeds_of,
         logging,
         notify::Notify,
@@ -68,11 +69,16 @@ pub(crate) fn run() -> Result<Exit, Failure> {
 
     check_combination(args)?;
     let watches = Watches::new(args);
-    let identity = load_identity(args.tls_dir.as_deref())?;
     // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not start if the file is
     // unreadable, or if a seed in the settings is invalid.
     let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
-    let builder = configure(Node::builder(identity.clone()), args, &seeds)?;
+    let Some(identity) = credentials::obtain(args, &seeds, &signals)? else {
+        return Ok(Exit::Done);
+    };
+    let mut builder = configure(Node::builder(identity.clone()), args, &seeds)?;
+    if !credentials::await_renewal(&mut builder, &signals)? {
+        return Ok(Exit::Done);
+    }
     // The default socket path contains the node's name. So a second node with the same name fails here, before it can
     // disturb the cluster.
     let socket = bind(&place(args.admin.path.as_deref(), identity.node())?)?;

@@ -31,6 +31,7 @@ use clap::{
     parser::ValueSource,
 };
 
+use nodosum::program::redact;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +104,7 @@ impl Setting {
 /// Loads the settings of this process from its command line, its environment variables and the configuration file. Each
 /// call reads the file again.
 pub(crate) fn load() -> Result<Settings, Failure> {
-    resolve(env::args_os().collect())
+    resolve(env::args_os().collect()).map_err(redacted)
 }
 
 /// Loads the settings that `nodosum run` would use. `file`, if given, is the value of `--config`.
@@ -112,7 +113,27 @@ pub(crate) fn load_file(file: Option<&Path>) -> Result<Settings, Failure> {
     if let Some(file) = file {
         line.extend(["--config".into(), file.into()]);
     }
-    resolve(line)
+    resolve(line).map_err(redacted)
+}
+
+fn redacted(failure: Failure) -> Failure {
+    Failure {
+        message: redact(&failure.message),
+        ..failure
+    }
+}
+
+/// Refuses a setting that contains a secret or a token, because settings are shown and logged.
+fn check_no_secret(rows: &[Setting]) -> Result<(), Failure> {
+    for row in rows {
+        if row.values.iter().any(|value| redact(value) != *value) {
+            let why = format!("{}: {} contains a secret or a token", row.origin, row.key);
+            return Err(Failure::configuration(why).hint(
+                "put it in a file for --secret-file or --token-file, or in NODOSUM_SECRET or NODOSUM_TOKEN",
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
@@ -137,10 +158,11 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
     let matches = parse(with_defaults(args::command(), &entries), &line)?;
     let run =
         Run::from_arg_matches(&matches).map_err(|error| Failure::configuration(reason(&error)))?;
-    let rows = flags
+    let rows: Vec<Setting> = flags
         .iter()
         .map(|arg| setting(arg, &matches, &entries))
         .collect();
+    check_no_secret(&rows)?;
     Ok(Settings { run, rows })
 }
 

@@ -20,13 +20,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{CommandError, Identity, Node};
+use nodosum::{CertificateSource, CommandError, Node};
 
 use crate::{
     args::Run,
     print::{clock, duration, plural, until},
     serve::{
         configure::{check_combination, wrong_address},
+        credentials,
         lists::{Seeds, denied_of, seeds_of},
         logging,
         notify::Notify,
@@ -53,9 +54,10 @@ const MIN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The settings that a reload applies. All other settings need a restart of the node.
-const RELOADED: [&str; 6] = [
+const RELOADED: [&str; 7] = [
     "denied_file",
     "log",
+    "secret_file",
     "seeds",
     "seeds_file",
     "tags",
@@ -280,6 +282,10 @@ impl Upkeep {
             }
         }
 
+        if kept.contains(&"tls_dir") {
+            kept.push("secret_file");
+        }
+
         // Makes the next call of `tick` check the expiry date of the new certificate.
         self.expiry_at = clock::now();
         if kept.contains(&"tags") {
@@ -330,12 +336,21 @@ const CERTIFICATES_KEPT: &str = "certificates not reloaded; the previous ones st
 const DENY_LIST_KEPT: &str = "deny-list not reloaded; the previous one stays in use";
 
 fn reload_certificates(node: &Node, settings: &Run) -> Outcome {
-    if let Some(dir) = settings.tls_dir.as_deref() {
-        let identity = Identity::from_dir(dir)?;
-        let remaining = duration(until(identity.not_after()));
-        node.renew_identity(identity)?;
-        log::info!(target: "node", remaining = remaining.as_str(); "certificates reloaded");
+    if !credentials::is_configured(settings) {
+        return Ok(());
     }
+    let loaded = credentials::load(settings, Some(node.id())).map_err(|failure| failure.message)?;
+    let Some(identity) = loaded else {
+        return Ok(());
+    };
+    node.renew_identity(identity)?;
+
+    let status = node.status();
+    let remaining = match status.certificate.source {
+        CertificateSource::Secret => "unlimited".to_owned(),
+        _ => duration(until(status.certificate_expires())),
+    };
+    log::info!(target: "node", remaining = remaining.as_str(); "certificates reloaded");
     Ok(())
 }
 

@@ -6,7 +6,7 @@
 
 use std::{fmt::Display, fs, os::unix::fs::MetadataExt as _, path::Path};
 
-use crate::args::Run;
+use crate::{args::Run, serve::credentials::certificate_dir};
 
 /// Identifies one version of a file. The ctime also changes with the owner or the mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,11 +35,12 @@ pub(crate) struct Stamps(Vec<Option<Stamp>>);
 
 impl Stamps {
     pub(crate) fn of_certificates(run: &Run) -> Self {
-        let Some(dir) = &run.tls_dir else {
-            return Self::default();
-        };
-        let stamps = ["node.pem", "node.key", "ca.pem"].map(|name| Stamp::of(&dir.join(name)));
-        Self(stamps.into())
+        let mut stamps: Vec<_> = run.secret_file.iter().map(|path| Stamp::of(path)).collect();
+        if let Some(dir) = certificate_dir(run).or_else(|| run.tls_dir.clone()) {
+            let files = ["node.pem", "node.key", "ca.pem"];
+            stamps.extend(files.map(|name| Stamp::of(&dir.join(name))));
+        }
+        Self(stamps)
     }
 
     pub(crate) fn of_deny_list(run: &Run) -> Self {

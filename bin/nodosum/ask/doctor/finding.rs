@@ -85,6 +85,12 @@ pub(super) fn expiry(name: &str, remaining: Duration, is_renewal_due: bool) -> F
     finding(level, CERTIFICATE, message, NEW_CERTIFICATE)
 }
 
+/// Returns the finding about a certificate that comes from a shared secret.
+pub(super) fn from_secret(name: &str) -> Finding {
+    let message = format!("{name}, from the shared secret, whose holders can be any node");
+    ok(CERTIFICATE, message)
+}
+
 /// All findings, and how many there are of each level.
 #[derive(Serialize)]
 pub(super) struct Report {

@@ -15,15 +15,18 @@ mod seeds;
 use std::path::Path;
 
 use jiff::Timestamp;
-use nodosum::{Identity, program::json};
+use nodosum::{CertificateSource, Identity, IdentityError, program::json};
 
-use self::finding::{CERTIFICATE, Finding, Level, Report, expiry, fail, failed, ok, warn};
+use self::finding::{
+    CERTIFICATE, Finding, Level, Report, expiry, fail, failed, from_secret, ok, warn,
+};
 use crate::{
     admin::client,
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until},
     serve::{
         configure::{check_settings, identity_hint, wrong_address},
+        credentials,
         lists::read_seeds,
         settings,
     },
@@ -52,14 +55,12 @@ pub(crate) fn report(admin: &Admin) -> String {
 
 fn examine(args: &Doctor) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut tls_dir = args.tls_dir.clone();
     let mut seeds = args.seeds.clone();
 
-    match settings::load_file(args.config.as_deref()) {
+    let identity = match settings::load_file(args.config.as_deref()) {
         Ok(settings) => {
             let mut run = settings.run;
-            run.tls_dir = tls_dir.or(run.tls_dir);
-            tls_dir = run.tls_dir.clone();
+            run.tls_dir = args.tls_dir.clone().or(run.tls_dir);
             findings.extend(configuration(&run, args.config.as_deref()));
             if seeds.is_empty() {
                 seeds = configured_seeds(&run, &mut findings);
@@ -67,10 +68,17 @@ fn examine(args: &Doctor) -> Vec<Finding> {
             if args.config.is_some() {
                 findings.extend(configured_address(&run, &seeds));
             }
+            credentials::is_configured(&run).then(|| configured_identity(&run))
         }
-        Err(failure) => findings.push(failed("configuration", &failure)),
-    }
-    findings.extend(tls_dir.as_deref().map(certificate));
+        Err(failure) => {
+            findings.push(failed("configuration", &failure));
+            args.tls_dir
+                .as_ref()
+                .map(|dir| certificate(Identity::from_dir(dir)))
+        }
+    };
+    let is_identity_checked = identity.is_some();
+    findings.extend(identity);
 
     let status = client::status(&args.admin);
     findings.extend(machine::check(status.is_ok().then_some(&args.admin)));
@@ -79,8 +87,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
     }
 
     let mut of_node = node::check(&args.admin, status);
-    if tls_dir.is_some() {
-        // The certificate in `tls_dir` was checked above. But the running node may still use an older
+    if is_identity_checked {
+        // The configured certificate was checked above. But the running node may still use an older
         // one. Reports the node's certificate too, but only if it has a problem.
         of_node.retain(|found| found.subject != CERTIFICATE || found.level != Level::Ok);
     } else if !of_node.iter().any(|found| found.subject == CERTIFICATE) {
@@ -128,10 +136,25 @@ fn configured_address(run: &Run, seeds: &[String]) -> Option<Finding> {
     Some(fail("address", wrong.problem, wrong.hint))
 }
 
-fn certificate(dir: &Path) -> Finding {
-    let checked = Identity::from_dir(dir)
-        .and_then(|identity| identity.check(Timestamp::now().into()).map(|()| identity));
+/// Checks what a node with these settings would start with.
+fn configured_identity(run: &Run) -> Finding {
+    match credentials::load(run, None) {
+        Ok(Some(identity)) => certificate(Ok(identity)),
+        Ok(None) => match credentials::describe_first_start(run) {
+            Ok(text) => ok(CERTIFICATE, format!("none yet; {text}")),
+            Err(failure) => failed(CERTIFICATE, &failure),
+        },
+        Err(failure) => failed(CERTIFICATE, &failure),
+    }
+}
+
+fn certificate(loaded: Result<Identity, IdentityError>) -> Finding {
+    let checked =
+        loaded.and_then(|identity| identity.check(Timestamp::now().into()).map(|()| identity));
     match checked {
+        Ok(identity) if identity.source() == CertificateSource::Secret => {
+            from_secret(&identity.certificate_name())
+        }
         Ok(identity) => {
             let is_due = until(identity.renewal_due()).is_zero();
             expiry(

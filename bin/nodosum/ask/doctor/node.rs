@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use nodosum::{
-    ConnectionState, MemberStatus, NodeId,
+    CertificateSource, ConnectionState, MemberStatus, NodeId,
     program::{
         is_here,
         json::{Connection, Status},
@@ -12,13 +12,13 @@ use nodosum::{
 
 use super::{
     clocks,
-    finding::{Finding, Level, expiry, fail, failed, finding, ok, warn},
+    finding::{Finding, Level, expiry, fail, failed, finding, from_secret, ok, warn},
     seeds,
 };
 use crate::{
     admin::client,
     args::Admin,
-    print::{Failure, plural},
+    print::{Failure, join, plural},
     serve::configure::wrong_address,
 };
 
@@ -47,17 +47,21 @@ pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Findi
     };
 
     // Checks the certificate that the running node has loaded. The files on disk may have been replaced since then.
-    let certificate = expiry(
-        status.node.as_str(),
-        status.certificate_remaining_seconds.0,
-        status.certificate_renewal_due,
-    );
+    let certificate = match status.certificate_source {
+        CertificateSource::Secret => from_secret(status.node.as_str()),
+        _ => expiry(
+            status.node.as_str(),
+            status.certificate_remaining_seconds.0,
+            status.certificate_renewal_due,
+        ),
+    };
     let mut findings = vec![health(&status), certificate];
     if status.leaving {
         // The other checks make no sense for a node that is leaving the cluster or has left it.
         return findings;
     }
 
+    findings.extend(renewal(&status));
     findings.extend(unreachable_seeds(&status));
     findings.extend(roster(&status));
     findings.extend(reloads(admin).unwrap_or_else(|why| vec![failed("reload", &why)]));
@@ -114,6 +118,28 @@ fn health(status: &Status) -> Finding {
         );
     }
     ok("node", summary)
+}
+
+/// Checks the issuers, if the cluster has any.
+fn renewal(status: &Status) -> Option<Finding> {
+    const RENEWAL: &str = "renewal";
+    const HINT: &str =
+        "keep two or three nodes with --ca running; their 'nodosum status' counts what they refuse";
+
+    if let Some(why) = &status.certificate_renewal_error {
+        return Some(fail(
+            RENEWAL,
+            format!("cannot renew the certificate: {why}"),
+            HINT,
+        ));
+    }
+    if !status.issuers.is_empty() {
+        return Some(ok(RENEWAL, format!("by {}", join(&status.issuers, ", "))));
+    }
+    if status.certificate_source == CertificateSource::Issuer {
+        return Some(warn(RENEWAL, "no issuer is alive", HINT));
+    }
+    None
 }
 
 /// An unreachable seed is a failure if the node has no connection, and otherwise a warning. It is also only a warning

@@ -254,13 +254,19 @@ fn head(view: &View, now: &Sample, rows: &[&Peer]) -> Vec<String> {
     } else {
         paint.yellow("not ready")
     };
+    let certificate = match status.certificate_source {
+        nodosum::CertificateSource::Secret => "shared secret".to_owned(),
+        _ => format!(
+            "certificate expires in {}",
+            status.certificate_remaining_seconds
+        ),
+    };
     let first = format!(
-        "{} of {}  {ready}  up {}  version {}  certificate expires in {}",
+        "{} of {}  {ready}  up {}  version {}  {certificate}",
         paint.bold(status.node.as_str()),
         status.cluster,
         status.uptime_seconds,
         clean(&status.version),
-        status.certificate_remaining_seconds,
     );
 
     let mut second = format!(
