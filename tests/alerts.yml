@@ -113,6 +113,22 @@ tests:
       - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCertificateEnds", alertstate="firing"})'
         eval_time: 18h
         exp_samples: [{labels: '{alertname="NodosumCertificateEnds", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_certificate_renewal_failing{job="nodosum",instance="n1"}', values: '1x60'}
+      - {series: 'nodosum_certificate_renewal_failing{job="nodosum",instance="n2"}', values: '0x25 1 1 0x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumRenewalFails", alertstate="firing"})'
+        eval_time: 27m
+        exp_samples: [{labels: '{alertname="NodosumRenewalFails", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_certificate_requests_total{job="nodosum",instance="n1",outcome="denied"}', values: '0+1x60'}
+      - {series: 'nodosum_certificate_requests_total{job="nodosum",instance="n2",outcome="issued"}', values: '0+1x60'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCertificatesRefused", alertstate="firing"})'
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="NodosumCertificatesRefused", instance="n1"}', value: 1}]
   # One job watches a cluster that is torn and a larger one that is whole.
   - interval: 1m
     input_series:

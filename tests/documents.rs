@@ -44,7 +44,7 @@ fn commands(line: &str) -> Vec<Vec<String>> {
         .next()
         .unwrap_or_default()
         .replace("2>", ">");
-    let parts = line.split(['|', ';', '&', '>', '`', '\'']);
+    let parts = line.split(['|', ';', '&', '>', ')', '`', '\'']);
     parts
         .map(|part| {
             part.split_whitespace()
@@ -139,7 +139,7 @@ fn the_cluster_of_the_readme_comes_up_as_it_is_typed() {
     let blocks = blocks(&text);
     let block = blocks
         .iter()
-        .find(|block| block.contains("tls ca create"))
+        .find(|block| block.contains("secret create"))
         .unwrap();
     let end = blocks.iter().find(|block| block.starts_with("kill"));
     let whole = format!("{block}\n{}", end.unwrap());
@@ -203,8 +203,10 @@ fn the_settings_of_the_manual_are_written_judged_and_shown_as_typed() {
 }
 
 /// The commands that the next test skips. They need no node, or they end the node, or another test runs them.
-const ELSEWHERE: [&str; 9] = [
+const ELSEWHERE: [&str; 11] = [
     "run",
+    "secret",
+    "token",
     "demo",
     "tls",
     "config",

@@ -3,7 +3,7 @@
 #   docker build --file docs/deployment/Dockerfile --tag=nodosum .
 #   docker run --rm nodosum demo --for 30s
 #
-# A node needs a certificate (NODOSUM_TLS_DIR) and seeds (NODOSUM_SEED). It works on a read-only root file system, and
+# A node needs a secret (NODOSUM_SECRET) and seeds (NODOSUM_SEED). It works on a read-only root file system, and
 # ends within its leave timeout of 5 s. compose.yaml has a cluster on this machine, statefulset.yaml one in Kubernetes.
 FROM rust:1-bookworm AS build
 # What BoringSSL, inside quiche, is compiled with; git patches it.

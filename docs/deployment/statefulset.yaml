@@ -1,19 +1,15 @@
-# A cluster of three nodes in Kubernetes: a StatefulSet, and a headless Service whose name has the
+# A cluster of any size in Kubernetes: a StatefulSet, and a headless Service whose name has the
 # addresses of all of them. That name is the only seed; it is looked up again at every try, so that
 # nodes that come and go are found.
 #
 # The image comes from docs/deployment/Dockerfile. Push it where the cluster finds it and put its name below,
 # or load it onto the cluster's machines, as `kind load docker-image nodosum` does.
 #
-# Each pod has a certificate for its own name: nodosum-0, nodosum-1, ... of the cluster "prod". With a new
-# one in its secret, `kubectl rollout restart statefulset nodosum` takes it over.
+# All pods share one secret, and each node is named after its pod: nodosum-0, nodosum-1, ...
 #
-#   nodosum tls ca create --cluster prod --out ca
-#   for n in 0 1 2; do
-#     nodosum tls cert create --ca ca --node nodosum-$n --out tls/nodosum-$n
-#     kubectl create secret generic nodosum-$n --from-file=tls/nodosum-$n
-#   done
+#   nodosum secret create --cluster prod | kubectl create secret generic nodosum --from-file=secret=/dev/stdin
 #   kubectl apply -f docs/deployment/statefulset.yaml
+#   kubectl scale statefulset nodosum --replicas 10
 #   kubectl exec nodosum-0 -- nodosum members
 apiVersion: v1
 kind: Service
@@ -44,7 +40,6 @@ metadata:
   name: nodosum
 spec:
   serviceName: nodosum
-  # One more needs a secret with its certificate, and that among the volumes below.
   replicas: 3
   podManagementPolicy: Parallel
   selector:
@@ -63,25 +58,6 @@ spec:
         # Without this, every start goes through all files of the volume and opens them to the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      initContainers:
-        # Of all the secrets, a pod needs its own only.
-        - name: certificate
-          image: nodosum:latest
-          imagePullPolicy: IfNotPresent
-          command: ["/bin/sh", "-ec"]
-          args:
-            - |
-              umask 077
-              cp /secrets/$(hostname)/* /tls/
-          volumeMounts:
-            - {name: tls, mountPath: /tls}
-            - {name: secret-0, mountPath: /secrets/nodosum-0, readOnly: true}
-            - {name: secret-1, mountPath: /secrets/nodosum-1, readOnly: true}
-            - {name: secret-2, mountPath: /secrets/nodosum-2, readOnly: true}
-          securityContext: &locked
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
       containers:
         - name: nodosum
           image: nodosum:latest
@@ -93,7 +69,7 @@ spec:
             # In brackets, an address of either family is right.
             - {name: NODOSUM_BIND, value: "[$(POD_IP)]:7946"}
             - {name: NODOSUM_SEED, value: "nodosum:7946"}
-            - {name: NODOSUM_TLS_DIR, value: /tls}
+            - {name: NODOSUM_SECRET_FILE, value: /etc/nodosum/secret}
           ports:
             - {name: quic, containerPort: 7946, protocol: UDP}
             - {name: gossip, containerPort: 7947, protocol: UDP}
@@ -105,20 +81,21 @@ spec:
             exec: {command: [nodosum, status, -o, name]}
             periodSeconds: 20
             timeoutSeconds: 10
-          securityContext: *locked
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           resources:
             requests: {cpu: 100m, memory: 64Mi}
             limits: {memory: 512Mi}
           volumeMounts:
-            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: secret, mountPath: /etc/nodosum, readOnly: true}
             - {name: run, mountPath: /run/nodosum}
             - {name: state, mountPath: /var/lib/nodosum}
       volumes:
-        - {name: tls, emptyDir: {medium: Memory}}
         - {name: run, emptyDir: {medium: Memory}}
-        - {name: secret-0, secret: {secretName: nodosum-0, optional: true}}
-        - {name: secret-1, secret: {secretName: nodosum-1, optional: true}}
-        - {name: secret-2, secret: {secretName: nodosum-2, optional: true}}
+        # Root owns the file, and the pod's group may read it. A node refuses the default mode, 0644.
+        - {name: secret, secret: {secretName: nodosum, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: state}
       spec:

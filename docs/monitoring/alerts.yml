@@ -143,4 +143,21 @@ groups:
           severity: warning
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Issue a new one with `nodosum tls cert create`."
+          description: "Start an issuer, or issue a new one with `nodosum tls cert create`."
+
+      - alert: NodosumRenewalFails
+        expr: nodosum_certificate_renewal_failing == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew its certificate"
+          description: "`nodosum status` on it shows why. Is an issuer running?"
+
+      - alert: NodosumCertificatesRefused
+        expr: increase(nodosum_certificate_requests_total{outcome=~"invalid|untrusted|expired|denied|name"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests for certificates: {{ $labels.outcome }}"
+          description: "A node has a wrong token or certificate, or somebody tries a stolen one."

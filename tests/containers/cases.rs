@@ -516,15 +516,11 @@ fn rolling_update(image: &Image, length: Length) -> Outcome<String> {
     ))
 }
 
-/// Treats containers as the kubelet treats the pods of `statefulset.yaml`, with the scripts and probes from there.
+/// Treats containers as the kubelet treats the pods of `statefulset.yaml`, with the probes from there.
 fn pod(image: &Image, _: Length) -> Outcome<String> {
     let manifest = include_str!("../../docs/deployment/statefulset.yaml");
     let after = |mark: &str| manifest.split_once(mark).map_or("", |(_, rest)| rest);
     let number = |text: &str| text.trim_start().split('\n').next()?.parse::<u64>().ok();
-    let script = after("args:\n            - |\n")
-        .split("volumeMounts:")
-        .next();
-    let script = script.ok_or("the init container has no script")?;
     let grace = number(after("terminationGracePeriodSeconds:")).ok_or("no grace period")?;
     let probe = |name: &str| {
         let probe = after(name);
@@ -539,6 +535,14 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
 
     let cluster = Cluster::new(image, "pods")?;
     let program = &image.name;
+    // The file of a Secret belongs to root and to the group of the pod.
+    let secret = format!("{}-secret:/etc/nodosum", cluster.name);
+    let create = "nodosum secret create --cluster pods --out /etc/nodosum/secret \
+                  && chgrp 10001 /etc/nodosum/secret && chmod 440 /etc/nodosum/secret";
+    let as_root = ["run", "--rm", "-v", &secret, "--user", "0"];
+    docker(&[&as_root[..], &["--entrypoint", "sh", program, "-c", create]].concat())?;
+    let secret = format!("{secret}:ro");
+
     for pod in ["nodosum-0", "nodosum-1"] {
         // The pause container has the network and the name of the pod.
         let (pause, node) = (cluster.of(&format!("{pod}-pause")), cluster.of(pod));
@@ -561,21 +565,6 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
         ];
         docker(&[&named[..], &network, &["-c", "sleep 3600"]].concat())?;
         let joined = format!("container:{pause}");
-        let tls = format!("{}-{pod}-tls:/tls", cluster.name);
-        // An emptyDir belongs to the group of the pod.
-        let empty = [
-            "run",
-            "--rm",
-            "-v",
-            &tls,
-            "--user",
-            "0",
-            "--entrypoint",
-            "sh",
-            program,
-        ];
-        docker(&[&empty[..], &["-c", "chgrp 10001 /tls && chmod 2777 /tls"]].concat())?;
-        let secret = format!("{}:/secrets/{pod}:ro", cluster.certificate(pod)?);
         let locked = [
             "--read-only",
             "--cap-drop",
@@ -583,10 +572,8 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
             "--network",
             &joined,
             "-v",
-            &tls,
+            &secret,
         ];
-        let init = ["--entrypoint", "/bin/sh", program, "-ec", script];
-        docker(&[&["run", "--rm", "-v", &secret], &locked[..], &init].concat())?;
         let format = format!(
             "{{{{(index .NetworkSettings.Networks {:?}).IPAddress}}}}",
             cluster.name
@@ -599,7 +586,7 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
             "-e",
             "NODOSUM_SEED=nodosum:7946",
             "-e",
-            "NODOSUM_TLS_DIR=/tls",
+            "NODOSUM_SECRET_FILE=/etc/nodosum/secret",
         ];
         let run_it = ["run", "-d", "--name", &node, "--tmpfs", "/run/nodosum"];
         docker(&[&run_it[..], &locked, &env, &[program, "run"]].concat())?;
@@ -662,12 +649,10 @@ fn compose(image: &Image, _: Length) -> Outcome<String> {
         let down = begun.elapsed().as_secs_f64();
         compose("up --detach --scale node=5")?;
         compose(wait)?;
-        let members = compose("exec -T node nodosum members -o name")?;
-        must(members.lines().count() == 5, || {
-            format!("these are not the old ones: {members}")
-        })?;
+        compose("up --detach --scale node=8")?;
+        compose("exec -T node nodosum wait --members 8 --connected 7 --timeout 20s")?;
         Ok(format!(
-            "five joined in {first:.1} s, ended in {down:.1} s, and are the same again"
+            "five joined in {first:.1} s, ended in {down:.1} s, came back and grew to eight"
         ))
     })();
     let removed = compose("down --volumes");
