@@ -3,53 +3,44 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
-#![cfg(feature = "ca")]
-
-mod support;
 
 use std::time::{Duration, Instant};
 
 use nodosum::{
     Builder, Campaign, CampaignEvent, Lease, LeaseError, LeaseLoss, LeaseState, LeaseWarning,
-    LeaseWatch, Node, NotReady, Ready, VoterState,
+    LeaseWatch, Node, NodeId, NotReady, Profile, VoterState,
+    testing::{Cluster, TIMEOUT, eventually},
 };
-use support::cluster::{Lab, PATIENCE, eventually, full_mesh, id};
 
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 /// No voter votes within a test with this lease time.
 const TEN_MINUTES: Duration = Duration::from_secs(600);
 
-/// Starts the nodes `n1` to `n{count}`.
-fn start(lab: &Lab, count: usize, configure: impl Fn(&str, Builder) -> Builder) -> Vec<Node> {
-    let mut nodes: Vec<Node> = Vec::new();
-    for number in 1..=count {
-        let name = format!("n{number}");
-        let seeds = nodes.first().map(|first| first.quic_addr().to_string());
-        let builder = configure(&name, lab.builder(&name).seeds(seeds));
-        nodes.push(builder.start().unwrap());
-    }
-    for node in &nodes {
-        node.wait_ready(Ready::Members(count), PATIENCE).unwrap();
-    }
-    nodes
+fn id(name: &str) -> NodeId {
+    NodeId::new(name).unwrap()
+}
+
+/// Starts the nodes `n1` to `n{count}`, with the usual timers of one host.
+fn start(count: usize, configure: fn(&str, Builder) -> Builder) -> Cluster {
+    Cluster::start_with(count, move |name, builder| {
+        configure(name.as_str(), builder.profile(Profile::Local))
+    })
 }
 
 /// Starts three voters and two more nodes. The lease time is long enough for a busy host.
-fn five(lab: &Lab) -> Vec<Node> {
-    let lease_time = Duration::from_secs(4);
-    let nodes = start(lab, 5, |_, builder| {
-        builder.voters(VOTERS).lease_time(lease_time)
+fn five() -> Cluster {
+    let cluster = start(5, |_, builder| {
+        builder.voters(VOTERS).lease_time(Duration::from_secs(4))
     });
-    full_mesh(&nodes, PATIENCE);
-    for node in &nodes {
-        node.wait_voting(PATIENCE).unwrap();
+    for node in cluster.nodes() {
+        node.wait_voting(TIMEOUT).unwrap();
     }
-    nodes
+    cluster
 }
 
 fn gained(campaign: &Campaign) -> Lease {
-    match campaign.events().recv_timeout(PATIENCE).unwrap() {
+    match campaign.events().recv_timeout(TIMEOUT).unwrap() {
         CampaignEvent::Gained(lease) => lease,
         other => panic!("{other:?}"),
     }
@@ -65,7 +56,7 @@ fn standby(node: &Node, holder: &str) -> Campaign {
 }
 
 fn await_state(watch: &LeaseWatch, is_wanted: impl Fn(&LeaseState) -> bool) {
-    while !is_wanted(&watch.changes().recv_timeout(PATIENCE).unwrap()) {}
+    while !is_wanted(&watch.changes().recv_timeout(TIMEOUT).unwrap()) {}
 }
 
 fn is_held_by(state: &LeaseState, node: &str, lease: &Lease) -> bool {
@@ -76,24 +67,24 @@ fn is_held_by(state: &LeaseState, node: &str, lease: &Lease) -> bool {
 
 #[test]
 fn campaigns_take_turns_and_any_node_can_follow_the_leader() {
-    let lab = Lab::new("election");
-    let nodes = five(&lab);
+    let cluster = five();
+    let nodes: Vec<&Node> = cluster.nodes().collect();
     let watch = nodes[4].watch_lease("leader").unwrap();
     await_state(&watch, |state| *state == LeaseState::Free);
 
     let first = nodes[0].campaign("leader").unwrap();
     let lease = gained(&first);
-    let state = nodes[3].lease_state("leader", PATIENCE).unwrap();
+    let state = nodes[3].lease_state("leader", TIMEOUT).unwrap();
     assert!(is_held_by(&state, "n1", &lease), "{state:?}");
     await_state(&watch, |state| is_held_by(state, "n1", &lease));
-    let list = nodes[3].list_leases(PATIENCE).unwrap();
+    let list = nodes[3].list_leases(TIMEOUT).unwrap();
     assert_eq!(list.leases.get("leader"), state.holder());
     assert!(list.has_quorum && list.warnings.is_empty(), "{list:?}");
 
     // The first standby gives up. The second keeps its place through a timeout.
-    let quitter = standby(&nodes[1], "n1");
-    let second = standby(&nodes[3], "n1");
-    let _third = standby(&nodes[2], "n1");
+    let quitter = standby(nodes[1], "n1");
+    let second = standby(nodes[3], "n1");
+    let _third = standby(nodes[2], "n1");
     drop(quitter);
     let timed_out = second.wait(Duration::from_millis(1)).unwrap_err();
     assert_eq!(timed_out, LeaseError::Taken(id("n1")));
@@ -106,7 +97,7 @@ fn campaigns_take_turns_and_any_node_can_follow_the_leader() {
 
     nodes[1].abort();
     nodes[2].abort();
-    let event = second.events().recv_timeout(PATIENCE).unwrap();
+    let event = second.events().recv_timeout(TIMEOUT).unwrap();
     let CampaignEvent::Lost(LeaseLoss::Expired(why)) = event else {
         panic!("{event:?}");
     };
@@ -114,11 +105,11 @@ fn campaigns_take_turns_and_any_node_can_follow_the_leader() {
     assert_eq!(lease.loss(), Some(LeaseLoss::Expired(why)));
     await_state(&watch, |state| *state == LeaseState::Unknown);
 
-    nodes[4].shutdown(PATIENCE);
+    nodes[4].shutdown(TIMEOUT);
     assert!(
         watch
             .changes()
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .unwrap_err()
             .is_disconnected()
     );
@@ -126,17 +117,17 @@ fn campaigns_take_turns_and_any_node_can_follow_the_leader() {
 
 #[test]
 fn a_node_that_stops_leaves_the_queue_but_does_not_give_away_a_lease_in_use() {
-    let lab = Lab::new("withdrawal");
-    let nodes = five(&lab);
-    let lease = nodes[0].lease("leader", PATIENCE).unwrap();
-    let leaver = standby(&nodes[4], "n1");
-    nodes[4].shutdown(PATIENCE);
-    assert_eq!(leaver.wait(PATIENCE).unwrap_err(), LeaseError::Stopped);
+    let cluster = five();
+    let nodes: Vec<&Node> = cluster.nodes().collect();
+    let lease = nodes[0].lease("leader", TIMEOUT).unwrap();
+    let leaver = standby(nodes[4], "n1");
+    nodes[4].shutdown(TIMEOUT);
+    assert_eq!(leaver.wait(TIMEOUT).unwrap_err(), LeaseError::Stopped);
 
     // A claim that was left behind would get the votes, and keep them for at least 4/5 of the lease time.
     drop(lease);
     eventually("the voters have the release", || {
-        nodes[3].list_leases(PATIENCE).unwrap().leases.is_empty()
+        nodes[3].list_leases(TIMEOUT).unwrap().leases.is_empty()
     });
     let lease = nodes[3].lease("leader", Duration::ZERO).unwrap();
 
@@ -145,20 +136,20 @@ fn a_node_that_stops_leaves_the_queue_but_does_not_give_away_a_lease_in_use() {
     eventually("the campaign has won", || !unread.events().is_empty());
 
     let valid_until = Instant::now() + lease.remaining();
-    nodes[3].shutdown(PATIENCE);
+    nodes[3].shutdown(TIMEOUT);
     assert_eq!(lease.loss(), Some(LeaseLoss::Stopped));
     assert!(unread.events().is_empty());
-    let _free = nodes[1].lease("unread", PATIENCE).unwrap();
-    let _next = nodes[1].lease("leader", PATIENCE).unwrap();
+    let _free = nodes[1].lease("unread", TIMEOUT).unwrap();
+    let _next = nodes[1].lease("leader", TIMEOUT).unwrap();
     assert!(Instant::now() >= valid_until);
 }
 
 #[test]
 fn a_voter_that_has_just_started_says_what_it_waits_for_and_keeps_the_timeout() {
-    let lab = Lab::new("starting");
-    let nodes = start(&lab, 2, |_, builder| {
+    let cluster = start(2, |_, builder| {
         builder.voters(["n1"]).lease_time(TEN_MINUTES)
     });
+    let nodes: Vec<&Node> = cluster.nodes().collect();
     assert!(matches!(
         nodes[0].voter_state(),
         Some(VoterState::Starting { .. })
@@ -182,27 +173,27 @@ fn a_voter_that_has_just_started_says_what_it_waits_for_and_keeps_the_timeout() 
         began_at.elapsed() < Duration::from_secs(1)
     });
     assert_eq!(
-        nodes[0].lease_state("job", PATIENCE),
+        nodes[0].lease_state("job", TIMEOUT),
         Ok(LeaseState::Unknown)
     );
-    assert!(!nodes[0].list_leases(PATIENCE).unwrap().has_quorum);
+    assert!(!nodes[0].list_leases(TIMEOUT).unwrap().has_quorum);
 }
 
 #[test]
 fn nodes_that_each_name_themselves_as_the_voter_are_warned() {
-    let lab = Lab::new("own-voters");
     // `n2` uses no leases, and stands between the others.
-    let nodes = start(&lab, 3, |name, builder| match name {
+    let cluster = start(3, |name, builder| match name {
         "n2" => builder,
         _ => builder.voters([name]),
     });
-    for (node, other) in [(&nodes[0], "n3"), (&nodes[2], "n1")] {
+    let nodes: Vec<&Node> = cluster.nodes().collect();
+    for (node, other) in [(nodes[0], "n3"), (nodes[2], "n1")] {
         let warning = LeaseWarning::DifferentVoters {
             node: id(other),
             voters: vec![id(other)],
         };
         eventually("the warning", || {
-            node.list_leases(PATIENCE)
+            node.list_leases(TIMEOUT)
                 .unwrap()
                 .warnings
                 .contains(&warning)
@@ -212,26 +203,25 @@ fn nodes_that_each_name_themselves_as_the_voter_are_warned() {
 
 #[test]
 fn the_first_request_reaches_voters_that_are_dialled_on_demand() {
-    let lab = Lab::new("far-voters");
-    let nodes = start(&lab, 12, |_, builder| {
+    let cluster = start(12, |_, builder| {
         builder
             .max_connections(4)
             .voters(VOTERS)
             .lease_time(TEN_MINUTES)
     });
-    let lacks_a_voter = |node: &&Node| {
+    let lacks_a_voter = |node: &Node| {
         let members = node.members();
         members
             .iter()
             .any(|it| VOTERS.contains(&it.node.as_str()) && it.on_demand && !it.connected)
     };
     eventually("a node lacks a connection to a voter", || {
-        nodes.iter().any(|it| lacks_a_voter(&it))
+        cluster.nodes().any(lacks_a_voter)
     });
 
     // A list is requested only once, so each answer shows that the request has waited for its connection.
     eventually("such a node hears all voters at its first try", || {
-        let Some(node) = nodes.iter().find(lacks_a_voter) else {
+        let Some(node) = cluster.nodes().find(|it| lacks_a_voter(it)) else {
             return false;
         };
         let list = node.list_leases(Duration::from_secs(5)).unwrap();
@@ -243,10 +233,10 @@ fn the_first_request_reaches_voters_that_are_dialled_on_demand() {
 
 #[test]
 fn a_watch_beyond_the_limit_is_refused() {
-    let lab = Lab::new("many-watches");
-    let nodes = start(&lab, 1, |_, builder| {
+    let cluster = start(1, |_, builder| {
         builder.voters(["n1"]).lease_time(TEN_MINUTES)
     });
+    let nodes: Vec<&Node> = cluster.nodes().collect();
     let watch = |number: usize| nodes[0].watch_lease(&number.to_string());
 
     let mut watches: Vec<LeaseWatch> = (0..4_096).map(|it| watch(it).unwrap()).collect();
