@@ -190,9 +190,11 @@ Example:
     #[command(after_help = "\
 Example:
   nodosum events -f -o jsonl
+  nodosum events --event deploy -- ./deploy
 
 Prints the last 1,024 events at most, and with -f all later ones. An event `lagged` reports events
-that were dropped.")]
+that were dropped. With COMMAND, runs it for each new user event instead, with the payload on
+standard input.")]
     Events(Events),
 
     /// Wait until the node sees enough of the cluster
