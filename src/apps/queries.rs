@@ -536,7 +536,12 @@ impl Queries {
         };
 
         if *to == self.context.node {
-            count_loss(self.app().request(to, answer, timeout));
+            let sent = self
+                .app()
+                .request_then(to, answer, timeout, count_loss.clone());
+            if let Err(error) = sent {
+                count_loss(Err(error));
+            }
         } else {
             self.context.deferred.request_detached(
                 self.app().inbox(),
