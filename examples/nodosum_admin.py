@@ -21,6 +21,9 @@ MARGIN_SECONDS = 10
 # The node reads lines of up to 64 KiB, and JSON needs up to 12 bytes for a character.
 MAX_ERROR_CHARS = 4096
 
+# The node closes the connection of a client that sends a larger payload.
+MAX_PAYLOAD_BYTES = 16 << 20
+
 log = logging.getLogger("nodosum")
 
 
@@ -101,7 +104,8 @@ class Node:
     def answer(self, app, handler):
         """Answers requests and queries with `handler(sender, payload)`, one at a time. Never ends.
 
-        The handler returns bytes. If it raises an exception, the sender gets an error.
+        The handler returns bytes, at most 16 MiB. If it returns anything else or raises an
+        exception, the sender gets an error.
         """
         calls = self._follow("register", app=app, accept=["requests", "queries"])
         for connection, call, payload in calls:
@@ -113,8 +117,14 @@ class Node:
             reply = {"command": "reply", "id": call["id"]}
             try:
                 payload = handler(call["from"], payload)
+                if not isinstance(payload, (bytes, bytearray)):
+                    raise TypeError(f"the handler returned {type(payload).__name__}, not bytes")
+                if len(payload) > MAX_PAYLOAD_BYTES:
+                    raise ValueError("the reply is larger than 16 MiB")
             except Exception as error:
-                reply["error"] = f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS]
+                text = f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS]
+                # The node takes only valid Unicode, and a file name may have lone surrogates.
+                reply["error"] = text.encode(errors="replace").decode()
                 payload = b""
             try:
                 connection.send(reply, payload)
