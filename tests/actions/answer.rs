@@ -192,6 +192,47 @@ fn a_request_that_expires_in_the_queue_is_never_run() {
 }
 
 #[test]
+fn an_expired_request_is_not_run_even_before_the_node_cancels_it() {
+    let lab = Lab::new("answer-late");
+    let mock = lab.node("mock");
+    let listener = UnixListener::bind(lab.short_path("mock.sock")).unwrap();
+    let _answer = Running::script(&mock, &["answer", "job", "--parallel", "1"], "true");
+    let (mut stream, _) = listener.accept().unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains("register"));
+
+    writeln!(stream, "{}", json!({"reply": "done"})).unwrap();
+    for (id, seconds) in [(1, 0), (2, 600)] {
+        let call = json!({"reply": "request", "id": id, "from": "n1", "timeout_seconds": seconds, "payload_bytes": 0});
+        writeln!(stream, "{call}").unwrap();
+    }
+    let reply: serde_json::Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+    assert_eq!(reply["id"], 2);
+}
+
+#[test]
+fn a_callback_can_answer_a_query_of_its_own_node() {
+    let lab = Lab::new("answer-own");
+    let [n1] = cluster(&lab, ["n1"]);
+    let node = program(&lab, "rust", &n1);
+    let echo = node.register("echo").unwrap();
+    let peer = "n1".parse().unwrap();
+    let _handler = node
+        .on_query_later("job", move |_, responder| {
+            echo.request_then(&peer, "hello", PATIENCE, move |reply| {
+                responder.reply(Ok(reply.unwrap()))
+            })
+            .unwrap();
+        })
+        .unwrap();
+
+    let filter = nodosum::QueryFilter::all().node(node.id().clone());
+    let mut answers = node.query("job", Vec::new(), filter, PATIENCE).unwrap();
+    assert_eq!(answers.next().unwrap().1, b"hello");
+}
+
+#[test]
 fn sigterm_frees_the_name_and_lets_a_running_command_finish() {
     let lab = Lab::new("answer-term");
     let [n1] = cluster(&lab, ["n1"]);

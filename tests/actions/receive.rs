@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     running::{GATE, LONG, Running, cluster, open_gate, program, restart, with_input},
-    support::process::{Lab, Node, PATIENCE},
+    support::process::{Lab, Node, PATIENCE, for_a_while},
 };
 
 fn send(from: &Node<'_>, payload: &[u8]) {
@@ -85,6 +85,49 @@ fn sigterm_waits_for_the_messages_that_the_node_has_acknowledged() {
     receive.await_note("warning: message mail from n1: the command exited with 1");
     assert_eq!(receive.exit_code(), Some(0));
     assert_eq!(receive.rest(), numbers[1..]);
+}
+
+#[test]
+fn it_reconnects_during_a_run_and_drains_the_new_connection() {
+    let lab = Lab::new("receive-reconnect");
+    let [mut n1] = cluster(&lab, ["n1"]);
+    let args = [
+        "receive",
+        "mail",
+        "--timeout",
+        "10m",
+        "--stop-timeout",
+        "10m",
+    ];
+    let mut receive = Running::script(&n1, &args, &format!("cat; {GATE}")).ready();
+    send(&n1, b"before\n");
+    assert_eq!(receive.line(), "before");
+
+    n1.kill();
+    receive.await_note("trying again");
+    // The outage lasts for many attempts.
+    for_a_while(Duration::from_secs(2));
+    n1.start();
+    receive.await_note("connected to the node");
+    send(&n1, b"after\n");
+
+    receive.signal(Signal::TERM);
+    receive.await_note("stopping: waiting");
+    open_gate(&lab);
+    assert_eq!(receive.exit_code(), Some(0));
+    assert_eq!(receive.rest(), ["after"]);
+}
+
+#[test]
+fn an_earlier_refusal_does_not_fail_the_next_message() {
+    let lab = Lab::new("receive-returns");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let early = [&["send", "--to", "n1", "--app", "mail", "early"][..], &LONG].concat();
+    assert_ne!(n2.exit_code(&early), 0);
+
+    let receive = Running::script(&n1, &["receive", "mail"], "cat").ready();
+    send(&n2, b"hello\n");
+    assert_eq!(receive.line(), "hello");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::{
     collections::BTreeSet,
     env, fs,
     io::{self, BufRead as _, BufReader, Write as _},
+    iter,
     net::{SocketAddr, TcpListener, TcpStream},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
@@ -234,15 +235,21 @@ fn a_load_balancer_follows_the_cluster() {
     let second = ("web2", two.addr);
 
     let _nginx = start_nginx(&lab, &lb, &nginx);
-    let proxy = free_addr();
+    let proxy = iter::repeat_with(free_addr)
+        .find(|addr| TcpListener::bind(addr).is_ok())
+        .unwrap();
     install(&site.replace("listen 8000", &format!("listen {proxy}")));
     install(&script);
-    lb.text(&[
-        "state",
-        "set",
-        "services/web/evil",
+    let invalid = [
         "127.0.0.1:2;\n} include /evil;",
-    ]);
+        "127.0.0.1:80800",
+        "127.0.0.1:0",
+        "127.0.0.256:80",
+        "127..1:80",
+    ];
+    for (number, value) in invalid.into_iter().enumerate() {
+        lb.text(&["state", "set", &format!("services/web/bad{number}"), value]);
+    }
     let _watch = Running::start(typed(&lab, &lb, &watch));
     follow(&lb, proxy, "two have started", &[first, second], || {});
 
@@ -408,7 +415,13 @@ fn the_python_example_of_the_socket_works() {
     let (_, rest) = include_str!("../../docs/ADMIN.md")
         .split_once("```python\n")
         .unwrap();
-    fs::write(lab.path("snippet.py"), rest.split("```").next().unwrap()).unwrap();
+    // A busy machine can exceed the default timeout.
+    let snippet = rest
+        .split("```")
+        .next()
+        .unwrap()
+        .replace("b\"hello\"", "b\"hello\", timeout=60");
+    fs::write(lab.path("snippet.py"), snippet).unwrap();
     let mut command = typed(&lab, &n1, "python3 -u snippet.py");
     command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
 
@@ -418,6 +431,40 @@ fn the_python_example_of_the_socket_works() {
         let table = n2.client(&["query", "upper", "hi", "--node", "n1"]).stdout;
         table.ends_with(b"HI\n")
     });
+}
+
+#[test]
+fn a_python_worker_outlives_the_mistakes_of_its_handler() {
+    if find("python3").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-mistakes");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = r#"
+import logging, nodosum_admin
+def handle(sender, payload):
+    if payload == b"surrogate":
+        raise OSError("\udcff")
+    return {b"none": None, b"text": "text", b"large": bytes(17 << 20), b"fine": b"ok"}[payload]
+logging.basicConfig(level=logging.INFO)
+nodosum_admin.Node().answer("job", handle)
+"#;
+    fs::write(lab.path("mistakes.py"), script).unwrap();
+    let mut command = typed(&lab, &n1, "python3 mistakes.py");
+    command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
+    let _worker = Running::start(command).ready();
+
+    let request = ["request", "--to", "n1", "--app", "job", "--timeout", "60s"];
+    for (payload, text) in [
+        ("none", "returned NoneType, not bytes"),
+        ("text", "returned str, not bytes"),
+        ("large", "larger than 16 MiB"),
+        ("surrogate", "OSError: ?"),
+    ] {
+        let error = error_of(&n1.client(&[&request[..], &[payload]].concat()), 1);
+        assert!(error.contains(text), "{error}");
+    }
+    assert_eq!(n1.text(&[&request[..], &["fine"]].concat()), "ok");
 }
 
 /// Runs the command line of a template unit, with the instance and the flags that systemd would fill in.

@@ -10,7 +10,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, unbounded};
 use nodosum::Identity;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
 use crate::support::process::{Lab, Node, PATIENCE, eventually, free_addr, meshed};
@@ -18,8 +18,10 @@ use crate::support::process::{Lab, Node, PATIENCE, eventually, free_addr, meshed
 /// The timeout of commands that must succeed.
 pub(crate) const LONG: [&str; 2] = ["--timeout", "60s"];
 
-/// A line of shell that waits until the test calls [`open_gate`].
-pub(crate) const GATE: &str = "until [ -e gate ]; do sleep 0.05; done";
+/// A line of shell that waits until the test calls [`open_gate`]. It gives up after five minutes, so that a failed test
+/// leaves nothing behind.
+pub(crate) const GATE: &str =
+    "n=0; until [ -e gate ] || [ $((n += 1)) -gt 6000 ]; do sleep 0.05; done";
 
 pub(crate) fn open_gate(lab: &Lab) {
     fs::write(lab.path("gate"), "").unwrap();
@@ -77,13 +79,10 @@ pub(crate) fn error_of(output: &Output, code: i32) -> String {
 
 /// Waits until the process is gone, or is a zombie that its new parent has not reaped.
 pub(crate) fn await_exit_of(pid: &str) {
+    let process = Pid::from_raw(pid.parse().unwrap()).unwrap();
     eventually(&format!("process {pid} exits"), || {
-        let ps = Command::new("ps").args(["-o", "stat=", "-p", pid]).output();
-        let state = ps.unwrap().stdout;
-        state
-            .trim_ascii()
-            .first()
-            .is_none_or(|state| *state == b'Z')
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        test_kill_process(process).is_err() || status.contains("(zombie)")
     });
 }
 

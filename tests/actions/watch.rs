@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead as _, BufReader},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::process::Signal;
@@ -79,6 +79,25 @@ fn a_burst_of_200_changes_ends_with_the_right_view_after_a_few_runs() {
 }
 
 #[test]
+fn runs_are_at_least_the_debounce_time_apart() {
+    let lab = Lab::new("watch-debounce");
+    let [n1] = cluster(&lab, ["n1"]);
+    let watch = Running::script(&n1, &["watch", "--state", "", "--debounce", "2s"], "cat");
+    assert_eq!(watch.json()["entries"], json!([]));
+
+    let started_at = Instant::now();
+    for number in 1..=10 {
+        n1.text(&["state", "set", "key", &number.to_string()]);
+    }
+    let mut runs = 1;
+    while watch.json()["entries"][0]["value"] != "10" {
+        runs += 1;
+    }
+    let elapsed = started_at.elapsed();
+    assert!(2 * runs <= elapsed.as_secs(), "{runs} runs in {elapsed:?}");
+}
+
+#[test]
 fn a_failed_run_is_repeated_with_backoff_until_it_succeeds() {
     let lab = Lab::new("watch-retry");
     let [n1] = cluster(&lab, ["n1"]);
@@ -134,6 +153,7 @@ fn a_node_that_has_left_gives_no_further_view() {
     for_a_while(Duration::from_secs(1));
     assert_eq!(state.stop(), Some(0));
     assert_eq!(state.rest(), [""; 0]);
+    assert_eq!(n2.exit_code(&["state", "set", "key", "value"]), 3);
 }
 
 #[test]

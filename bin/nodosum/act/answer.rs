@@ -20,7 +20,7 @@ use crate::{
         replies::Call,
     },
     args::act::{Answer, WhenBusy},
-    print::{Exit, Failure, clean_lines, note},
+    print::{Deadline, Exit, Failure, clean_lines, note},
 };
 
 const STOPPING: &str = "the command was not run, because nodosum is stopping";
@@ -100,6 +100,7 @@ impl Answerer<'_> {
         let caller = Caller {
             connection: connection.clone(),
             id: call.id,
+            deadline: Deadline::after(call.timeout_seconds.0),
             origin: Origin {
                 kind,
                 name: self.args.name.clone(),
@@ -120,6 +121,10 @@ impl Answerer<'_> {
         while self.events.has_room()
             && let Some((caller, input)) = self.waiting.pop_front()
         {
+            // The node cancels an expired call too, but a moment later.
+            if caller.deadline.is_over() {
+                continue;
+            }
             let origin = Some(caller.origin.clone());
             self.events.start(caller, Job { input, origin });
         }
@@ -130,6 +135,7 @@ impl Answerer<'_> {
 struct Caller {
     connection: Connection,
     id: u64,
+    deadline: Deadline,
     origin: Origin,
 }
 

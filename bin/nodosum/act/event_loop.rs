@@ -66,7 +66,9 @@ pub(super) struct EventLoop<T> {
 
     is_application: bool,
     reading: Reading,
+    link: link::Handle,
     updates: Receiver<Update>,
+    /// The connection that has brought the last reply. The link may have a newer one.
     connection: Option<Connection>,
 
     program: Arc<Program>,
@@ -86,6 +88,7 @@ impl<T> EventLoop<T> {
         let abort = Arc::new(Flag::new().map_err(&failed)?);
         let parallel = usize::from(settings.parallel);
         let (finish, finished) = bounded(parallel);
+        let link = link::Handle::default();
 
         Ok(Self {
             phase: Phase::Running,
@@ -94,7 +97,8 @@ impl<T> EventLoop<T> {
                 .map_err(&failed)?,
             is_application: matches!(settings.request, Command::Register(_)),
             reading: settings.reading,
-            updates: link::open(settings.admin, settings.request).map_err(&failed)?,
+            updates: link::open(settings.admin, settings.request, link.clone()).map_err(&failed)?,
+            link,
             connection: None,
             program: Arc::new(settings.program),
             parallel,
@@ -192,11 +196,15 @@ impl<T> EventLoop<T> {
         }
 
         self.phase = Phase::Finishing;
-        if self.is_application
-            && let Some(connection) = &self.connection
-        {
-            connection.send(&AppCommand::Unregister, &[]);
-            self.phase = Phase::Draining;
+        let connection = self.link.close();
+        if self.is_application {
+            if let Some(connection) = &connection {
+                connection.send(&AppCommand::Unregister, &[]);
+            }
+            // Messages of a connection that has ended may still wait here.
+            if connection.is_some() || !self.updates.is_empty() {
+                self.phase = Phase::Draining;
+            }
         }
         if !self.running.is_empty() && !self.stop_timeout.is_zero() {
             note(&format!(
@@ -211,8 +219,8 @@ impl<T> EventLoop<T> {
     fn on_update(&mut self, update: Update) -> Result<Event<T>, Failure> {
         let is_last = match &update {
             Update::Reply(reply, _) => matches!(**reply, Reply::End),
-            Update::Disconnected => true,
-            Update::Connected(_) | Update::Failed(_) => false,
+            Update::Ended => true,
+            Update::Connected(_) | Update::Disconnected | Update::Failed(_) => false,
         };
         if is_last && self.phase == Phase::Draining {
             self.phase = Phase::Finishing;
@@ -224,7 +232,7 @@ impl<T> EventLoop<T> {
                 Ok(Event::Connected)
             }
             Update::Reply(reply, payload) => Ok(Event::Reply(reply, payload)),
-            Update::Disconnected => {
+            Update::Disconnected | Update::Ended => {
                 self.connection = None;
                 Ok(Event::Disconnected)
             }

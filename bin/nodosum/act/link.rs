@@ -2,12 +2,13 @@
 //! request. It gives up only if the node calls the request itself wrong, because that would not change.
 
 use std::{
-    convert::Infallible, io, io::Write as _, os::unix::net::UnixStream, sync::Arc, thread,
+    convert::Infallible, io, io::Write as _, mem, os::unix::net::UnixStream, sync::Arc, thread,
     time::Duration,
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use nodosum::program::{json, spawn_for_app};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::{
@@ -29,8 +30,10 @@ pub(super) enum Update {
     Connected(Connection),
     /// A reply, with the payload that belongs to it.
     Reply(Box<Reply>, Vec<u8>),
-    /// There is no connection, for now.
+    /// There is no connection, for now. This comes once for each outage, because nobody may be reading.
     Disconnected,
+    /// Nothing more comes after [`Handle::close`].
+    Ended,
     /// The thread has given up.
     Failed(Failure),
 }
@@ -49,11 +52,52 @@ impl Connection {
     }
 }
 
-pub(super) fn open(admin: &Admin, request: Command) -> io::Result<Receiver<Update>> {
+/// The present state of the link. The updates lag behind it while the main thread does not read them.
+#[derive(Clone, Default)]
+pub(super) struct Handle(Arc<Mutex<State>>);
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Connecting,
+    Connected(Connection),
+    Closed,
+}
+
+impl Handle {
+    /// Keeps the link from connecting again. Returns the connection that it has now, whose replies still arrive.
+    pub(super) fn close(&self) -> Option<Connection> {
+        match mem::replace(&mut *self.0.lock(), State::Closed) {
+            State::Connected(connection) => Some(connection),
+            State::Connecting | State::Closed => None,
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        matches!(*self.0.lock(), State::Closed)
+    }
+
+    /// Returns false, and changes nothing, if the link is closed.
+    fn change_to(&self, next: State) -> bool {
+        let mut state = self.0.lock();
+        if matches!(*state, State::Closed) {
+            return false;
+        }
+        *state = next;
+        true
+    }
+}
+
+pub(super) fn open(
+    admin: &Admin,
+    request: Command,
+    handle: Handle,
+) -> io::Result<Receiver<Update>> {
     let (sender, updates) = bounded(READ_AHEAD);
     let mut link = Link {
         admin: admin.clone(),
         request,
+        handle,
         updates: sender,
         backoff: MIN_BACKOFF,
         reported: None,
@@ -65,6 +109,7 @@ pub(super) fn open(admin: &Admin, request: Command) -> io::Result<Receiver<Updat
 struct Link {
     admin: Admin,
     request: Command,
+    handle: Handle,
     updates: Sender<Update>,
     backoff: Duration,
     /// The failure that the user knows about. `None` while there is a connection.
@@ -73,15 +118,17 @@ struct Link {
 
 impl Link {
     fn run(&mut self) {
-        loop {
+        while !self.handle.is_closed() {
             let Err(failure) = self.follow();
+            if !self.handle.change_to(State::Connecting) {
+                break;
+            }
             if matches!(failure.exit, Exit::Usage | Exit::Configuration) {
                 return self.send(Update::Failed(failure));
             }
 
-            if self.updates.send(Update::Disconnected).is_err() {
-                // The process is stopping, and must not register again.
-                return;
+            if self.reported.is_none() {
+                self.send(Update::Disconnected);
             }
             if self.reported.as_ref() != Some(&failure) {
                 note(&format!("warning: {}; trying again", failure.message));
@@ -90,6 +137,7 @@ impl Link {
             thread::sleep(self.backoff);
             self.backoff = MAX_BACKOFF.min(2 * self.backoff);
         }
+        self.send(Update::Ended);
     }
 
     /// Passes the replies of one connection on.
@@ -107,11 +155,16 @@ impl Link {
                 .map_err(&failed)?;
         }
 
+        let connection = Connection(Arc::new(stream));
+        if !self.handle.change_to(State::Connected(connection.clone())) {
+            return Err(Failure::failed("the command is stopping"));
+        }
+
         self.backoff = MIN_BACKOFF;
         if self.reported.take().is_some() {
             note("connected to the node");
         }
-        self.send(Update::Connected(Connection(Arc::new(stream))));
+        self.send(Update::Connected(connection));
 
         loop {
             let payload = client.payload(reply.payload_bytes())?;

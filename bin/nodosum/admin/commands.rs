@@ -5,6 +5,7 @@ use std::{
     io::{self, BufReader},
     os::unix::net::UnixStream,
     str::FromStr as _,
+    thread,
     time::Duration,
 };
 
@@ -21,6 +22,7 @@ use super::{
     lock,
     protocol::{self, Command, Envelope, LogChange},
     replies::{Delivery, Keys, NodeError, Owners, Reply, Tags},
+    socket::is_gone,
     state::{self, HeldKeys},
     streams::{write_answers, write_events, write_payload, write_reply},
     wait::wait,
@@ -71,9 +73,7 @@ pub(super) fn execute(
             Reply::Delivery(send(node, None, &app, timeout()?, &payload)?)
         }
         Command::Request { to, app } => {
-            let reply = register(node, &app)?
-                .request(&to, payload, timeout()?)
-                .map_err(|error| request_failure(node, error))?;
+            let reply = ask(node, client, &to, &app, timeout()?, payload)?;
             return Ok(write_payload(client, &reply));
         }
         Command::Join { seeds } => Reply::Joined {
@@ -173,6 +173,36 @@ fn ping(node: &Node, peer: &NodeId, timeout: Duration) -> Result<Duration, Failu
     })
 }
 
+/// The pause between two looks at a request is a part of its age, within these bounds. So a fast reply stays fast, and
+/// a long wait costs little.
+const MIN_REPLY_INTERVAL: Duration = Duration::from_micros(20);
+const MAX_REPLY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Sends a request and waits for the reply. Withdraws the request if the client disconnects.
+fn ask(
+    node: &Node,
+    client: &UnixStream,
+    to: &NodeId,
+    app: &str,
+    timeout: Duration,
+    payload: Vec<u8>,
+) -> Result<Vec<u8>, Failure> {
+    let deadline = Deadline::after(timeout);
+    let app = register(node, app)?;
+    let pending = app
+        .request_async(to, payload, timeout)
+        .map_err(|error| request_failure(node, error))?;
+
+    while !pending.is_ready() && !deadline.is_over() {
+        if is_gone(client) {
+            return Err(Failure::failed("the client has withdrawn the request"));
+        }
+        let age = timeout.saturating_sub(deadline.remaining());
+        thread::sleep((age / 16).clamp(MIN_REPLY_INTERVAL, MAX_REPLY_INTERVAL));
+    }
+    pending.wait().map_err(|error| request_failure(node, error))
+}
+
 fn request_failure(node: &Node, error: RequestError) -> Failure {
     match error {
         RequestError::TooLarge { .. } => Failure::usage(error),
@@ -220,10 +250,26 @@ fn send(
 ) -> Result<Delivery, Failure> {
     let deadline = Deadline::after(timeout);
     let app = register(node, app)?;
-    let delivery = match to {
+    let mut delivery = match to {
         Some(nodes) => app.send_many(nodes, payload, timeout),
         None => app.broadcast(payload, timeout),
     };
+
+    // This error reports that the peer has refused an earlier message, perhaps of another client. Nothing was sent, and
+    // the application may be there by now.
+    let refused_before: Vec<NodeId> = delivery
+        .failed
+        .extract_if(.., |(_, error)| {
+            matches!(error, SendErrorKind::NoApplication { .. })
+        })
+        .map(|(peer, _)| peer)
+        .collect();
+    if !refused_before.is_empty() {
+        let retry = app.send_many(&refused_before, payload, deadline.remaining());
+        delivery.failed.extend(retry.failed);
+        delivery.ok.extend(retry.ok);
+        delivery.ok.sort();
+    }
 
     let mut failed = Vec::new();
     for (peer, error) in delivery.failed {

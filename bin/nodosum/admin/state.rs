@@ -25,7 +25,7 @@ use crate::print::{Failure, cannot};
 /// How long a client waits for a node that has just joined to get the state of the others. After that, it gets what
 /// the node has. A follower acts on what it gets, and so waits longer than a person does.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
-const FOLLOWER_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const FOLLOWER_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes the selected entries. With `follow`, also writes each change, until the node leaves or the client
 /// disconnects.
@@ -227,6 +227,7 @@ impl From<StateError> for Failure {
         use StateError as E;
         match error {
             E::InvalidKey { .. } | E::TooManyKeys { .. } | E::TooLarge { .. } => Self::usage(error),
+            E::Left => Self::unreachable(error),
             E::Stopped => stopped(),
             // The arm `_` also handles variants that later versions of the library add.
             _ => Self::failed(error),

@@ -11,6 +11,7 @@ use super::{
     protocol::Senders,
     replies::{MemberView, Reply, WatchedMember},
     socket::is_gone,
+    state::FOLLOWER_SYNC_TIMEOUT,
     streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
 };
 use crate::{
@@ -27,6 +28,10 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Writes the members, and again after each change, until the node leaves or the client disconnects.
 pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>, Failure> {
     await_join(node, client)?;
+    check_membership(node)?;
+    // On a busy host, a node reports its start before its peers have told it anything. If the wait fails, the client
+    // gets the members that the node knows.
+    let _ = node.state().wait_synced(FOLLOWER_SYNC_TIMEOUT);
     let events = subscribe(node)?;
 
     let mut written = None;

@@ -69,8 +69,8 @@ pub(crate) fn is_terminal() -> bool {
 /// Returns true if nobody reads standard output any more, as after `| head`.
 pub(crate) fn is_output_closed() -> bool {
     let stdout = io::stdout();
-    // `poll` always reports errors and closed pipes. Therefore this entry needs no flags.
-    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+    // Some systems report nothing about an entry that has no flags.
+    let mut fds = [PollFd::new(&stdout, PollFlags::HUP)];
     poll(&mut fds, Some(&Timespec::default())).is_ok()
         && fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
