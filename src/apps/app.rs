@@ -668,6 +668,22 @@ impl PendingReply {
         }
     }
 
+    /// Waits for at most `timeout`, and returns true as soon as the request has a reply, has failed or has timed out.
+    /// Then call [`wait`](Self::wait) for the outcome. After false, you can wait again, or drop this value to withdraw
+    /// the request. In an inline handler, this call does not wait.
+    pub fn wait_ready(&self, timeout: Duration) -> bool {
+        if must_not_wait() {
+            return self.is_ready();
+        }
+
+        let until = deadline_after(now(), timeout);
+        match &self.0 {
+            Pending::OfPeer(pending) => pending.await_ready(until),
+            Pending::OfSelf(pending) => pending.await_ready(until),
+            Pending::Deferred(pending) => pending.await_ready(until),
+        }
+    }
+
     /// Returns true if the reply or an error has arrived. [`wait`](Self::wait) then returns immediately.
     pub fn is_ready(&self) -> bool {
         match &self.0 {

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 
 use super::workers::Workers;
@@ -103,6 +103,22 @@ impl DeferredReply {
             None => self.handover.recv().unwrap_or(Err(RequestError::Stopped)),
         };
         sent?.wait()
+    }
+
+    /// Returns false if the request is still open at `until`.
+    pub(super) fn await_ready(&self, until: Instant) -> bool {
+        let mut taken = self.taken.lock();
+        if taken.is_none() {
+            *taken = match self.handover.recv_deadline(until) {
+                Ok(sent) => Some(sent),
+                Err(RecvTimeoutError::Timeout) => return false,
+                Err(RecvTimeoutError::Disconnected) => Some(Err(RequestError::Stopped)),
+            };
+        }
+        match &*taken {
+            Some(Ok(sent)) => sent.await_ready(until),
+            Some(Err(_)) | None => true,
+        }
     }
 
     pub(super) fn is_ready(&self) -> bool {

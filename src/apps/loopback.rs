@@ -488,6 +488,13 @@ impl OwnRequest {
             .unwrap_or_else(|_| Err(self.call.timeout_error()))
     }
 
+    /// Returns false if the request is still open at `until`.
+    pub(super) fn await_ready(&self, until: Instant) -> bool {
+        let mut select = crossbeam_channel::Select::new();
+        select.recv(&self.outcome);
+        select.ready_deadline(until.min(self.deadline)).is_ok() || now() >= self.deadline
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         !self.outcome.is_empty()
     }

@@ -778,6 +778,18 @@ impl SentRequest {
     pub(crate) fn is_ready(&self) -> bool {
         self.slot.is_done()
     }
+
+    /// Waits for the reply, but leaves it in place. Returns false if the request is still open at `until`.
+    pub(crate) fn await_ready(&self, until: Instant) -> bool {
+        let Some(connection) = self.connection.upgrade() else {
+            return true;
+        };
+        if !self.slot.is_done() {
+            let until = until.min(self.deadline);
+            connection.send_and_wait(connection.state.lock(), &self.slot, until, |_| ());
+        }
+        self.slot.is_done() || clock() >= self.deadline
+    }
 }
 
 impl Drop for SentRequest {

@@ -5,7 +5,6 @@ use std::{
     io::{self, BufReader},
     os::unix::net::UnixStream,
     str::FromStr as _,
-    thread,
     time::Duration,
 };
 
@@ -173,10 +172,8 @@ fn ping(node: &Node, peer: &NodeId, timeout: Duration) -> Result<Duration, Failu
     })
 }
 
-/// The pause between two looks at a request is a part of its age, within these bounds. So a fast reply stays fast, and
-/// a long wait costs little.
-const MIN_REPLY_INTERVAL: Duration = Duration::from_micros(20);
-const MAX_REPLY_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the node checks whether the client still waits for its reply.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends a request and waits for the reply. Withdraws the request if the client disconnects.
 fn ask(
@@ -187,18 +184,15 @@ fn ask(
     timeout: Duration,
     payload: Vec<u8>,
 ) -> Result<Vec<u8>, Failure> {
-    let deadline = Deadline::after(timeout);
     let app = register(node, app)?;
     let pending = app
         .request_async(to, payload, timeout)
         .map_err(|error| request_failure(node, error))?;
 
-    while !pending.is_ready() && !deadline.is_over() {
+    while !pending.wait_ready(CLIENT_CHECK_INTERVAL) {
         if is_gone(client) {
             return Err(Failure::failed("the client has withdrawn the request"));
         }
-        let age = timeout.saturating_sub(deadline.remaining());
-        thread::sleep((age / 16).clamp(MIN_REPLY_INTERVAL, MAX_REPLY_INTERVAL));
     }
     pending.wait().map_err(|error| request_failure(node, error))
 }
