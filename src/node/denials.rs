@@ -59,7 +59,7 @@ impl Denials {
     pub(super) fn replace<'a>(
         &mut self,
         listed: BTreeSet<Fingerprint>,
-        known: impl Iterator<Item = &'a Arc<[u8]>>,
+        known: impl Iterator<Item = &'a [u8]>,
     ) -> DenyList {
         self.keys.retain(|entry, _| listed.contains(entry));
         if !listed.is_empty() {

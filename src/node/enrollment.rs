@@ -13,7 +13,7 @@ use crate::{
     names::NodeId,
     observe::certificates::CertificateSource,
     reactor::issuing::{MAX_MEMBERS_ASKED, save_renewed},
-    roster::disk::StateDir,
+    roster::disk,
     sys::{files, random_bytes, resolver, waker::deadline_after},
     transport::ask_for_certificate,
     trust::{self, Identity, Issuer, JoinToken, Proof},
@@ -214,7 +214,7 @@ impl Builder {
         let is_expired = now >= self.identity.not_after();
         let is_secret = self.identity.source() == CertificateSource::Secret;
         let chain = match self.load_issuer()? {
-            Some(issuer) if !is_secret && (is_expired || !self.identity.is_issuer()) => {
+            Some(issuer) if !is_secret && !self.identity.is_fit_for_issuer(now) => {
                 self.issue_own(&issuer, now)?
             }
             None if is_expired => self.ask_for_renewal(timeout)?,
@@ -223,8 +223,10 @@ impl Builder {
 
         let renewed = self.identity.with_issued(&chain)?;
         renewed.check(SystemTime::now())?;
-        // Opening the directory creates it, and keeps another process from writing there at the same time.
-        let _state_dir = self.state_dir.as_deref().map(StateDir::open).transpose()?;
+        if let Some(dir) = &self.state_dir {
+            // `start` reports a directory that is unusable.
+            let _ = files::create_private_dir(dir);
+        }
         save_renewed(&renewed, self.state_dir.as_deref());
         self.identity = renewed;
         Ok(())
@@ -268,7 +270,7 @@ impl Builder {
         let Some(path) = &self.state_dir else {
             return Ok(remembered);
         };
-        let image = StateDir::open(path)?.load(self.identity.cluster(), self.identity.node())?;
+        let image = disk::load(path, self.identity.cluster(), self.identity.node())?;
 
         for entry in image.into_iter().flat_map(|image| image.entries) {
             let Ok(record) = Record::decode(&entry.record.payload) else {

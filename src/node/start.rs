@@ -89,7 +89,7 @@ impl Builder {
         let mut denials = Denials::load(self.state_dir.as_deref())?;
         let remembered = image.iter().flat_map(|image| &image.entries);
         let listed = std::mem::take(&mut self.denied);
-        let denied = denials.replace(listed, remembered.map(|entry| &entry.certificate));
+        let denied = denials.replace(listed, remembered.map(|entry| &*entry.certificate));
         self.denied = Arc::unwrap_or_clone(denied);
         warn_if_unsaved(denials.save());
 

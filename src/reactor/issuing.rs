@@ -45,13 +45,13 @@ const ISSUER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of members that a node with an expired certificate asks in one attempt, besides its seeds.
 pub(crate) const MAX_MEMBERS_ASKED: usize = 8;
 
-/// An issuer signs at most [`MAX_PER_TOKEN`] certificates for one token, and [`MAX_PER_NODE`] renewals for one name, in
+/// An issuer signs at most [`MAX_PER_TOKEN`] certificates for one token, and [`MAX_PER_NODE`] for one name, in
 /// this time. So a flood from one holder takes nothing from the others.
 const QUOTA_PERIOD: Duration = Duration::from_secs(10);
 const MAX_PER_TOKEN: u32 = 100;
 const MAX_PER_NODE: u32 = 10;
 
-/// The maximum number of tokens and names that an issuer serves in one [`QUOTA_PERIOD`].
+/// With this many tokens and names, a [`QUOTA_PERIOD`] ends early. Refusing further ones would let a flood keep them out.
 const MAX_QUOTAS: usize = 4_096;
 
 /// A node looks at the wall clock a hundred times in its certificate's validity, within these limits. A timer for the
@@ -86,6 +86,8 @@ struct State {
     has_seen_issuer: bool,
     is_renewing: bool,
     warned_at: Option<Instant>,
+    /// Set if the last renewal has brought a certificate that is due already. No attempt starts before this time.
+    paused_until: Option<Instant>,
     relays: usize,
     quotas: Quotas,
 }
@@ -97,15 +99,25 @@ struct Quotas {
 }
 
 impl Quotas {
-    fn try_acquire(&mut self, now: Instant, holder: Fingerprint, max: u32) -> bool {
-        if self.since.is_none_or(|since| now >= since + QUOTA_PERIOD) {
+    fn try_acquire(&mut self, now: Instant, node: &NodeId, token: Option<Fingerprint>) -> bool {
+        let is_over = self.since.is_none_or(|since| now >= since + QUOTA_PERIOD);
+        if is_over || self.used.len() >= MAX_QUOTAS {
             self.since = Some(now);
             self.used.clear();
         }
-        if self.used.len() >= MAX_QUOTAS && !self.used.contains_key(&holder) {
+
+        let name = Fingerprint::of_node(node);
+        // A repeated request costs its token nothing, because the member that passed it on could replay it.
+        if let Some(token) = token
+            && !self.used.contains_key(&name)
+            && !self.count(token, MAX_PER_TOKEN)
+        {
             return false;
         }
+        self.count(name, MAX_PER_NODE)
+    }
 
+    fn count(&mut self, holder: Fingerprint, max: u32) -> bool {
         let used = self.used.entry(holder).or_default();
         *used = used.saturating_add(1);
         *used <= max
@@ -160,12 +172,8 @@ impl Issuing {
 
     /// Judges and signs a request, as an issuer.
     fn answer(&self, context: &Context, request: &[u8]) -> Reply {
-        let reply = self.judge(context, request);
-        match &reply {
-            Ok(_) => self.state.lock().status.issued += 1,
-            Err(refusal) => self.count_refusal(*refusal),
-        }
-        reply
+        self.judge(context, request)
+            .inspect_err(|refusal| self.count_refusal(*refusal))
     }
 
     fn judge(&self, context: &Context, request: &[u8]) -> Reply {
@@ -175,20 +183,17 @@ impl Issuing {
         let now = SystemTime::now();
         let approval = issuer.approve(&request, self.policy, &denied, now)?;
 
-        let (holder, max) = match approval.token {
-            Some(token) => (token, MAX_PER_TOKEN),
-            None => (Fingerprint::of_node(&approval.node), MAX_PER_NODE),
-        };
-        if !self
-            .state
-            .lock()
+        let mut state = self.state.lock();
+        let has_room = state
             .quotas
-            .try_acquire(Instant::now(), holder, max)
-        {
+            .try_acquire(Instant::now(), &approval.node, approval.token);
+        drop(state);
+        if !has_room {
             return Err(IssuerRefusal::Busy);
         }
 
         let chain = issuer.issue(&approval, self.policy, &denied, now)?;
+        self.state.lock().status.issued += 1;
         let certificate = Fingerprint(trust::fingerprint(&chain[0]));
         match approval.token {
             Some(token) => {
@@ -238,11 +243,18 @@ impl Issuing {
 
     /// Gets the reply for a stranger.
     fn relay(&self, shared: &Shared, request: &[u8]) -> Reply {
-        if self.issuer.is_some() {
-            return self.answer(&shared.context, request);
-        }
-        self.ask_issuers(shared, request)
-            .inspect_err(|refusal| self.count_refusal(*refusal))
+        let own = self.judge(&shared.context, request);
+        let reply = match own {
+            // While the CA is replaced, the issuers have different ones.
+            Err(IssuerRefusal::NoIssuer | IssuerRefusal::Untrusted | IssuerRefusal::CaExpiring) => {
+                match self.ask_issuers(shared, request) {
+                    Err(IssuerRefusal::NoIssuer) => own,
+                    reply => reply,
+                }
+            }
+            Ok(_) | Err(_) => own,
+        };
+        reply.inspect_err(|refusal| self.count_refusal(*refusal))
     }
 
     /// Renews this node's certificate, and reports how that went.
@@ -256,6 +268,12 @@ impl Issuing {
             Ok(identity) => {
                 self.state.lock().status.renewals += 1;
                 save_renewed(&identity, self.state_dir.as_deref());
+                if SystemTime::now() >= renew_at(&identity) {
+                    self.state.lock().paused_until =
+                        Some(Instant::now() + validity(&identity) / 10);
+                    log::warn!(target: "node",
+                        "the renewed certificate is due already: compare the clock with the issuers', and look at the CA's expiry");
+                }
             }
             Err(_) if shared.snapshot.stage() != Stage::Started => {}
             Err(why) => self.note_failure(identity, why),
@@ -368,6 +386,7 @@ impl Reactor {
             let mut state = shared.issuing.state.lock();
             state.status.renewal_error = None;
             state.warned_at = None;
+            state.paused_until = None;
         }
 
         self.renewal_check_at = Some(now + MIN_CHECK_INTERVAL);
@@ -377,11 +396,6 @@ impl Reactor {
 
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
-    }
-
-    /// Returns the certificates of all known nodes, in DER.
-    pub(crate) fn known_certificates(&self) -> impl Iterator<Item = &Arc<[u8]>> {
-        self.verifier.certificates.all()
     }
 
     /// Updates the list of issuers after a change of `node`.
@@ -431,9 +445,10 @@ impl Reactor {
         let interval = (validity(&self.identity) / 100).clamp(MIN_CHECK_INTERVAL, longest);
         self.renewal_check_at = Some(now + interval);
 
-        let is_unmarked = is_issuer && !self.identity.is_issuer();
-        let is_due = is_unmarked || wall >= renew_at(&self.identity);
-        if !is_due {
+        let is_unfit = is_issuer && !self.identity.is_fit_for_issuer(wall);
+        let is_due = is_unfit || wall >= renew_at(&self.identity);
+        let is_paused = issuing.state.lock().paused_until.is_some_and(|at| now < at);
+        if !is_due || is_paused {
             return;
         }
         if self.shared.snapshot.stage() != Stage::Started {
@@ -511,4 +526,29 @@ impl Reactor {
 
 fn enrolled(reply: Reply) -> Control {
     Control::Enrolled(encode_reply(reply))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_holder_uses_up_only_its_own_quota() {
+        let now = Instant::now();
+        let node = |number: usize| NodeId::new(&format!("n{number}")).unwrap();
+        let [token, other] = [1, 2].map(|byte| Some(Fingerprint([byte; 32])));
+        let mut quotas = Quotas::default();
+
+        let replayed = (0..500).filter(|_| quotas.try_acquire(now, &node(0), token));
+        assert_eq!(replayed.count(), 10);
+        let joined = (1..500).filter(|number| quotas.try_acquire(now, &node(*number), token));
+        assert_eq!(joined.count(), 99);
+        assert!(quotas.try_acquire(now, &node(500), other));
+        assert!(quotas.try_acquire(now + QUOTA_PERIOD, &node(501), token));
+
+        for number in 1_000..1_000 + 2 * MAX_QUOTAS {
+            assert!(quotas.try_acquire(now + QUOTA_PERIOD, &node(number), None));
+            assert!(quotas.used.len() <= MAX_QUOTAS);
+        }
+    }
 }

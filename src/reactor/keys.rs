@@ -15,7 +15,7 @@ use crate::{
     names::{ConnectionId, Fingerprint, NodeId},
     observe::rows::{KeyInfo, Keys},
     reactor::{Reactor, rate_limit::Rate},
-    trust::{DenyList, GroupKey, KeyId, Keyring},
+    trust::{self, DenyList, GroupKey, KeyId, Keyring},
     wire::{close::CloseCode, control::Control},
 };
 
@@ -220,7 +220,16 @@ impl Reactor {
     pub(crate) fn deny(&mut self, now: Instant, denied: DenyList) {
         let before =
             std::mem::replace(&mut *self.shared.context.denied.lock(), Arc::clone(&denied));
-        let denied = self.verifier.certificates.deny(&denied);
+        self.warn_of_unmatched(denied.difference(&before).copied().collect());
+
+        // Connections and members are matched by fingerprint, and the list may name them in another way.
+        let mut all = BTreeSet::clone(&denied);
+        for der in self.displaced_certificates() {
+            if trust::is_denied(der, &denied) {
+                all.insert(Fingerprint(trust::fingerprint(der)));
+            }
+        }
+        let denied = self.verifier.certificates.deny(&Arc::new(all));
         let own = Fingerprint(self.identity.fingerprint());
         if denied.contains(&own) {
             log::error!(target: "node", node:% = self.shared.node;
@@ -232,6 +241,36 @@ impl Reactor {
         self.expel(now);
         if denied.iter().any(|print| !before.contains(print)) {
             self.request_rekey(now);
+        }
+    }
+
+    /// Returns the certificates of all known nodes, in DER.
+    pub(crate) fn known_certificates(&self) -> impl Iterator<Item = &[u8]> {
+        let stored = self.verifier.certificates.all().map(|der| &**der);
+        stored.chain(self.displaced_certificates())
+    }
+
+    /// Returns the certificates of connections and of members' records that renewals have pushed out of the table.
+    fn displaced_certificates(&self) -> impl Iterator<Item = &[u8]> {
+        let certificates = &self.verifier.certificates;
+        let members = self.cluster.swim.members();
+        members
+            .map(|member| &*member.record.certificate)
+            .chain(self.trust.presented())
+            .filter(|der| certificates.der(&trust::fingerprint(der)).is_none())
+    }
+
+    /// Warns of new entries that may come too late, because their node has renewed its certificate twice since.
+    fn warn_of_unmatched(&self, mut added: BTreeSet<Fingerprint>) {
+        if added.is_empty() || self.shared.issuing.status().issuers.is_empty() {
+            return;
+        }
+
+        self.verifier.certificates.remove_matched(&mut added);
+        if !added.is_empty() {
+            log::warn!(target: "node", entries = added.len();
+                "new entries of the deny-list match no known certificate; to lock out a node that issuers \
+                 renew, deny it by name");
         }
     }
 

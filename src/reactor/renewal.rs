@@ -61,6 +61,10 @@ impl Trust {
         self.stale.contains_key(&connection)
     }
 
+    pub(super) fn presented(&self) -> impl Iterator<Item = &[u8]> {
+        self.presented.values().map(Vec::as_slice)
+    }
+
     pub(super) fn handle_down(&mut self, connection: ConnectionId) {
         self.presented.remove(&connection);
         self.stale.remove(&connection);

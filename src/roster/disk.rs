@@ -107,30 +107,7 @@ impl StateDir {
         cluster: &ClusterName,
         node: &NodeId,
     ) -> Result<Option<Image>, StartError> {
-        let path = self.path.join(ROSTER);
-        let bytes = match read_roster(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(refuse(&self.path, format!("cannot read {ROSTER}: {error}"))),
-        };
-
-        let image = match Image::decode(&bytes) {
-            Ok(image) => image,
-            Err(error) => {
-                log::warn!(target: "node", path:% = path.display(), error:%;
-                    "the roster cannot be used; starting without it");
-                return Ok(None);
-            }
-        };
-
-        if image.cluster != *cluster || image.node != *node {
-            let why = format!(
-                "it belongs to node {} of cluster {}, and this is node {node} of cluster {cluster}",
-                image.node, image.cluster
-            );
-            return Err(refuse(&self.path, why));
-        }
-        Ok(Some(image))
+        load(&self.path, cluster, node)
     }
 
     /// Replaces the roster file.
@@ -157,6 +134,38 @@ impl StateDir {
         // The rename survives a crash only after an `fsync` of the directory.
         files::sync_dir(&self.path)
     }
+}
+
+/// Does the same as [`StateDir::load`], without the lock.
+pub(crate) fn load(
+    dir: &Path,
+    cluster: &ClusterName,
+    node: &NodeId,
+) -> Result<Option<Image>, StartError> {
+    let path = dir.join(ROSTER);
+    let bytes = match read_roster(&path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(refuse(dir, format!("cannot read {ROSTER}: {error}"))),
+    };
+
+    let image = match Image::decode(&bytes) {
+        Ok(image) => image,
+        Err(error) => {
+            log::warn!(target: "node", path:% = path.display(), error:%;
+                    "the roster cannot be used; starting without it");
+            return Ok(None);
+        }
+    };
+
+    if image.cluster != *cluster || image.node != *node {
+        let why = format!(
+            "it belongs to node {} of cluster {}, and this is node {node} of cluster {cluster}",
+            image.node, image.cluster
+        );
+        return Err(refuse(dir, why));
+    }
+    Ok(Some(image))
 }
 
 fn read_roster(path: &Path) -> io::Result<Vec<u8>> {

@@ -243,6 +243,15 @@ impl Certificates {
         Arc::clone(&self.denied)
     }
 
+    /// Removes the entries of a deny-list that deny a stored certificate.
+    pub(crate) fn remove_matched(&self, entries: &mut BTreeSet<Fingerprint>) {
+        for stored in self.by_fingerprint.values() {
+            for entry in stored.leaf.entries() {
+                entries.remove(&entry);
+            }
+        }
+    }
+
     /// Returns whether the deny-list contains this fingerprint, or this node has stopped trusting the certificate's CA.
     pub fn is_denied(&self, fingerprint: &[u8; 32]) -> bool {
         self.denied.contains(&Fingerprint(*fingerprint)) || self.is_distrusted(fingerprint)

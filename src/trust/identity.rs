@@ -265,9 +265,10 @@ impl Identity {
         marks::source(&self.chain()[0])
     }
 
-    /// Returns whether the certificate says that its node is an issuer.
-    pub(crate) fn is_issuer(&self) -> bool {
-        self.0.leaf.is_issuer
+    /// Returns whether the certificate says that its node is an issuer, and is valid. An issuer whose clock was ahead
+    /// has signed itself one that is not valid yet.
+    pub(crate) fn is_fit_for_issuer(&self, now: SystemTime) -> bool {
+        self.0.leaf.is_issuer && (self.not_before()..self.not_after()).contains(&now)
     }
 
     pub(crate) fn trusts_secret(&self) -> bool {

@@ -170,7 +170,7 @@ impl Issuer {
         now: SystemTime,
     ) -> Result<Approval, IssuerRefusal> {
         self.check_proof(own.certificate_der(), denied)?;
-        if own.is_issuer() && own.not_after() == self.not_after {
+        if own.is_fit_for_issuer(now) && own.not_after() == self.not_after {
             return Err(IssuerRefusal::CaExpiring);
         }
         Ok(Approval {

@@ -87,11 +87,13 @@ impl Leaf {
 
     /// Returns whether the certificate is on a deny-list; see [`is_denied`].
     pub(super) fn is_on(&self, denied: &BTreeSet<Fingerprint>) -> bool {
-        denied.contains(&Fingerprint(self.fingerprint))
-            || self
-                .twin
-                .is_some_and(|twin| denied.contains(&Fingerprint(twin)))
-            || self.aliases.iter().any(|alias| denied.contains(alias))
+        self.entries().any(|entry| denied.contains(&entry))
+    }
+
+    /// Returns all entries of a deny-list that deny the certificate.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Fingerprint> {
+        let own = [Some(self.fingerprint), self.twin].into_iter().flatten();
+        own.map(Fingerprint).chain(self.aliases.iter().copied())
     }
 }
 

@@ -657,8 +657,8 @@ mod tests {
 
     #[test]
     fn frames_of_a_newer_version_are_told_from_garbage() {
-        // These bytes are field 60 with a length of one byte. A later version can add such a field.
-        assert_eq!(Control::decode(&[0xe2, 0x03, 0x01, 0x00]), Ok(None));
+        // These bytes are field 100 with a length of one byte. A later version can add such a field.
+        assert_eq!(Control::decode(&[0xa2, 0x06, 0x01, 0x00]), Ok(None));
         assert!(Control::decode(&[0xff; 9]).is_err());
         assert!(Control::decode(&vec![0; MAX_CONTROL_BYTES + 1]).is_err());
     }

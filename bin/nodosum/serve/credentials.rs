@@ -184,8 +184,16 @@ pub(crate) fn load(run: &Run, running: Option<&NodeId>) -> Result<Option<Identit
     trusting(identity, &secrets).map(Some)
 }
 
+/// Returns the operator's file of trusted CAs. It overrides the copy that came with a token.
+pub(crate) fn authority_file(run: &Run) -> Option<PathBuf> {
+    let path = run.tls_dir.as_ref()?.join("ca.pem");
+    path.exists().then_some(path)
+}
+
 fn from_dir(dir: &Path, run: &Run) -> Result<Identity, Failure> {
-    let identity = Identity::from_dir(dir).map_err(unusable)?;
+    let authority = authority_file(run).unwrap_or_else(|| dir.join("ca.pem"));
+    let identity = Identity::from_files(dir.join("node.pem"), dir.join("node.key"), authority)
+        .map_err(unusable)?;
     Ok(match &run.state_dir {
         Some(state_dir) => identity.or_saved_in(state_dir),
         None => identity,
@@ -199,11 +207,11 @@ fn from_secret(secret: &Secret, run: &Run, running: Option<&NodeId>) -> Result<I
     };
     let identity = Identity::from_secret(secret, &node).map_err(Failure::configuration)?;
 
-    match run.tls_dir.as_ref().map(|dir| dir.join("ca.pem")) {
-        Some(path) if path.exists() => read_file(&path, false)
+    match authority_file(run) {
+        Some(path) => read_file(&path, false)
             .and_then(|pem| identity.trusting_ca(&pem))
             .map_err(unusable),
-        Some(_) | None => Ok(identity),
+        None => Ok(identity),
     }
 }
 

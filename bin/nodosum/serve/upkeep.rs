@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{CertificateSource, CommandError, Node};
+use nodosum::{CertificateSource, CommandError, Node, program::redact};
 
 use crate::{
     args::Run,
@@ -212,7 +212,10 @@ impl Upkeep {
 
     /// Reads the seeds from the settings and from the seeds file. Passes the changes to the node.
     fn update_seeds(&mut self, node: &Node) {
-        let wrong = self.change_seeds(node).err().map(|why| why.to_string());
+        let wrong = self
+            .change_seeds(node)
+            .err()
+            .map(|why| redact(&why.to_string()));
         if wrong != self.wrong_seeds
             && let Some(why) = &wrong
         {

@@ -6,7 +6,10 @@
 
 use std::{fmt::Display, fs, os::unix::fs::MetadataExt as _, path::Path};
 
-use crate::{args::Run, serve::credentials::certificate_dir};
+use crate::{
+    args::Run,
+    serve::credentials::{authority_file, certificate_dir},
+};
 
 /// Identifies one version of a file. The ctime also changes with the owner or the mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +43,7 @@ impl Stamps {
             let files = ["node.pem", "node.key", "ca.pem"];
             stamps.extend(files.map(|name| Stamp::of(&dir.join(name))));
         }
+        stamps.extend(authority_file(run).map(|path| Stamp::of(&path)));
         Self(stamps)
     }
 
