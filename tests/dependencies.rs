@@ -146,7 +146,8 @@ fn no_requirement_takes_any_version() {
     let ours = packages.iter().find(|package| package["name"] == "nodosum");
     let requirements = ours.unwrap()["dependencies"].as_array().unwrap();
     assert!(!requirements.is_empty());
-    for requirement in requirements {
+    // The tests depend on nodosum itself, by its path, to turn a feature on.
+    for requirement in requirements.iter().filter(|it| it["name"] != "nodosum") {
         assert_ne!(requirement["req"], "*", "{}", requirement["name"]);
     }
 }

@@ -177,9 +177,7 @@ impl Swim {
     /// until this node signs a newer one. Without a signature it counts only as much as an accusation.
     pub fn handle_unverified_own(&mut self, now: Instant, from: &NodeId, claim: &Record) {
         let own = &self.own.record;
-        if claim.incarnation > own.incarnation.saturating_add(MAX_STATEMENT_STEP) {
-            self.counters.implausible += 1;
-        } else if !own.left {
+        if claim.incarnation <= own.incarnation.saturating_add(MAX_STATEMENT_STEP) && !own.left {
             self.on_record_about_us(now, claim, Source::Sync(from));
         }
     }
