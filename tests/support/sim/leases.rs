@@ -2,8 +2,8 @@
 //!
 //! Seven seeds of eight play a storm. Messages get lost, come twice, late or in another order. Processes crash, stand
 //! still and restart, clocks run apart by the limit, whole virtual machines stop, and one host can have wrong settings.
-//! Some seeds replace a voter as docs/LEASES.md tells, some have wrong wall clocks, and some mix in processes of the
-//! first release. These rules must hold:
+//! Some seeds replace a voter as docs/LEASES.md tells, some have wrong wall clocks, some cut holders off from one voter
+//! after the other, and some mix in processes of the first release. These rules must hold:
 //!
 //! - No two claims hold a lease at the same time. The claims of a virtual machine that was stopped are an exception.
 //! - Each holder has a higher fence than all holders before, unless a clock was wrong and a voter has restarted too.
@@ -55,6 +55,12 @@ const LEASES: [&str; 2] = ["report", "cleanup"];
 /// The number of random events in a run.
 const ACTS: u64 = 60;
 
+/// How often in a run a host restarts twice in a row.
+const DOUBLE_BOOTS: u64 = 3;
+
+/// How often a run with rolling cuts begins one.
+const ROLLING_CUTS: u64 = 4;
+
 /// What happened in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
@@ -79,9 +85,13 @@ enum Event {
     Turn(usize, u32),
     /// Something happens by chance.
     Chance,
-    /// A host restarts, and a service on it wants a lease at once. If the host has no battery for its clock, the time of
-    /// day is the same after each restart.
-    Boot(usize, Option<u64>),
+    /// A holder begins to lose its connections to the voters, one after the other.
+    RollingCut,
+    /// Two hosts cannot reach each other until the given time.
+    Cut(usize, usize, u64),
+    /// A host restarts, and a service on it wants its lease at once. If the host has no battery for its clock, the time
+    /// of day is the same after each restart.
+    Boot(usize, &'static str, Option<u64>),
     /// An operator gives all hosts the next list of voters, one after the other.
     Configure,
     /// All faults end.
@@ -219,7 +229,7 @@ impl Report {
     }
 }
 
-const KINDS: [&str; 22] = [
+const KINDS: [&str; 23] = [
     "booted",
     "clock_steps",
     "configured",
@@ -232,6 +242,7 @@ const KINDS: [&str; 22] = [
     "lost_leases",
     "reboots",
     "released",
+    "rolling_cuts",
     "sent",
     "slewed",
     "steady_busy_leases",
@@ -289,11 +300,20 @@ fn play_storm(seed: u64) -> Outcome {
         let at = world.rng.below(length);
         world.plan(at, Event::Chance);
     }
+    if world.rng.below(3) == 0 {
+        for _ in 0..ROLLING_CUTS {
+            let at = world.rng.below(length);
+            world.plan(at, Event::RollingCut);
+        }
+    }
     // Fences need voters whose clocks are not set back.
     let no_voter = world.hosts[0].voters.len() + 1;
-    let host = no_voter + world.rng.index(world.hosts.len() - no_voter);
-    let at = world.rng.below(length);
-    world.plan(at, Event::Boot(host, None));
+    for _ in 0..DOUBLE_BOOTS {
+        let host = no_voter + world.rng.index(world.hosts.len() - no_voter);
+        let lease = LEASES[world.rng.index(LEASES.len())];
+        let at = world.rng.below(length);
+        world.plan(at, Event::Boot(host, lease, None));
+    }
     world.plan(3 * world.lease_time, Event::Configure);
     world.plan(length, Event::Calm);
     let end = length + 8 * world.lease_time;
@@ -439,7 +459,9 @@ impl World {
         let time = self.time;
         let host = match event {
             Event::Chance => return self.act(),
-            Event::Boot(host, shown) => return self.boot(host, shown),
+            Event::RollingCut => return self.begin_rolling_cut(),
+            Event::Cut(host, other, until) => return self.cut(host, other, until),
+            Event::Boot(host, lease, shown) => return self.boot(host, lease, shown),
             Event::Configure => return self.configure(),
             Event::Calm => return self.calm(),
             Event::Check => return self.check(),
@@ -627,8 +649,7 @@ impl World {
                 let one = self.rng.index(self.hosts.len());
                 let is_alone = self.rng.below(2) == 0;
                 for other in (0..self.hosts.len()).filter(|other| is_alone || *other == one) {
-                    let cuts = [((host, other), until), ((other, host), until)];
-                    self.cuts.extend(cuts);
+                    self.cut(host, other, until);
                 }
                 self.tally("cut");
             }
@@ -648,6 +669,41 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    fn cut(&mut self, host: usize, other: usize, until: u64) {
+        if self.calm_since.is_none() {
+            self.cuts
+                .extend([((host, other), until), ((other, host), until)]);
+        }
+    }
+
+    /// Cuts a holder off from each voter in turn, while another host wants its lease. Each cut outlasts a vote and
+    /// overlaps the next one. So votes move between the two, although the holder may never lose its quorum. Independent
+    /// cuts rarely line up like this.
+    fn begin_rolling_cut(&mut self) {
+        let time = self.time;
+        let lease = LEASES[self.rng.index(LEASES.len())];
+        let holds = |host: &Host| host.holders(lease, time) > 0;
+        let Some(holder) = self.hosts.iter().position(holds) else {
+            return;
+        };
+
+        let rival = self.rng.index(self.hosts.len());
+        if self.hosts[rival].core.is_some() && self.hosts[rival].still_until <= time {
+            self.want(rival, lease);
+        }
+
+        let is_voter = |host: &usize| self.hosts[holder].voters.contains(&self.hosts[*host].node);
+        let mut voters: Vec<usize> = (0..self.hosts.len()).filter(is_voter).collect();
+        let mut from = time;
+        while !voters.is_empty() {
+            let voter = voters.swap_remove(self.rng.index(voters.len()));
+            let until = from + self.lease_time + self.rng.below(self.lease_time);
+            self.plan(from, Event::Cut(holder, voter, until));
+            from = until - self.rng.below(self.lease_time);
+        }
+        self.tally("rolling_cuts");
     }
 
     /// Restarts one host with the next list of voters. Goes on to the next list one lease time after the last host.
@@ -671,8 +727,9 @@ impl World {
         self.plan(self.time + self.lease_time, Event::Configure);
     }
 
-    /// Restarts a host. The first time, plans another restart. Answers to the first process can then still arrive.
-    fn boot(&mut self, host: usize, shown: Option<u64>) {
+    /// Restarts a host. The first time, plans another restart within about two round trips. Answers to the first process
+    /// can then still arrive.
+    fn boot(&mut self, host: usize, lease: &'static str, shown: Option<u64>) {
         let time = self.time;
         if self.calm_since.is_some() || self.hosts[host].still_until > time {
             return;
@@ -684,12 +741,11 @@ impl World {
             Some(shown) => it.wall = shown - time,
             None => {
                 let shown = it.now(time).wall;
-                let soon = time + 1 + self.rng.below(self.longest_delay);
-                self.plan(soon, Event::Boot(host, Some(shown)));
+                let soon = time + 1 + self.rng.below(2 * (self.longest_delay + it.distance));
+                self.plan(soon, Event::Boot(host, lease, Some(shown)));
             }
         }
         self.start(host);
-        let lease = LEASES[self.rng.index(LEASES.len())];
         self.want(host, lease);
         self.tally("booted");
     }
