@@ -1,39 +1,23 @@
 # shellcheck shell=sh disable=SC2034,SC2154  # ./run sets the other variables
 # A part of ./run: what `ports` and `package` need to build for other systems, on Debian or Ubuntu for x86-64.
 
-rust_pin=1.94.0                     # from conda-forge, where rustup cannot add targets
 arm=aarch64-unknown-linux-gnu
 windows=x86_64-pc-windows-gnu
 msvc=x86_64-pc-windows-msvc
 macos=aarch64-apple-darwin
 cross=$PWD/target/cross
 
-has_std() {
-    [ -n "$(find "$(rustc --print target-libdir --target "$1")" -name 'libstd-*.rlib' 2>/dev/null)" ]
-}
+require_targets() {
+    lacking=
+    for target in "$@"; do
+        [ -d "$(rustc --print target-libdir --target "$target")" ] || lacking="$lacking $target"
+    done
+    [ -n "$lacking" ] || return 0
 
-# Leaves a cargo in PATH that has the standard library for each of the given targets, or its source.
-setup_rust_for() {
-    if [ ! -x "$tools/rust/bin/cargo" ]; then
-        lacking=
-        for target in "$@"; do
-            has_std "$target" || lacking="$lacking $target"
-        done
-        [ -n "$lacking" ] || return 0
-        # shellcheck disable=SC2086  # a list of words
-        may_install && have rustup && rustup target add $lacking </dev/null >&2 && return
-
-        if ! may_install || ! have micromamba; then
-            say "Rust lacks targets: rustup target add$lacking"
-            exit 5
-        fi
-        say "== taking Rust $rust_pin with other targets from conda-forge, into $tools/rust"
-        # Its dependencies are only a C compiler and its libraries, which are here.
-        micromamba create --quiet --yes --prefix "$PWD/$tools/rust" --channel conda-forge --no-deps \
-            rust=$rust_pin rust-src=$rust_pin rust-std-x86_64-unknown-linux-gnu=$rust_pin \
-            rust-std-$arm=$rust_pin rust-std-$macos=$rust_pin rust-std-$msvc=$rust_pin </dev/null >&2 || exit 5
-    fi
-    PATH="$PWD/$tools/rust/bin:$PATH"
+    # shellcheck disable=SC2086  # a list of words
+    may_install && have rustup && rustup target add $lacking </dev/null >&2 && return
+    say "Rust lacks targets: rustup target add$lacking"
+    exit 5
 }
 
 # From here on, cargo builds in $cross, and knows how to link and run programs for aarch64.
@@ -43,7 +27,7 @@ setup_cross() {
         exit 5
     fi
     require_packages "To build and run for aarch64 takes" g++-aarch64-linux-gnu qemu-user
-    setup_rust_for "$@"
+    require_targets "$@"
 
     export CARGO_TARGET_DIR="$cross" CARGO_INCREMENTAL=0
     # Without these two, boring-sys compiles for the host, and only the link fails.
@@ -51,6 +35,11 @@ setup_cross() {
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu"
     export BINDGEN_EXTRA_CLANG_ARGS_aarch64_unknown_linux_gnu=--sysroot=/usr/aarch64-linux-gnu
+}
+
+# For builds that only show that something works. The ciphers and quiche stay optimised.
+skip_optimisation() {
+    export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false
 }
 
 boringssl_dir() {

@@ -20,7 +20,7 @@ link_statically() {
     mkdir -p "$archives"
     ln -sf "$("$1" -print-file-name=libstdc++.a)" "$archives/"
     shift
-    cargo rustc --release --locked --bin nodosum "$@" -- \
+    cargo rustc --release --locked --target-dir target --bin nodosum "$@" -- \
         -C target-feature=+crt-static -C strip=symbols -L "native=$archives"
 }
 
@@ -46,7 +46,7 @@ archive_for_x86() {
 
 archive_for_arm() {
     use_boringssl_for_arm && link_statically aarch64-linux-gnu-g++ --target "$arm" \
-        && archive aarch64 "$cross/$arm/release/nodosum"
+        && archive aarch64 "target/$arm/release/nodosum"
 }
 
 # It is built later, with BoringSSL at hand.
@@ -88,8 +88,6 @@ new_package() {
         printf 'nodosum = { %s, default-features = false, features = ["ca"] }\n' "$2"
         shift 2
         printf '%s\n' "$@"
-        # With the same profile, all these packages share what is compiled.
-        awk '/^\[/ { is_profile = /^\[profile\.dev/ } is_profile' "$checkout/Cargo.toml"
     } >Cargo.toml
 }
 
@@ -144,8 +142,7 @@ beside_libcurl() (
 
 try_the_crate() {
     from_crate="path = \"$scratch/nodosum-$version\""
-    # Only whether it builds and works is of interest.
-    export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false
+    skip_optimisation
 
     step "openssl and native-tls on BoringSSL" sharing_boringssl
     # That step has built BoringSSL, unless a build was named.

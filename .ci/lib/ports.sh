@@ -1,8 +1,8 @@
 # shellcheck shell=sh disable=SC2154,SC2086  # ./run and cross.sh set the other variables; options are lists of words
 # A part of ./run: checks from Linux what can be checked of other systems.
 
-# Without optimisation, nodosum compiles in a third of the time. The ciphers and quiche stay optimised.
-library="--no-default-features --features ca,http,serde,srv --config profile.dev.package.nodosum.opt-level=0"
+# There is no program for Windows.
+library="--no-default-features --features ca,http,serde,srv"
 # What .github/workflows/test.yml runs on macOS and Windows.
 everywhere="--test applications --test user_events"
 mingw=x86_64-w64-mingw32
@@ -21,18 +21,6 @@ setup_wine() {
     $mingw-gcc-posix -shared -o "$cross/dll/bcryptprimitives.dll" tests/ports/bcryptprimitives.c -ladvapi32 || exit 1
     WINEPATH="$cross/dll;$(dirname "$($mingw-g++-posix -print-file-name=libstdc++-6.dll)");/usr/$mingw/lib"
     export WINEPATH
-
-    # conda-forge has only the source of the standard library for this target.
-    build_std=
-    has_std $windows && return
-    build_std=-Zbuild-std
-    export RUSTC_BOOTSTRAP=1
-    objects=$(rustc --print target-libdir --target $windows)
-    mkdir -p "$objects"
-    for object in rsbegin rsend; do
-        [ -e "$objects/$object.o" ] || rustc --target $windows --emit obj -o "$objects/$object.o" \
-            "$(rustc --print sysroot)/lib/rustlib/src/rust/library/rtstartup/$object.rs" || exit 1
-    done
 }
 
 # type_check TARGET RELATIVE OPTION...: lints without the target's C compiler. The build scripts of BoringSSL and ring
@@ -54,7 +42,7 @@ type_check() {
 
 # readme OPTION...: runs the programs of the README, and fails if there is none.
 readme() {
-    said=$(cargo test --locked $library "$@" --doc Readme)
+    said=$(cargo test --locked "$@" --doc Readme)
     result=$?
     say "$said"
     [ $result -eq 0 ] && echo "$said" | grep -q '^test result: ok. [1-9]'
@@ -62,7 +50,7 @@ readme() {
 
 # visit OPTION...: joins tests/ports/visitor.rs to a node on Linux.
 visit() (
-    cargo test --locked $library "$@" --test visitor --no-run || exit 1
+    cargo test --locked "$@" --test visitor --no-run || exit 1
     scene=$(mktemp -d)
     node=
     trap '[ -z "$node" ] || { kill $node; wait $node; }; rm -rf "$scene"' EXIT
@@ -77,7 +65,7 @@ visit() (
     "$linux_program" wait --ready --timeout 30s $admin || exit 1
     seed=$("$linux_program" status -o json $admin | sed -n 's/.*"quic_addr": *"\([^"]*\)".*/\1/p')
 
-    cargo test --locked $library "$@" --test visitor -- "$scene/visitor" "$scene/state" "$seed" && exit 0
+    cargo test --locked "$@" --test visitor -- "$scene/visitor" "$scene/state" "$seed" && exit 0
     cat "$scene/log" >&2
     exit 1
 )
@@ -86,7 +74,7 @@ visit() (
 emulate() {
     system=$1
     shift
-    step "$system: applications" cargo test --locked $library "$@" --test applications
+    step "$system: applications" cargo test --locked "$@" --test applications
     step "$system: README" readme "$@"
     step "$system: joins Linux" visit "$@"
 }
@@ -111,12 +99,13 @@ ports() {
     [ -n "${NODOSUM_PEER:-}" ] || cargo build --locked --bin nodosum </dev/null || exit 1
     setup_cross $arm $windows $msvc $macos
     setup_wine
+    skip_optimisation
 
     begin_steps
     step "aarch64: BoringSSL" use_boringssl_for_arm
-    step "Windows: BoringSSL" use_boringssl $windows $build_std
+    step "Windows: BoringSSL" use_boringssl $windows
+    emulate Windows --target $windows $library
     emulate aarch64 --target $arm
-    emulate Windows --target $windows $build_std
     step "macOS: types" type_check $macos $arm --lib --bins
     step "macOS: types of tests" type_check $macos $arm $library $everywhere
     step "Windows with MSVC: types" type_check $msvc $windows $library --lib $everywhere
