@@ -13,7 +13,7 @@ use std::{
     io::{ErrorKind, Read as _, Write as _},
     slice::from_ref,
     sync::{
-        Arc, Barrier, Mutex,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     thread,
@@ -425,35 +425,41 @@ fn a_request_to_oneself_ends_at_its_time_out_and_with_the_node() {
     let lab = Lab::new("slow");
     let node = lab.builder("n1").start().unwrap();
     let app = node.register("orders").unwrap();
-    let barrier = Arc::new(Barrier::new(2));
-    let gate = Arc::clone(&barrier);
+    let (entered, has_entered) = bounded(1);
+    let (open, gate) = bounded(1);
+    let (given_up, was_given_up) = bounded(1);
     app.on_request(1, move |request| {
-        gate.wait();
-        assert!(request.is_given_up());
+        entered.send(()).unwrap();
+        gate.recv_timeout(PATIENCE).unwrap();
+        given_up.send(request.is_given_up()).unwrap();
         Ok(Vec::new())
     })
     .unwrap();
-    let (sender, outcome) = bounded(2);
-    for timeout in [SECOND / 100, PATIENCE] {
-        let sender = sender.clone();
+    let ask = |timeout| {
+        let (sender, outcome) = bounded(1);
         app.request_then(node.id(), "x", timeout, move |outcome| {
             sender.send(outcome).unwrap();
         })
         .unwrap();
-    }
-    let late = outcome.recv_timeout(PATIENCE).unwrap();
+        outcome
+    };
+
+    // The patient request comes first, because the hasty one could expire before the handler starts.
+    let patient = ask(2 * PATIENCE);
+    has_entered.recv_timeout(PATIENCE).unwrap();
+    let late = ask(SECOND / 100).recv_timeout(PATIENCE).unwrap();
     assert!(
         matches!(late, Err(RequestError::Timeout { .. })),
         "{late:?}"
     );
-    barrier.wait();
-    // The second request waits for the only thread. The node stops, so its requester gets an error.
+
     thread::scope(|scope| {
         scope.spawn(|| node.shutdown(SECOND));
-        let ended = outcome.recv_timeout(PATIENCE).unwrap();
+        let ended = patient.recv_timeout(PATIENCE).unwrap();
         assert!(ended.is_err(), "{ended:?}");
-        barrier.wait();
+        open.send(()).unwrap();
     });
+    assert_eq!(was_given_up.recv_timeout(PATIENCE), Ok(true));
 }
 
 #[test]
