@@ -33,7 +33,7 @@ archive() {
     name=nodosum-$version-$1-linux
     files=$scratch/files/$name
     mkdir -p "$files/completions" "$files/docs" \
-        && cp "$2" README.md LICENSE-* docs/deployment/NOTICE docs/deployment/nodosum.service "$files" \
+        && cp "$2" README.md LICENSE-* docs/deployment/NOTICE docs/deployment/*.service "$files" \
         && cp docs/*.md "$files/docs" \
         && cp -R target/package/man "$files" \
         && cp target/package/nodosum.bash target/package/nodosum.fish target/package/_nodosum "$files/completions" \
@@ -85,7 +85,7 @@ new_package() {
     cp "$checkout/Cargo.lock" .
     {
         printf '[package]\nname = "%s"\nedition = "2024"\n\n[dependencies]\n' "$1"
-        printf 'nodosum = { %s, default-features = false, features = ["ca"] }\n' "$2"
+        printf 'nodosum = { %s, default-features = false }\n' "$2"
         shift 2
         printf '%s\n' "$@"
     } >Cargo.toml
@@ -143,6 +143,8 @@ beside_libcurl() (
 try_the_crate() {
     from_crate="path = \"$scratch/nodosum-$version\""
     skip_optimisation
+    # All files in a crate have the same old date, so cargo would take the build of an earlier commit for this one.
+    cargo clean --quiet --locked --package nodosum
 
     step "openssl and native-tls on BoringSSL" sharing_boringssl
     # That step has built BoringSSL, unless a build was named.

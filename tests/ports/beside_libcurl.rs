@@ -4,10 +4,9 @@
 use std::{
     error::Error,
     ffi::{c_int, c_long},
-    time::Duration,
 };
 
-use nodosum::{Node, ca::Authority};
+use nodosum::{Identity, Node, Secret};
 
 const CURL_GLOBAL_SSL: c_long = 1;
 
@@ -20,8 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // SAFETY: No other thread runs yet.
     assert_eq!(unsafe { curl_global_init(CURL_GLOBAL_SSL) }, 0);
 
-    let day = Duration::from_secs(86_400);
-    let authority = Authority::new(&"shop".parse()?, day)?;
-    Node::builder(authority.identity(&"n1".parse()?, day)?).start()?;
+    let secret = Secret::generate(&"shop".parse()?)?;
+    Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
     Ok(())
 }

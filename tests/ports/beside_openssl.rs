@@ -10,7 +10,7 @@ use std::{
 };
 
 use native_tls::{Certificate, TlsAcceptor, TlsConnector};
-use nodosum::{Node, Ready, ca::Authority};
+use nodosum::{Identity, Node, Ready, Secret};
 use openssl::{
     asn1::Asn1Time,
     ec::{EcGroup, EcKey},
@@ -20,15 +20,14 @@ use openssl::{
     x509::{X509, X509Name, extension::SubjectAlternativeName},
 };
 
-const DAY: Duration = Duration::from_secs(86_400);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 fn main() -> Outcome {
-    let authority = Authority::new(&"shop".parse()?, DAY)?;
-    let first = Node::builder(authority.identity(&"n1".parse()?, DAY)?).start()?;
-    let second = Node::builder(authority.identity(&"n2".parse()?, DAY)?)
+    let secret = Secret::generate(&"shop".parse()?)?;
+    let first = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+    let second = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?)
         .seed(first.quic_addr().to_string())
         .start()?;
     second.wait_ready(Ready::Peers(1), TIMEOUT)?;
