@@ -8,21 +8,23 @@ mod queue;
 #[path = "support/sim/registry.rs"]
 mod registry;
 
-#[path = "../benches/membership/arena.rs"]
-mod arena;
-#[path = "../benches/membership/experiments.rs"]
-mod experiments;
-#[path = "../benches/membership/many.rs"]
-mod many;
-#[path = "../benches/membership/plot.rs"]
-mod plot;
-#[path = "../benches/membership/promises.rs"]
-mod promises;
-#[path = "../benches/membership/report.rs"]
-mod report;
+#[path = "../benches/membership"]
+mod membership {
+    use crate::{queue, registry};
 
-use experiments::{Context, EXPERIMENTS};
-use report::{Findings, Row};
+    pub(crate) mod arena;
+    pub(crate) mod experiments;
+    pub(crate) mod many;
+    pub(crate) mod plot;
+    pub(crate) mod promises;
+    pub(crate) mod report;
+}
+
+use membership::{
+    experiments::{Context, EXPERIMENTS},
+    many, promises,
+    report::{Findings, Row},
+};
 
 fn play(name: &str) -> Findings {
     play_with(name, None)

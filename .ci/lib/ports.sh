@@ -3,8 +3,6 @@
 
 # There is no program for Windows.
 library="--no-default-features --features ca,http,serde,srv"
-# What .github/workflows/test.yml runs on macOS and Windows.
-everywhere="--test applications --test user_events"
 mingw=x86_64-w64-mingw32
 
 setup_wine() {
@@ -74,7 +72,7 @@ visit() (
 emulate() {
     system=$1
     shift
-    step "$system: applications" cargo test --locked "$@" --test applications
+    step "$system: applications" cargo test --locked "$@" --test library applications::
     step "$system: README" readme "$@"
     step "$system: joins Linux" visit "$@"
 }
@@ -107,8 +105,8 @@ ports() {
     emulate Windows --target $windows $library
     emulate aarch64 --target $arm
     step "macOS: types" type_check $macos $arm --lib --bins
-    step "macOS: types of tests" type_check $macos $arm $library $everywhere
-    step "Windows with MSVC: types" type_check $msvc $windows $library --lib $everywhere
+    step "macOS: types of tests" type_check $macos $arm $library --test library
+    step "Windows with MSVC: types" type_check $msvc $windows $library --lib --test library
     workflow
     end_steps
 }

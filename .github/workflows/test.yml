@@ -41,7 +41,7 @@ jobs:
         run: |
           ulimit -n 4096 || true
           set -- --locked --no-fail-fast --no-default-features --features ca,http,serde,srv
-          cargo test "$@" --test applications --test user_events
+          cargo test "$@" --test library -- applications:: user_events::
           cargo test "$@" --doc
       - name: Run the program
         if: runner.os == 'macOS'

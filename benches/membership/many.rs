@@ -17,7 +17,7 @@ use super::{
     report::{Findings, Row},
 };
 
-pub(super) const E16: (&str, &str, Experiment) =
+pub(crate) const E16: (&str, &str, Experiment) =
     ("E16", "thousands of members with few connections each", e16);
 
 /// How many connections each node may have.

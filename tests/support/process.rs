@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     thread,
     time::{Duration, Instant, SystemTime},
 };
@@ -34,8 +35,11 @@ pub struct Lab {
 
 impl Lab {
     pub fn new(cluster: &str) -> Self {
+        // Two tests of one process may choose the same name.
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let number = COUNT.fetch_add(1, Relaxed);
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("{cluster}-{}", std::process::id()));
+            .join(format!("{cluster}-{}-{number}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::DirBuilder::new()
             .recursive(true)

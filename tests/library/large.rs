@@ -1,0 +1,312 @@
+//! Tests clusters with more members than each node can have connections.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "a test that cannot start has failed, and real nodes run against the real clock"
+)]
+
+use std::{
+    collections::BTreeSet,
+    io::{Read as _, Write as _},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use nodosum::{App, Builder, MemberStatus, Node, NodeId, Profile, Ready, RequestError};
+
+use crate::support::cluster::{Lab, PATIENCE, eventually, id};
+
+const MEMBERS: usize = 10;
+
+/// Starts a cluster in which each node can have `max` connections, and waits until all members see each other.
+fn start(lab: &Lab, max: usize) -> Vec<(Node, App)> {
+    start_with(lab, MEMBERS, |builder| builder.max_connections(max))
+}
+
+fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) -> Vec<(Node, App)> {
+    let mut nodes: Vec<(Node, App)> = Vec::new();
+    for i in 1..=members {
+        let seed = nodes
+            .first()
+            .map(|(first, _)| first.quic_addr().to_string());
+        let builder = change(lab.builder(&format!("n{i}")));
+        let app = builder.register("echo").unwrap();
+        app.on_request_inline(|request| Ok(request.payload.clone()));
+        nodes.push((builder.seeds(seed).start().unwrap(), app));
+    }
+    for (node, _) in &nodes {
+        node.wait_ready(Ready::Members(members), PATIENCE).unwrap();
+        node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+    }
+    nodes
+}
+
+fn others(node: &Node) -> Vec<NodeId> {
+    let all = (1..=MEMBERS).map(|i| id(&format!("n{i}")));
+    all.filter(|other| other != node.id()).collect()
+}
+
+#[test]
+fn every_member_is_reached_although_most_are_not_connected() {
+    let lab = Lab::new("large");
+    let nodes = start(&lab, 6);
+    for (node, app) in &nodes {
+        eventually("connections make room", || node.peers().len() <= 6);
+        eventually("all applications are known", || {
+            app.members().len() == MEMBERS
+        });
+        let down = |info: &nodosum::ConnectionInfo| info.state == nodosum::ConnectionState::Down;
+        assert!(!node.connections().iter().any(down), "nobody needs them");
+    }
+    let (node, app) = &nodes[3];
+    let others = others(node);
+    for other in &others {
+        assert_eq!(app.request(other, "hi", PATIENCE).unwrap(), b"hi");
+    }
+    let pending = others
+        .iter()
+        .map(|other| app.request_async(other, "later", PATIENCE));
+    let pending: Vec<_> = pending.map(Result::unwrap).collect();
+    for reply in pending {
+        assert_eq!(reply.wait().unwrap(), b"later");
+    }
+    let delivery = app.broadcast(b"news", PATIENCE);
+    assert_eq!(delivery.failed, []);
+    let told: BTreeSet<_> = delivery.ok.into_iter().collect();
+    assert_eq!(told, others.iter().cloned().collect());
+    for (other, its) in nodes.iter().filter(|(other, _)| other.id() != node.id()) {
+        let message = its.messages().recv_timeout(PATIENCE).unwrap();
+        assert_eq!(&message.payload[..], b"news");
+        let mut stream = app.open_stream(other.id(), PATIENCE).unwrap();
+        stream.write_all(b"bytes").unwrap();
+        stream.finish();
+        let mut got = Vec::new();
+        let mut incoming = its.streams().recv_timeout(PATIENCE).unwrap();
+        incoming.read_to_end(&mut got).unwrap();
+        assert_eq!(got, b"bytes");
+        eventually(
+            "a datagram arrives after the first has asked for a connection",
+            || {
+                let _ = app.send_datagram(other.id(), b"tick");
+                its.datagrams()
+                    .recv_timeout(Duration::from_millis(10))
+                    .is_ok()
+            },
+        );
+    }
+    eventually("connections make room again", || node.peers().len() <= 6);
+}
+
+#[test]
+fn a_broadcast_reaches_the_members_whose_connections_give_way_meanwhile() {
+    const ROUNDS: usize = 10;
+    let lab = Lab::new("broadcasts");
+    let nodes = start(&lab, 6);
+    thread::scope(|scope| {
+        for (_, app) in &nodes {
+            scope.spawn(move || {
+                for _ in 0..ROUNDS {
+                    let delivery = app.broadcast(b"news", PATIENCE);
+                    assert_eq!((delivery.ok.len(), delivery.failed), (MEMBERS - 1, vec![]));
+                }
+            });
+        }
+    });
+    for (_, app) in &nodes {
+        eventually("every message has arrived", || {
+            app.messages().len() == ROUNDS * (MEMBERS - 1)
+        });
+    }
+}
+
+#[test]
+fn a_steady_load_loses_nothing_while_connections_give_way() {
+    let lab = Lab::new("crowded");
+    let nodes = start(&lab, 6);
+    let stop = Arc::new(AtomicBool::new(false));
+    let handled = Arc::new(AtomicUsize::new(0));
+    for (_, app) in &nodes {
+        let handled = Arc::clone(&handled);
+        app.on_request_inline(move |request| {
+            handled.fetch_add(1, Relaxed);
+            Ok(request.payload.clone())
+        });
+    }
+    let load = nodes.iter().map(|(node, app)| {
+        let (app, others, stop) = (app.clone(), others(node), Arc::clone(&stop));
+        thread::spawn(move || {
+            let mut answered = 0_usize;
+            for other in others.iter().cycle() {
+                if stop.load(Relaxed) {
+                    return answered;
+                }
+                assert_eq!(app.request(other, "x", PATIENCE).unwrap(), b"x", "{other}");
+                answered += 1;
+            }
+            answered
+        })
+    });
+    let load: Vec<_> = load.collect();
+    eventually("every pair has asked each other", || {
+        handled.load(Relaxed) > 3 * MEMBERS * MEMBERS
+    });
+    stop.store(true, Relaxed);
+    let answered: usize = load.into_iter().map(|thread| thread.join().unwrap()).sum();
+    assert_eq!(answered, handled.load(Relaxed), "each ran once");
+}
+
+#[test]
+fn an_inline_handler_does_not_wait_for_a_member_without_a_connection() {
+    let lab = Lab::new("inline");
+    let nodes = start(&lab, 3);
+    let (node, app) = &nodes[0];
+    let is_far = |other: &NodeId| node.peers().iter().all(|peer| peer.node != *other);
+    let far = others(node).into_iter().find(is_far).unwrap();
+    let slow = nodes.iter().find(|(node, _)| *node.id() == far).unwrap();
+    let (release, is_released) = crossbeam_channel::bounded::<()>(0);
+    // A thread that waits for a reply runs inline handlers, so the slow member must not ask.
+    let asks = |other: &&(Node, App)| other.0.id() != node.id() && *other.0.id() != far;
+    let asking = nodes.iter().find(asks).unwrap();
+    slow.1.on_request_inline(move |_| {
+        let _ = is_released.recv_timeout(PATIENCE);
+        Ok(Vec::new())
+    });
+    let pending = Mutex::new(app.request_async(&far, "x", PATIENCE).ok());
+    app.on_request_inline(move |_| {
+        let reply = pending.lock().unwrap().take().unwrap();
+        Ok(format!("{:?}", reply.wait()).into_bytes())
+    });
+    let outcome = asking.1.request(node.id(), "go", PATIENCE).unwrap();
+    let outcome = String::from_utf8(outcome).unwrap();
+    drop(release);
+    assert!(outcome.starts_with("Err(WouldDeadlock"), "{outcome}");
+}
+
+#[test]
+fn a_member_that_is_gone_fails_at_its_time_out_and_not_later() {
+    let lab = Lab::new("far");
+    let mut nodes = start(&lab, 3);
+    let is_far = |node: &Node, other: &NodeId| node.peers().iter().all(|peer| peer.node != *other);
+    let last = nodes.pop().unwrap();
+    let far = nodes.iter().find(|(node, _)| is_far(node, last.0.id()));
+    let (node, app) = far.unwrap();
+    last.0.abort();
+    let began = Instant::now();
+    let error = app
+        .request(last.0.id(), "x", Duration::from_millis(300))
+        .unwrap_err();
+    assert!(matches!(error, RequestError::NotConnected(_)), "{error}");
+    assert!(began.elapsed() < PATIENCE / 2);
+    eventually("all others know", || {
+        let members = node.members();
+        let gone = members.iter().find(|member| member.node == *last.0.id());
+        gone.is_none_or(|gone| gone.status == MemberStatus::Dead)
+    });
+    eventually("no connection to it is missed", || {
+        let is_missed = |row: &nodosum::ConnectionInfo| row.peer.as_ref() == Some(last.0.id());
+        !node.connections().iter().any(is_missed)
+    });
+}
+
+#[test]
+fn choices_and_leases_count_members_without_a_connection() {
+    let lab = Lab::new("choices");
+    let voters = ["n1", "n2", "n3", "n4", "n5"];
+    let nodes = start_with(&lab, MEMBERS, |builder| {
+        builder.max_connections(4).voters(voters)
+    });
+    let owners = |node: &Node| node.owners("key", MEMBERS, |_| true);
+    for (node, _) in &nodes {
+        let all = node.wait_for(MEMBERS, |_| true, PATIENCE).unwrap();
+        assert_eq!(all.len(), MEMBERS);
+        assert_eq!(owners(node).len(), MEMBERS);
+        assert_eq!(owners(node), owners(&nodes[0].0));
+        assert!(node.majority());
+    }
+    let mut last = 0;
+    for (node, _) in &nodes {
+        let lease = node.lease("job", PATIENCE).unwrap();
+        assert!(lease.fence() > last);
+        last = lease.fence();
+    }
+}
+
+#[test]
+fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
+    let lab = Lab::new("thousands");
+    // There are many more members than connections, so each connection soon gives way to the next ones.
+    let lan = |builder: Builder| builder.profile(Profile::Lan).workers(1);
+    let nodes = start_with(&lab, 80, |builder| lan(builder).max_connections(12));
+    let (node, app) = &nodes[9];
+    let all: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id().clone()).collect();
+    let (sender, replies) = crossbeam_channel::unbounded();
+    for (number, to) in all.iter().cycle().take(2_000).enumerate() {
+        let sender = sender.clone();
+        let then = move |reply| sender.send((number, reply)).unwrap();
+        app.request_then(to, number.to_string(), PATIENCE, then)
+            .unwrap();
+    }
+    drop(sender);
+    let mut answered = BTreeSet::new();
+    while let Ok((number, reply)) = replies.recv_timeout(PATIENCE) {
+        assert_eq!(reply.unwrap(), number.to_string().as_bytes());
+        assert!(answered.insert(number));
+    }
+    assert_eq!(answered.len(), 2_000);
+    let delivery = app.broadcast(b"news", PATIENCE);
+    assert_eq!((delivery.ok.len(), delivery.failed), (79, Vec::new()));
+    assert_eq!(node.status().members.alive, 80);
+    nodes.into_iter().for_each(|(node, _)| node.abort());
+}
+
+#[test]
+fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
+    let lab = Lab::new("hasty");
+    let nodes = start(&lab, 3);
+    let arrived = Arc::new(Mutex::new(BTreeSet::new()));
+    for (_, app) in &nodes {
+        let arrived = Arc::clone(&arrived);
+        app.on_request_inline(move |request| {
+            assert!(arrived.lock().unwrap().insert(request.payload.clone()));
+            Ok(Vec::new())
+        });
+    }
+    let (mut refused, mut answered) = (Vec::new(), Vec::new());
+    for (node, app) in &nodes {
+        // The first time-outs end before the handshake, and the last ones after it.
+        for (to, micros) in others(node)
+            .iter()
+            .flat_map(|to| [0, 300, 1_500, 6_000].map(|it| (to, it)))
+        {
+            let payload = format!("{} {to} {micros}", node.id()).into_bytes();
+            let (began, timeout) = (Instant::now(), Duration::from_micros(micros));
+            let outcome = match micros {
+                300 => app.request(to, &payload, timeout),
+                _ => app
+                    .request_async(to, &payload, timeout)
+                    .and_then(|it| it.wait()),
+            };
+            assert!(began.elapsed() < PATIENCE / 4);
+            match outcome {
+                Ok(_) => answered.push(payload),
+                Err(error) if !error.may_have_run() => refused.push(payload),
+                Err(_) => {}
+            }
+        }
+        // A request that had only been late would arrive before this one.
+        for to in others(node) {
+            let payload = format!("{} {to}", node.id()).into_bytes();
+            app.request(&to, &payload, PATIENCE).unwrap();
+            answered.push(payload);
+        }
+    }
+    let arrived = arrived.lock().unwrap();
+    assert!(!refused.is_empty());
+    assert!(refused.iter().all(|payload| !arrived.contains(payload)));
+    assert!(answered.iter().all(|payload| arrived.contains(payload)));
+}

@@ -1,0 +1,33 @@
+//! Tests the library on real nodes in this process.
+//!
+//! The modules share one binary, so that the support code and the library's generic functions compile once. A test that
+//! counts the threads, memory or log lines of its process needs a file of its own in `tests/`.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod applications;
+#[cfg(unix)]
+mod certificates;
+mod elections;
+#[cfg(target_os = "linux")]
+mod eviction;
+mod isolation;
+mod keys;
+#[cfg(target_os = "linux")]
+mod large;
+#[cfg(unix)]
+mod outages;
+#[cfg(unix)]
+mod path_size;
+#[cfg(unix)]
+mod refusals;
+#[cfg(unix)]
+mod requests;
+#[cfg(unix)]
+mod roster;
+#[cfg(all(feature = "node", unix))]
+mod state;
+#[cfg(unix)]
+mod streams;
+mod user_events;

@@ -1,0 +1,454 @@
+//! `nodosum answer`, and the limits within which all commands run.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    os::unix::net::UnixListener,
+    process::Output,
+    time::Duration,
+};
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::{
+    actions::running::{
+        GATE, LONG, Running, await_exit_of, await_file, cluster, error_of, open_gate, program,
+        restart, with_input,
+    },
+    support::{
+        path::Path,
+        process::{Lab, Node, PATIENCE, eventually, for_a_while, free_addr},
+    },
+};
+
+fn request<'a>(to: &'a str, payload: &'a str) -> Vec<&'a str> {
+    [&["request", "--to", to, "--app", "job", payload][..], &LONG].concat()
+}
+
+fn ask(node: &Node<'_>, to: &str, payload: &str) -> Output {
+    node.client(&request(to, payload))
+}
+
+fn answer(node: &Node<'_>, flags: &[&str], script: &str) -> Running {
+    Running::script(node, &[&["answer", "job"], flags].concat(), script).ready()
+}
+
+#[test]
+fn requests_and_queries_get_the_output_of_the_command() {
+    let lab = Lab::new("answer-output");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let _answer = answer(
+        &n2,
+        &[],
+        "echo $NODOSUM_KIND $NODOSUM_NAME $NODOSUM_FROM $#; cat",
+    );
+
+    let hostile = "$(touch owned); `touch owned`";
+    assert_eq!(
+        n1.text(&request("n2", hostile)),
+        format!("request job n1 0\n{hostile}")
+    );
+    assert!(!lab.path("owned").exists());
+
+    // This is more than the pipes hold, so the command writes before it has read everything.
+    let large: Vec<u8> = (0..=255).cycle().take(900_000).collect();
+    let output = with_input(n1.command(&request("n2", "-")), &large);
+    assert!(output.stdout == [b"request job n1 0\n", &large[..]].concat());
+
+    let query = [&["query", "job", "second line"][..], &LONG].concat();
+    assert_eq!(
+        n1.text(&query),
+        "NODE  OUTCOME     ANSWER\n\
+         n1    no handler\n\
+         n2    ok          query job n1 0\n\
+         n2    ok          second line\n"
+    );
+}
+
+#[test]
+fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
+    let lab = Lab::new("answer-failure");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = r"seq 100000 >&2; printf 'hint: unknown variant\n\033[31mbroken\n' >&2; exit 3";
+    let answer = answer(&n1, &[], script);
+
+    let error = error_of(&ask(&n1, "n1", ""), 1);
+    assert!(
+        error.starts_with("error: n1 answered with an error: the command exited with 3:\n"),
+        "{error}"
+    );
+    assert!(
+        error.ends_with("\n  100000\n  hint: unknown variant\n  \\u{1b}[31mbroken\n"),
+        "{error}"
+    );
+    assert!(error.len() < 8_000);
+    answer.await_note("warning: request job from n1: the command exited with 3");
+
+    n1.text(&[&["send", "--to", "n1", "--app", "job"][..], &LONG].concat());
+    answer.await_note("dropped a message from n1");
+
+    let report = n1.client(&[&["query", "job", "-o", "json"][..], &LONG].concat());
+    let report: serde_json::Value = serde_json::from_slice(&report.stdout).unwrap();
+    let error = "the command exited with 3: \u{1b}[31mbroken";
+    assert_eq!(report["refused"], json!([{"node": "n1", "error": error}]));
+}
+
+#[test]
+fn a_command_that_hangs_is_killed_with_its_children() {
+    let lab = Lab::new("answer-hangs");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = "trap '' TERM; sleep 600 & echo $! > child; wait";
+    let _answer = answer(&n1, &["--timeout", "5s"], script);
+
+    let error = error_of(&ask(&n1, "n1", ""), 1);
+    assert!(
+        error.contains("the command timed out after 5.0 s"),
+        "{error}"
+    );
+    await_exit_of(&await_file(&lab, "child"));
+}
+
+#[test]
+fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
+    let lab = Lab::new("answer-harm");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = format!(
+        "read -r what; case $what in
+            flood) exec yes ;;
+            wait) echo > waiting; {GATE} ;;
+            server) ({GATE}; echo > served) & ;;
+        esac; echo $what"
+    );
+    let _answer = answer(&n1, &["--max-output", "1024"], &script);
+    let waiter = Running::start(n1.command(&request("n1", "wait")));
+    await_file(&lab, "waiting");
+
+    let error = error_of(&ask(&n1, "n1", "flood"), 1);
+    assert!(error.contains("the command wrote more than 1"), "{error}");
+    let unread = [&b"deaf\n"[..], &[0; 500_000]].concat();
+    assert_eq!(
+        with_input(n1.command(&request("n1", "-")), &unread).stdout,
+        b"deaf\n"
+    );
+    // The server keeps the pipes open, but neither delays the reply nor is ended by it.
+    assert_eq!(n1.text(&request("n1", "server")), "server\n");
+
+    open_gate(&lab);
+    assert_eq!(waiter.line(), "wait");
+    await_file(&lab, "served");
+}
+
+#[test]
+fn only_the_allowed_nodes_make_the_command_run() {
+    let lab = Lab::new("answer-from");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let flags = ["--from", "n2", "--from-tag", "role=ci"];
+    let answer = answer(&n1, &flags, "echo $NODOSUM_FROM >> runs");
+    n1.text(&["tags", "--set", "role=ci"]);
+
+    for node in [&n1, &n2] {
+        let error = error_of(&ask(node, "n1", ""), 1);
+        assert!(error.contains("is not allowed to ask \"job\""), "{error}");
+        answer.await_note(&format!("refused {}", node.name));
+    }
+    assert_eq!(n2.exit_code(&[&["query", "job"][..], &LONG].concat()), 4);
+
+    n2.text(&["tags", "--set", "role=ci"]);
+    eventually("the tag is seen", || {
+        n1.member("n2")["tags"]["role"] == "ci"
+    });
+    n2.text(&request("n1", ""));
+    assert_eq!(await_file(&lab, "runs"), "n2");
+}
+
+#[test]
+fn a_request_that_expires_in_the_queue_is_never_run() {
+    let lab = Lab::new("answer-expires");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = format!("echo $(cat) >> runs; {GATE}");
+    let _answer = answer(&n1, &["--parallel", "1"], &script);
+    let mut first = Running::start(n1.command(&request("n1", "first")));
+    await_file(&lab, "runs");
+
+    let impatient = [
+        "request",
+        "--to",
+        "n1",
+        "--app",
+        "job",
+        "--timeout",
+        "200ms",
+        "second",
+    ];
+    assert_eq!(n1.exit_code(&impatient), 1);
+    // Nothing shows that the command has learned of the expiry, so this leaves it ample time.
+    for_a_while(Duration::from_secs(5));
+
+    open_gate(&lab);
+    assert_eq!(first.exit_code(), Some(0));
+    n1.text(&request("n1", "third"));
+    assert_eq!(await_file(&lab, "runs"), "first\nthird");
+}
+
+#[test]
+fn an_expired_request_is_not_run_even_before_the_node_cancels_it() {
+    let lab = Lab::new("answer-late");
+    let mock = lab.node("mock");
+    let listener = UnixListener::bind(lab.short_path("mock.sock")).unwrap();
+    let _answer = Running::script(&mock, &["answer", "job", "--parallel", "1"], "true");
+    let (mut stream, _) = listener.accept().unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains("register"));
+
+    writeln!(stream, "{}", json!({"reply": "done"})).unwrap();
+    for (id, seconds) in [(1, 0), (2, 600)] {
+        let call = json!({"reply": "request", "id": id, "from": "n1", "timeout_seconds": seconds, "payload_bytes": 0});
+        writeln!(stream, "{call}").unwrap();
+    }
+    let reply: serde_json::Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+    assert_eq!(reply["id"], 2);
+}
+
+#[test]
+fn a_callback_can_answer_a_query_of_its_own_node() {
+    let lab = Lab::new("answer-own");
+    let [n1] = cluster(&lab, ["n1"]);
+    let node = program(&lab, "rust", &n1);
+    let echo = node.register("echo").unwrap();
+    let peer = "n1".parse().unwrap();
+    let _handler = node
+        .on_query_later("job", move |_, responder| {
+            echo.request_then(&peer, "hello", PATIENCE, move |reply| {
+                responder.reply(Ok(reply.unwrap()))
+            })
+            .unwrap();
+        })
+        .unwrap();
+
+    let filter = nodosum::QueryFilter::all().node(node.id().clone());
+    let mut answers = node.query("job", Vec::new(), filter, PATIENCE).unwrap();
+    assert_eq!(answers.next().unwrap().1, b"hello");
+}
+
+#[test]
+fn sigterm_frees_the_name_and_lets_a_running_command_finish() {
+    let lab = Lab::new("answer-term");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = format!("echo > started; {GATE}; echo old");
+    let mut old = answer(&n1, &["--stop-timeout", "60s"], &script);
+    let caller = Running::start(n1.command(&request("n1", "")));
+    await_file(&lab, "started");
+
+    let taken = n1.client(&["answer", "job", "--", "true"]);
+    assert!(error_of(&taken, 5).contains("already registered"));
+
+    old.signal(Signal::TERM);
+    eventually("the name is free", || {
+        n1.member("n1")["apps"] == json!(["echo"])
+    });
+    let _new = answer(&n1, &[], "echo new");
+    assert_eq!(n1.text(&request("n1", "")), "new\n");
+
+    open_gate(&lab);
+    assert_eq!(caller.line(), "old");
+    assert_eq!(old.exit_code(), Some(0));
+}
+
+#[test]
+fn the_stop_timeout_ends_a_running_command_and_tells_its_sender() {
+    let lab = Lab::new("answer-overdue");
+    let [n1] = cluster(&lab, ["n1"]);
+    let mut answer = answer(
+        &n1,
+        &["--stop-timeout", "100ms"],
+        "echo $$ > pid; exec sleep 600",
+    );
+    let caller = Running::start(n1.command(&request("n1", "")));
+    let pid = await_file(&lab, "pid");
+
+    assert_eq!(answer.stop(), Some(0));
+    caller.await_note("the command was terminated, because nodosum is stopping");
+    await_exit_of(&pid);
+}
+
+#[test]
+fn a_killed_client_leaves_nothing_registered() {
+    let lab = Lab::new("answer-killed");
+    let [n1] = cluster(&lab, ["n1"]);
+    let answer = answer(&n1, &[], &format!("echo $$ > pid; {GATE}"));
+    let caller = Running::start(n1.command(&request("n1", "")));
+    let pid = await_file(&lab, "pid");
+
+    answer.signal(Signal::KILL);
+    caller.await_note("the application gave no reply");
+    open_gate(&lab);
+    await_exit_of(&pid);
+    eventually("the application and the query are gone", || {
+        let query = n1.client(&["query", "job"]).stdout;
+        n1.member("n1")["apps"] == json!(["echo"])
+            && String::from_utf8_lossy(&query).contains("no handler")
+    });
+}
+
+#[test]
+fn it_waits_for_the_node_and_outlives_its_restarts() {
+    let lab = Lab::new("answer-restart");
+    let mut n1 = lab.node("n1");
+    let answer = Running::script(&n1, &["answer", "job"], "cat");
+    answer.await_note("warning: cannot reach a node at n1.sock: not found; trying again");
+
+    n1.start();
+    answer.await_note("ready for");
+    assert_eq!(n1.text(&request("n1", "one")), "one");
+
+    restart(&mut n1);
+    answer.await_note("ready for");
+    assert_eq!(n1.text(&request("n1", "two")), "two");
+
+    n1.kill();
+    n1.start();
+    answer.await_note("ready for");
+    assert_eq!(n1.text(&request("n1", "three")), "three");
+}
+
+#[test]
+fn each_request_runs_once_on_a_path_with_loss_and_delay() {
+    let lab = Lab::new("answer-loss");
+    let addr = free_addr();
+    let path = Path::to(addr);
+    let mut n1 = lab
+        .node("n1")
+        .flags(&["--advertise", &path.addr.to_string()]);
+    n1.add_flags(&[
+        "--gossip-advertise",
+        &format!("{}:{}", addr.ip(), addr.port() + 1),
+    ]);
+    n1.bind(&addr.to_string());
+    n1.start();
+    n1.quic = path.addr.to_string();
+    let _answer = answer(&n1, &[], "echo >> runs; cat");
+    let caller = program(&lab, "caller", &n1);
+    let app = caller.register("job").unwrap();
+
+    path.set_delay(Duration::from_millis(20));
+    path.set_loss(10);
+    path.take_largest();
+    let to = "n1".parse().unwrap();
+    let pending: Vec<_> = (0..20)
+        .map(|byte| app.request_async(&to, [byte; 10_000], PATIENCE).unwrap())
+        .collect();
+    for (byte, reply) in (0..).zip(pending) {
+        assert!(reply.wait().unwrap() == [byte; 10_000]);
+    }
+    assert!(path.take_largest() > 1_000, "the requests took the path");
+    assert_eq!(fs::read(lab.path("runs")).unwrap().len(), 20);
+}
+
+#[test]
+fn no_child_gets_the_secrets_of_the_cluster() {
+    let lab = Lab::new("secrets");
+    let mut n1 = lab
+        .node("n1")
+        .flags(&["--voter", "n1", "--lease-time", "5s"]);
+    n1.start();
+    n1.text(&[&["wait", "--voting"][..], &LONG].concat());
+
+    let commands: [&[&str]; 6] = [
+        &["lock", "job"],
+        &["watch"],
+        &["state", "hold", "key", "value"],
+        &["answer", "job"],
+        &["receive", "mail"],
+        &["events"],
+    ];
+    let mut running = Vec::new();
+    for args in commands {
+        let script = format!("env > {0}.new; mv {0}.new {0}.env", args[0]);
+        let mut command = n1.command(&[args, &["--", "sh", "-c", &script]].concat());
+        for name in [
+            "NODOSUM_SECRET",
+            "NODOSUM_SECRET_FILE",
+            "NODOSUM_TOKEN",
+            "NODOSUM_TOKENS",
+        ] {
+            command.env(name, "hush");
+        }
+        command.env("NODOSUM_OTHER", "kept");
+        running.push(Running::start(command));
+    }
+    for waiting in &running[3..] {
+        waiting.await_note("ready for");
+    }
+    n1.text(&request("n1", ""));
+    n1.text(&[&["send", "--to", "n1", "--app", "mail"][..], &LONG].concat());
+    n1.text(&["event", "anything"]);
+
+    for args in commands {
+        let environment = await_file(&lab, &format!("{}.env", args[0]));
+        assert!(environment.contains("NODOSUM_OTHER=kept"), "{args:?}");
+        assert!(!environment.contains("=hush"), "{args:?}");
+    }
+}
+
+#[test]
+fn what_can_never_work_fails_at_once() {
+    let lab = Lab::new("answer-refused");
+    let [n1] = cluster(&lab, ["n1"]);
+    let cases: [(&[&str], i32, &str); 7] = [
+        (
+            &["answer", "job", "--", "no-such-program"],
+            127,
+            "not found in PATH",
+        ),
+        (
+            &["watch", "--", "./n1/ca.pem"],
+            127,
+            "cannot run ./n1/ca.pem",
+        ),
+        (
+            &["answer", "a b", "--", "true"],
+            2,
+            "is not an application name",
+        ),
+        (&["answer", "clock", "--", "true"], 5, "already registered"),
+        (&["watch", "--lease", "job"], 5, "voter"),
+        (&["state", "hold", "a\nb", "value"], 2, "key"),
+        (&["events", "--from", "n1"], 2, "COMMAND"),
+    ];
+    for (args, code, text) in cases {
+        let mut command = Running::start(n1.command(args));
+        command.await_note(text);
+        assert_eq!(command.exit_code(), Some(code), "{args:?}");
+    }
+}
+
+#[test]
+fn a_node_that_is_too_old_is_named_as_the_cause() {
+    let lab = Lab::new("answer-old");
+    let old = lab.node("old");
+    let listener = UnixListener::bind(lab.short_path("old.sock")).unwrap();
+    let commands: [&[&str]; 7] = [
+        &["watch"],
+        &["answer", "job", "--", "true"],
+        &["receive", "mail"],
+        &["events", "--", "true"],
+        &["state", "list"],
+        &["state", "delete", "key"],
+        &["state", "hold", "key", "value"],
+    ];
+    for args in commands {
+        let mut command = Running::start(old.command(args));
+        let (mut stream, _) = listener.accept().unwrap();
+        BufReader::new(&stream)
+            .read_line(&mut String::new())
+            .unwrap();
+        let message = "request: unknown variant `x`, expected one of `members`";
+        let reply = json!({"reply": "error", "exit": "usage", "message": message, "hint": null});
+        writeln!(stream, "{reply}").unwrap();
+
+        command.await_note("the node has an earlier version");
+        assert_eq!(command.exit_code(), Some(2), "{args:?}");
+    }
+}

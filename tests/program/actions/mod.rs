@@ -1,0 +1,16 @@
+//! Runs `watch`, `answer`, `receive`, `events` and `state` against real nodes, speaks to the admin socket as its manual
+//! says, and follows the recipes of the manual.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "real processes run against the real clock"
+)]
+
+mod answer;
+mod receive;
+mod recipes;
+mod running;
+mod socket;
+mod state;
+mod watch;

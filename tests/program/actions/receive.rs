@@ -1,0 +1,171 @@
+//! `nodosum receive`, and `nodosum events` with a command.
+
+use std::time::Duration;
+
+use nodosum::SendErrorKind;
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::{
+    actions::running::{GATE, LONG, Running, cluster, open_gate, program, restart, with_input},
+    support::process::{Lab, Node, PATIENCE, for_a_while},
+};
+
+fn send(from: &Node<'_>, payload: &[u8]) {
+    let args = [&["send", "--to", "n1", "--app", "mail", "-"][..], &LONG].concat();
+    let output = with_input(from.command(&args), payload);
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn messages_are_printed_as_a_table_or_as_json() {
+    let lab = Lab::new("receive-print");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+
+    let mut table = Running::start(n1.command(&["receive", "mail", "--from", "n2"])).ready();
+    send(&n1, b"not allowed");
+    table.await_note("refused n1");
+    send(&n2, b"red\x1b[31m\n");
+    assert_eq!(table.line(), "FROM          PAYLOAD");
+    assert_eq!(table.line(), "n2            red\\u{1b}[31m");
+    assert_eq!(table.stop(), Some(0));
+
+    let lines = Running::start(n1.command(&["receive", "mail", "-o", "jsonl"])).ready();
+    send(&n2, &[0, 255]);
+    assert_eq!(
+        lines.json(),
+        json!({"schema": 1, "from": "n2", "payload": null, "payload_hex": "00ff"})
+    );
+}
+
+#[test]
+fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
+    let lab = Lab::new("receive-slow");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = format!("{GATE}; head -n 1");
+    let receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
+    let sender = program(&lab, "sender", &n1);
+    let mail = sender.register("mail").unwrap();
+    let to = "n1".parse().unwrap();
+
+    let mut sent = 0;
+    let error = loop {
+        let payload = format!("{sent}\n{}", "x".repeat(500_000));
+        match mail.send(&to, payload, Duration::from_secs(2)) {
+            Ok(()) => sent += 1,
+            Err(error) => break error,
+        }
+        assert!(sent < 400, "nothing holds the sender back");
+    };
+    assert!(matches!(error.kind, SendErrorKind::Timeout(_)), "{error}");
+    let echo = sender.register("echo").unwrap();
+    assert_eq!(echo.request(&to, "hello", PATIENCE).unwrap(), b"hello");
+
+    open_gate(&lab);
+    for number in 0..sent {
+        assert_eq!(receive.line(), number.to_string());
+    }
+}
+
+#[test]
+fn sigterm_waits_for_the_messages_that_the_node_has_acknowledged() {
+    let lab = Lab::new("receive-drain");
+    let [n1] = cluster(&lab, ["n1"]);
+    let args = ["receive", "mail", "--stop-timeout", "60s"];
+    let mut receive = Running::script(&n1, &args, &format!("cat; {GATE}; false")).ready();
+    let numbers: Vec<String> = (0..10).map(|number| number.to_string()).collect();
+    for number in &numbers {
+        send(&n1, format!("{number}\n").as_bytes());
+    }
+    assert_eq!(receive.line(), "0");
+
+    receive.signal(Signal::TERM);
+    receive.await_note("stopping: waiting up to 1m 00s for 1 command");
+    open_gate(&lab);
+    receive.await_note("warning: message mail from n1: the command exited with 1");
+    assert_eq!(receive.exit_code(), Some(0));
+    assert_eq!(receive.rest(), numbers[1..]);
+}
+
+#[test]
+fn it_reconnects_during_a_run_and_drains_the_new_connection() {
+    let lab = Lab::new("receive-reconnect");
+    let [mut n1] = cluster(&lab, ["n1"]);
+    let args = [
+        "receive",
+        "mail",
+        "--timeout",
+        "10m",
+        "--stop-timeout",
+        "10m",
+    ];
+    let mut receive = Running::script(&n1, &args, &format!("cat; {GATE}")).ready();
+    send(&n1, b"before\n");
+    assert_eq!(receive.line(), "before");
+
+    n1.kill();
+    receive.await_note("trying again");
+    // The outage lasts for many attempts.
+    for_a_while(Duration::from_secs(2));
+    n1.start();
+    receive.await_note("connected to the node");
+    send(&n1, b"after\n");
+
+    receive.signal(Signal::TERM);
+    receive.await_note("stopping: waiting");
+    open_gate(&lab);
+    assert_eq!(receive.exit_code(), Some(0));
+    assert_eq!(receive.rest(), ["after"]);
+}
+
+#[test]
+fn an_earlier_refusal_does_not_fail_the_next_message() {
+    let lab = Lab::new("receive-returns");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let early = [&["send", "--to", "n1", "--app", "mail", "early"][..], &LONG].concat();
+    assert_ne!(n2.exit_code(&early), 0);
+
+    let receive = Running::script(&n1, &["receive", "mail"], "cat").ready();
+    send(&n2, b"hello\n");
+    assert_eq!(receive.line(), "hello");
+}
+
+#[test]
+fn messages_that_are_left_at_the_stop_timeout_are_a_failure() {
+    let lab = Lab::new("receive-abandon");
+    let [n1] = cluster(&lab, ["n1"]);
+    let args = ["receive", "mail", "--stop-timeout", "100ms"];
+    let mut receive = Running::script(&n1, &args, "cat; exec sleep 600").ready();
+    send(&n1, b"first\n");
+    send(&n1, b"second\n");
+    assert_eq!(receive.line(), "first");
+
+    assert_eq!(receive.stop(), Some(1));
+    receive.await_note("error: stopped before all messages were handled");
+}
+
+#[test]
+fn a_command_runs_once_for_each_new_user_event_and_never_for_an_old_one() {
+    let lab = Lab::new("events-run");
+    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    n1.text(&["event", "deploy", "old"]);
+    n2.await_event("user_event", "n1", 1);
+
+    let script = "echo $NODOSUM_KIND $NODOSUM_NAME $NODOSUM_FROM $(od -An -tx1)";
+    let args = ["events", "--event", "deploy", "--from", "n1"];
+    let mut events = Running::script(&n2, &args, script).ready();
+    n2.text(&["event", "deploy", "not allowed"]);
+    events.await_note("refused n2");
+    n1.text(&["event", "other"]);
+    with_input(n1.command(&["event", "deploy", "-"]), &[0, 255]);
+    assert_eq!(events.line(), "event deploy n1 00 ff");
+
+    restart(&mut n2);
+    events.await_note("ready for");
+    n1.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, PATIENCE);
+    n1.text(&["event", "deploy", "A"]);
+    assert_eq!(events.line(), "event deploy n1 41");
+    assert_eq!(events.stop(), Some(0));
+    assert_eq!(events.rest(), [""; 0]);
+}

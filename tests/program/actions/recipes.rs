@@ -1,0 +1,508 @@
+//! Runs the recipes of `docs/ACTIONS.md` as they are printed. Only directories and addresses are replaced.
+//!
+//! With `NODOSUM_FULL=1`, the load balancer must also keep its bound in time. That needs a machine with nothing else to do.
+
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    io::{self, BufRead as _, BufReader, Write as _},
+    iter,
+    net::{SocketAddr, TcpListener, TcpStream},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use nodosum::RequestError;
+use rustix::process::Signal;
+
+use crate::{
+    actions::running::{GATE, Running, await_file, cluster, error_of, open_gate, program, restart},
+    support::{
+        process::{Lab, Node, PATIENCE, eventually, for_a_while, free_addr},
+        web,
+    },
+};
+
+const MANUAL: &str = include_str!("../../../docs/ACTIONS.md");
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Returns the blocks of code under a heading of the manual. The lab's directory stands for `/`.
+fn blocks<const N: usize>(lab: &Lab, heading: &str) -> [String; N] {
+    let (_, rest) = MANUAL.split_once(&format!("# {heading}\n")).unwrap();
+    let section = rest.split("\n##").next().unwrap();
+    let etc = format!("{}/", lab.path("etc").display());
+    let blocks: Vec<String> = section
+        .split("```")
+        .skip(1)
+        .step_by(2)
+        .map(|block| block.split_once('\n').unwrap().1.replace("/etc/", &etc))
+        .collect();
+    blocks.try_into().unwrap()
+}
+
+/// Writes a block into the file that its first comment names.
+fn install(block: &str) {
+    let path = block.lines().find_map(|line| line.strip_prefix("# "));
+    write_program(Path::new(path.unwrap()), block);
+}
+
+/// A child of this process writes the file. If this process had it open while another test starts a child, running the
+/// file could fail with "Text file busy".
+fn write_program(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let mut writer = Command::new("sh");
+    writer.args(["-c", "printf %s \"$1\" > \"$2\"", "sh", text]);
+    assert!(writer.arg(path).status().unwrap().success());
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+/// Prepares a command line as it would be typed on the host of `node`.
+fn typed(lab: &Lab, node: &Node<'_>, line: &str) -> Command {
+    let program = Path::new(env!("CARGO_BIN_EXE_nodosum")).parent().unwrap();
+    let mut path = vec![lab.path("bin"), program.to_owned()];
+    path.extend(env::split_paths(&env::var_os("PATH").unwrap()));
+
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", &format!("exec {line}")])
+        .current_dir(lab.path(""))
+        .env("PATH", env::join_paths(path).unwrap())
+        .env("NODOSUM_ADMIN", format!("{}.sock", node.name))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("no_proxy", "*")
+        .stdin(Stdio::null());
+    command
+}
+
+fn output_of(mut command: Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the path of a program that `./run test` installs. If there is none, says that the test is skipped, or fails in CI.
+fn find(name: &str) -> Option<PathBuf> {
+    let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap()).collect();
+    dirs.push("/usr/sbin".into());
+    dirs.push(Path::new(ROOT).join("target/tools/usr/sbin"));
+    let found = dirs
+        .iter()
+        .map(|dir| dir.join(name))
+        .find(|path| path.is_file());
+    if found.is_none() {
+        assert!(env::var_os("CI").is_none(), "{name} is not installed");
+        // The test harness would hide what `eprintln!` prints.
+        let line = format!("SKIPPED: {name} is not installed; a recipe was not run\n");
+        io::stderr().write_all(line.as_bytes()).unwrap();
+    }
+    found
+}
+
+/// A web server that answers with its name. It answers until the test ends, even if its health check fails or its node
+/// is dead. So only nodosum can take it out of the load balancer.
+struct Backend {
+    addr: SocketAddr,
+    is_healthy: Arc<AtomicBool>,
+    hold: Running,
+}
+
+impl Backend {
+    fn start(lab: &Lab, node: &Node<'_>, hold: &str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        let is_healthy = Arc::new(AtomicBool::new(true));
+        let name = node.name.clone();
+        let health = Arc::clone(&is_healthy);
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let _ = serve(&stream, &name, health.load(SeqCst));
+            }
+        });
+
+        let line = hold.replace("10.0.0.5:8080", &addr.to_string());
+        Self {
+            addr,
+            is_healthy,
+            hold: Running::start(typed(lab, node, &line)),
+        }
+    }
+}
+
+fn serve(mut stream: &TcpStream, name: &str, is_healthy: bool) -> io::Result<()> {
+    let head: Vec<String> = BufReader::new(stream)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .collect();
+    let is_check = head.first().is_some_and(|line| line.contains("/health"));
+    let status = if is_check && !is_healthy { 503 } else { 200 };
+    let length = name.len();
+    write!(
+        stream,
+        "HTTP/1.0 {status} X\r\nContent-Length: {length}\r\n\r\n{name}"
+    )
+}
+
+/// Starts nginx with the configuration of Debian in small, and puts a `nginx` for that configuration into the path.
+fn start_nginx(lab: &Lab, node: &Node<'_>, nginx: &Path) -> Running {
+    let dir = lab.path("etc/nginx");
+    fs::create_dir_all(dir.join("conf.d")).unwrap();
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {kind};"))
+        .concat();
+    let config = format!(
+        "pid nginx.pid; events {{}} http {{ access_log off; {temporary} include conf.d/*.conf; }}"
+    );
+    fs::write(dir.join("nginx.conf"), config).unwrap();
+    let wrapper = format!(
+        "#!/bin/sh\nexec '{}' -p '{}' -c nginx.conf -e stderr \"$@\"\n",
+        nginx.display(),
+        dir.display()
+    );
+    write_program(&lab.path("bin/nginx"), &wrapper);
+
+    let server = Running::start(typed(lab, node, "nginx -g 'daemon off;'"));
+    await_file(lab, "etc/nginx/nginx.pid");
+    server
+}
+
+/// Makes a change, and waits until the node knows it and the proxy uses exactly `backends`.
+#[expect(clippy::print_stderr, reason = "the full run reports its times")]
+fn follow(
+    node: &Node<'_>,
+    proxy: SocketAddr,
+    what: &str,
+    backends: &[(&str, SocketAddr)],
+    change: impl FnOnce(),
+) {
+    let addrs: BTreeSet<String> = backends.iter().map(|(_, addr)| addr.to_string()).collect();
+    let names: BTreeSet<String> = backends
+        .iter()
+        .map(|(name, _)| (*name).to_owned())
+        .collect();
+
+    // The node learns of the change after this moment, so the measured time errs on the long side.
+    let mut unknown_at = Instant::now();
+    change();
+    eventually(&format!("the node knows that {what}"), || {
+        let asked_at = Instant::now();
+        let values = node.client(&["state", "get", "services/web/8080"]).stdout;
+        let is_known = values.lines().map(Result::unwrap).collect::<BTreeSet<_>>() == addrs;
+        if !is_known {
+            unknown_at = asked_at;
+        }
+        is_known
+    });
+    eventually(&format!("the proxy knows that {what}"), || {
+        TcpStream::connect(proxy).is_ok()
+            && (0..8).map(|_| served_by(proxy)).collect::<BTreeSet<_>>() == names
+    });
+
+    let delay = unknown_at.elapsed();
+    if env::var_os("NODOSUM_FULL").is_some() {
+        eprintln!("{what}: the proxy is right after {delay:.0?}");
+        assert!(delay < Duration::from_secs(1));
+    }
+}
+
+/// Returns an empty name if a worker of nginx exits for a reload without answering.
+fn served_by(proxy: SocketAddr) -> String {
+    let mut stream = web::connect(proxy);
+    let _ = stream.write_all(b"GET / HTTP/1.0\r\n\r\n");
+    let answer = io::read_to_string(stream).unwrap_or_default();
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    body.to_owned()
+}
+
+#[test]
+fn a_load_balancer_follows_the_cluster() {
+    let [Some(nginx), Some(_), Some(_)] = ["nginx", "jq", "curl"].map(find) else {
+        return;
+    };
+    let lab = Lab::new("recipe-proxy");
+    let [hold, site, script, watch] = blocks(&lab, "A load balancer that follows the cluster");
+    let [lb, mut web1, web2] = cluster(&lab, ["lb", "web1", "web2"]);
+    let one = Backend::start(&lab, &web1, &hold);
+    let two = Backend::start(&lab, &web2, &hold);
+    let first = ("web1", one.addr);
+    let second = ("web2", two.addr);
+
+    let _nginx = start_nginx(&lab, &lb, &nginx);
+    let proxy = iter::repeat_with(free_addr)
+        .find(|addr| TcpListener::bind(addr).is_ok())
+        .unwrap();
+    install(&site.replace("listen 8000", &format!("listen {proxy}")));
+    install(&script);
+    let invalid = [
+        "127.0.0.1:2;\n} include /evil;",
+        "127.0.0.1:80800",
+        "127.0.0.1:0",
+        "127.0.0.256:80",
+        "127..1:80",
+    ];
+    for (number, value) in invalid.into_iter().enumerate() {
+        lb.text(&["state", "set", &format!("services/web/bad{number}"), value]);
+    }
+    let _watch = Running::start(typed(&lab, &lb, &watch));
+    follow(&lb, proxy, "two have started", &[first, second], || {});
+
+    let mut web3 = lab.node("web3").flags(&["--seed", &lb.quic]);
+    let three = Backend::start(&lab, &web3, &hold);
+    let third = ("web3", three.addr);
+    follow(&lb, proxy, "one is added", &[first, second, third], || {
+        web3.start()
+    });
+
+    follow(&lb, proxy, "one is killed", &[second, third], || {
+        web1.kill();
+        one.hold.signal(Signal::KILL);
+    });
+    follow(&lb, proxy, "one fails its check", &[third], || {
+        two.is_healthy.store(false, SeqCst)
+    });
+    follow(&lb, proxy, "it recovers", &[second, third], || {
+        two.is_healthy.store(true, SeqCst)
+    });
+
+    two.is_healthy.store(false, SeqCst);
+    three.is_healthy.store(false, SeqCst);
+    eventually("no back end is left", || {
+        served_by(proxy).contains("502 Bad Gateway")
+    });
+}
+
+#[test]
+fn five_hosts_tell_their_uptime() {
+    if find("uptime").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-fleet");
+    let [answer, query, shown] = blocks(&lab, "Ask the fleet");
+    let nodes = cluster(&lab, ["n1", "n2", "n3", "n4", "n5"]);
+    let _answers = nodes
+        .each_ref()
+        .map(|node| Running::start(typed(&lab, node, &answer)).ready());
+
+    // The printed command waits 5 s, which a busy machine can exceed.
+    let mut table = String::new();
+    eventually("all hosts answer in time", || {
+        let output = typed(&lab, &nodes[2], &query).output().unwrap();
+        table = String::from_utf8(output.stdout).unwrap();
+        output.status.success()
+    });
+
+    let lines: Vec<&str> = table.lines().collect();
+    assert_eq!(lines.len(), 6, "{table}");
+    assert_eq!(Some(lines[0]), shown.lines().next());
+    for (line, node) in lines[1..].iter().zip(&nodes) {
+        assert!(
+            line.starts_with(&format!("{}    ok ", node.name)),
+            "{table}"
+        );
+        assert!(
+            line.contains("load average") && !line.contains('\\'),
+            "{table}"
+        );
+    }
+}
+
+#[test]
+fn a_second_deployment_waits_or_is_refused() {
+    let lab = Lab::new("recipe-deploy");
+    let [script, answer, request] = blocks(&lab, "Deploy");
+    let [ci, web1] = cluster(&lab, ["ci", "web1"]);
+    install(&script);
+    let steps = format!("#!/bin/sh\necho begin $1 >> log; {GATE}; echo end $1 >> log\n");
+    write_program(&lab.path("bin/install-release"), &steps);
+    let deploy = |version| typed(&lab, &ci, &request.replace("1.4.2", version));
+
+    let mut waiting = Running::start(typed(&lab, &web1, &answer)).ready();
+    let error = error_of(&deploy("'1; reboot'").output().unwrap(), 1);
+    assert!(error.contains("exited with 2: not a version"), "{error}");
+    let error = error_of(&typed(&lab, &web1, &request).output().unwrap(), 1);
+    assert!(error.contains("web1 is not allowed"), "{error}");
+
+    let first = Running::start(deploy("1.4.2"));
+    await_file(&lab, "log");
+    let second = Running::start(deploy("1.4.3"));
+    // Gives the second request the time to overtake, if it could.
+    for_a_while(Duration::from_secs(1));
+    open_gate(&lab);
+    assert_eq!(first.line(), "deployed 1.4.2 for ci");
+    assert_eq!(second.line(), "deployed 1.4.3 for ci");
+    assert_eq!(
+        await_file(&lab, "log"),
+        "begin 1.4.2\nend 1.4.2\nbegin 1.4.3\nend 1.4.3"
+    );
+    assert_eq!(waiting.stop(), Some(0));
+
+    for file in ["gate", "log"] {
+        fs::remove_file(lab.path(file)).unwrap();
+    }
+    let answer = answer.replace(" -- ", " --when-busy refuse -- ");
+    let _refusing = Running::start(typed(&lab, &web1, &answer)).ready();
+    let first = Running::start(deploy("2"));
+    await_file(&lab, "log");
+    let error = error_of(&deploy("3").output().unwrap(), 1);
+    assert!(error.contains("busy: the command was not run"), "{error}");
+    open_gate(&lab);
+    assert_eq!(first.line(), "deployed 2 for ci");
+}
+
+#[test]
+fn a_python_worker_answers_and_watches_across_a_restart() {
+    if find("python3").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-python");
+    let [worker, request] = blocks(&lab, "A worker in Python");
+    let [n2, mut web1] = cluster(&lab, ["n2", "web1"]);
+    std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), lab.path("examples")).unwrap();
+    let worker = Running::start(typed(&lab, &web1, &worker)).ready();
+    assert_eq!(worker.line(), "members: n2 web1");
+    assert_eq!(
+        output_of(typed(
+            &lab,
+            &n2,
+            &request.replace("hello", "hello --timeout 60s")
+        )),
+        "HELLO"
+    );
+
+    let rust = program(&lab, "rust", &web1);
+    while worker.line() != "members: n2 rust web1" {}
+    let app = rust.register("upper").unwrap();
+    let to = "web1".parse().unwrap();
+    let pending: Vec<_> = (0..500)
+        .map(|number| {
+            app.request_async(&to, format!("a{number}"), PATIENCE)
+                .unwrap()
+        })
+        .collect();
+    for (number, reply) in pending.into_iter().enumerate() {
+        assert_eq!(reply.wait().unwrap(), format!("A{number}").as_bytes());
+    }
+    let error = app.request(&to, [255], PATIENCE).unwrap_err();
+    assert!(
+        matches!(&error, RequestError::Remote { message, .. } if message.starts_with("UnicodeDecodeError")),
+        "{error}"
+    );
+
+    restart(&mut web1);
+    worker.await_note("ready for");
+    eventually("the worker answers again", || {
+        app.request(&to, "again", Duration::from_secs(5))
+            .is_ok_and(|reply| reply == b"AGAIN")
+    });
+    rust.shutdown(PATIENCE);
+    while worker.line() != "members: n2 web1" {}
+}
+
+#[test]
+fn the_python_example_of_the_socket_works() {
+    if find("python3").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-snippet");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let (_, rest) = include_str!("../../../docs/ADMIN.md")
+        .split_once("```python\n")
+        .unwrap();
+    // A busy machine can exceed the default timeout.
+    let snippet = rest
+        .split("```")
+        .next()
+        .unwrap()
+        .replace("b\"hello\"", "b\"hello\", timeout=60");
+    fs::write(lab.path("snippet.py"), snippet).unwrap();
+    let mut command = typed(&lab, &n1, "python3 -u snippet.py");
+    command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
+
+    let snippet = Running::start(command);
+    assert_eq!(snippet.line(), "b'hello'");
+    eventually("it answers a query", || {
+        let table = n2.client(&["query", "upper", "hi", "--node", "n1"]).stdout;
+        table.ends_with(b"HI\n")
+    });
+}
+
+#[test]
+fn a_python_worker_outlives_the_mistakes_of_its_handler() {
+    if find("python3").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-mistakes");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = r#"
+import logging, nodosum_admin
+def handle(sender, payload):
+    if payload == b"surrogate":
+        raise OSError("\udcff")
+    return {b"none": None, b"text": "text", b"large": bytes(17 << 20), b"fine": b"ok"}[payload]
+logging.basicConfig(level=logging.INFO)
+nodosum_admin.Node().answer("job", handle)
+"#;
+    fs::write(lab.path("mistakes.py"), script).unwrap();
+    let mut command = typed(&lab, &n1, "python3 mistakes.py");
+    command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
+    let _worker = Running::start(command).ready();
+
+    let request = ["request", "--to", "n1", "--app", "job", "--timeout", "60s"];
+    for (payload, text) in [
+        ("none", "returned NoneType, not bytes"),
+        ("text", "returned str, not bytes"),
+        ("large", "larger than 16 MiB"),
+        ("surrogate", "OSError: ?"),
+    ] {
+        let error = error_of(&n1.client(&[&request[..], &[payload]].concat()), 1);
+        assert!(error.contains(text), "{error}");
+    }
+    assert_eq!(n1.text(&[&request[..], &["fine"]].concat()), "ok");
+}
+
+/// Runs the command line of a template unit, with the instance and the flags that systemd would fill in.
+fn unit(lab: &Lab, node: &Node<'_>, template: &str, instance: &str, options: &str) -> Running {
+    let path = format!("{ROOT}/docs/deployment/nodosum-{template}@.service");
+    let text = fs::read_to_string(path).unwrap();
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
+    let etc = format!("{}/", lab.path("etc").display());
+    let line = line.unwrap().replace("/etc/", &etc).replace("%i", instance);
+
+    write_program(
+        &lab.path(&format!("etc/nodosum/{template}/{instance}")),
+        "#!/bin/sh\ncat\n",
+    );
+    let mut command = typed(lab, node, &line);
+    command.env("OPTIONS", options);
+    Running::start(command)
+}
+
+#[test]
+fn the_template_units_run_the_script_of_their_instance() {
+    let lab = Lab::new("recipe-units");
+    let [n1] = cluster(&lab, ["n1"]);
+    let watch = unit(&lab, &n1, "watch", "web", "--state services/web/");
+    assert!(watch.json()["entries"].is_array());
+
+    let _answer = unit(&lab, &n1, "answer", "copy", "").ready();
+    let request = [
+        "request",
+        "--to",
+        "n1",
+        "--app",
+        "copy",
+        "--timeout",
+        "60s",
+        "hi",
+    ];
+    assert_eq!(n1.text(&request), "hi");
+}

@@ -1,0 +1,240 @@
+//! Speaks to the admin socket as `docs/ADMIN.md` says.
+
+use std::{
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    os::unix::net::UnixStream,
+};
+
+use serde_json::{Value, json};
+
+use crate::{
+    actions::running::{LONG, Running, cluster},
+    support::process::{Lab, PATIENCE, eventually},
+};
+
+const MANUAL: &str = include_str!("../../../docs/ADMIN.md");
+
+struct Socket(BufReader<UnixStream>);
+
+impl Socket {
+    fn connect(lab: &Lab) -> Self {
+        let stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    fn ask(lab: &Lab, mut request: Value, payload: &str) -> Self {
+        request["version"] = json!(1);
+        request["payload_bytes"] = json!(payload.len());
+        let mut socket = Self::connect(lab);
+        socket.send(&format!("{request}\n{payload}"));
+        socket
+    }
+
+    fn send(&mut self, text: &str) {
+        self.0.get_mut().write_all(text.as_bytes()).unwrap();
+    }
+
+    fn reply(&mut self) -> Value {
+        let mut line = String::new();
+        self.0.read_line(&mut line).unwrap();
+        serde_json::from_str(&line).unwrap()
+    }
+
+    fn payload(&mut self, length: usize) -> String {
+        let mut payload = vec![0; length];
+        self.0.read_exact(&mut payload).unwrap();
+        String::from_utf8(payload).unwrap()
+    }
+
+    /// Sends the lines that begin with `>`, and expects those that begin with `<`.
+    fn play(&mut self, lines: &[&str]) {
+        for line in lines {
+            let (direction, text) = line.split_once(' ').unwrap();
+            match (direction, serde_json::from_str::<Value>(text)) {
+                (">", Ok(mut request)) => {
+                    // A busy machine can exceed the times of the manual.
+                    for key in ["timeout_seconds", "ttl_seconds"] {
+                        if let Some(seconds) = request.get_mut(key) {
+                            *seconds = json!(600);
+                        }
+                    }
+                    self.send(&format!("{request}\n"));
+                }
+                (">", Err(_)) => self.send(text),
+                (_, Ok(mut expected)) => {
+                    let reply = self.reply();
+                    if let Some(timeout) = expected.get_mut("timeout_seconds") {
+                        assert!(reply["timeout_seconds"].is_f64());
+                        *timeout = reply["timeout_seconds"].clone();
+                    }
+                    assert_eq!(reply, expected);
+                }
+                (_, Err(_)) => assert_eq!(self.payload(text.len()), text),
+            }
+        }
+    }
+}
+
+/// Returns the lines of the manual's example for `command`.
+fn example(command: &str) -> Vec<&'static str> {
+    let start = format!("> {{\"version\":1,\"command\":\"{command}\"");
+    let text = &MANUAL[MANUAL.find(&start).unwrap()..];
+    text.lines().take_while(|line| *line != "```").collect()
+}
+
+#[test]
+fn the_examples_of_the_manual_are_what_the_node_says() {
+    let lab = Lab::new("socket-examples");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    Socket::connect(&lab).play(&example("request"));
+
+    let lines = example("state");
+    n2.text(&["state", "set", "services/web", "10.0.0.5:8080"]);
+    eventually("n1 has the entry", || {
+        n1.exit_code(&["state", "list", "services/"]) == 0
+    });
+    let mut socket = Socket::connect(&lab);
+    socket.play(&lines[..3]);
+    n2.text(&["state", "delete", "services/web"]);
+    socket.play(&lines[3..]);
+
+    let lines = example("register");
+    let mut socket = Socket::connect(&lab);
+    socket.play(&lines[..2]);
+    let request = [
+        &["request", "--to", "n1", "--app", "upper", "hello"][..],
+        &LONG,
+    ]
+    .concat();
+    let caller = Running::start(n2.command(&request));
+    socket.play(&lines[2..]);
+    assert_eq!(caller.line(), "HELLO");
+
+    let lines = example("hold_state");
+    let mut socket = Socket::connect(&lab);
+    socket.play(&lines[..4]);
+    eventually("the entry is set", || {
+        n1.exit_code(&["state", "get", "services/web"]) == 0
+    });
+    socket.play(&lines[4..]);
+    eventually("the entry is gone", || {
+        n1.exit_code(&["state", "get", "services/web"]) == 4
+    });
+}
+
+#[test]
+fn each_command_of_the_manual_takes_its_keys() {
+    let lab = Lab::new("socket-commands");
+    let [_n1] = cluster(&lab, ["n1"]);
+    let requests = [
+        (json!({"command": "members", "unknown": 1}), "members"),
+        (json!({"command": "conns"}), "conns"),
+        (json!({"command": "status"}), "status"),
+        (
+            json!({"command": "tags", "set": {"a": "b"}, "delete": []}),
+            "tags",
+        ),
+        (
+            json!({"command": "owners", "key": "k", "count": 1, "tags": {}}),
+            "owners",
+        ),
+        (
+            json!({"command": "send", "to": ["n1"], "app": "echo"}),
+            "delivery",
+        ),
+        (json!({"command": "broadcast", "app": "echo"}), "delivery"),
+        (json!({"command": "event", "name": "e"}), "done"),
+        (
+            json!({"command": "query", "name": "echo", "nodes": [], "tags": {}}),
+            "answer",
+        ),
+        (
+            json!({"command": "update_state", "set": [{"key": "k", "value_bytes": 2}]}),
+            "done",
+        ),
+        (json!({"command": "watch_members"}), "member_view"),
+        (json!({"command": "events", "follow": false}), "event"),
+        (json!({"command": "watch_events"}), "done"),
+        (
+            json!({"command": "state", "prefix": "k", "exact": true}),
+            "entry",
+        ),
+    ];
+    for (mut request, kind) in requests {
+        assert!(MANUAL.contains(&format!("`{}`", request["command"].as_str().unwrap())));
+        request["timeout_seconds"] = json!(60);
+        let reply = Socket::ask(&lab, request.clone(), "hi").reply();
+        assert_eq!(reply["reply"], kind, "{request}: {reply}");
+    }
+}
+
+#[test]
+fn an_application_is_told_of_cancelled_calls_and_may_reply_in_any_order() {
+    let lab = Lab::new("socket-order");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let register = json!({"command": "register", "app": "job", "accept": ["requests"]});
+    let mut app = Socket::ask(&lab, register, "");
+    assert_eq!(app.reply(), json!({"reply": "done"}));
+
+    let request = ["request", "--to", "n1", "--app", "job", "--timeout", "10m"];
+    let first = Running::start(n1.command(&request));
+    assert_eq!(app.reply()["id"], 1);
+    let second = Running::start(n1.command(&request));
+    assert_eq!(app.reply()["id"], 2);
+    for (id, node) in [(3, &n1), (4, &n2)] {
+        let interrupted = Running::start(node.command(&request));
+        assert_eq!(app.reply()["id"], id);
+        drop(interrupted);
+        assert_eq!(app.reply(), json!({"reply": "cancelled", "id": id}));
+    }
+
+    app.play(&[
+        r#"> {"command":"reply","id":3}"#,
+        r#"> {"command":"reply","id":2,"error":"no"}"#,
+        r#"> {"command":"unregister"}"#,
+        r#"< {"reply":"end"}"#,
+        r#"> {"command":"reply","id":1,"payload_bytes":3}"#,
+        "> yes",
+    ]);
+    second.await_note("n1 answered with an error: no");
+    assert_eq!(first.line(), "yes");
+}
+
+#[test]
+fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
+    let lab = Lab::new("socket-nonsense");
+    let [n1] = cluster(&lab, ["n1"]);
+    let register = json!({"command": "register", "app": "job", "accept": ["messages", "queries"]});
+    let hold = json!({"command": "hold_state", "key": "key"});
+    let nonsense = [
+        (&register, "hello\n"),
+        (
+            &register,
+            "{\"command\":\"reply\",\"id\":1,\"payload_bytes\":99999999999}\n",
+        ),
+        (&hold, "{\"command\":\"set\"}\n{\"command\":\"dance\"}\n"),
+        (
+            &hold,
+            "{\"command\":\"set\",\"payload_bytes\":99999999999}\n",
+        ),
+    ];
+    for (request, text) in nonsense {
+        let mut socket = Socket::ask(&lab, request.clone(), "");
+        assert_eq!(socket.reply()["reply"], "done");
+        socket.send(text);
+        assert_eq!(socket.reply()["exit"], "usage", "{text}");
+    }
+    assert_eq!(n1.json(&["state", "list"])["entries"], json!([]));
+
+    for request in [
+        json!({"command": "register", "app": "job", "accept": []}),
+        json!({"command": "hold_state", "key": "key", "ttl_seconds": 0}),
+        json!({"command": "update_state", "set": [{"key": "k", "value_bytes": 3}]}),
+        json!({"command": "update_state", "set": [{"key": "k", "value_bytes": 1}]}),
+        json!({"command": "dance"}),
+    ] {
+        let reply = Socket::ask(&lab, request.clone(), "hi").reply();
+        assert_eq!(reply["exit"], "usage", "{request}");
+    }
+}

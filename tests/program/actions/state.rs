@@ -1,0 +1,204 @@
+//! `nodosum state`.
+
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::{
+    actions::running::{Running, cluster, error_of, open_gate, restart, with_input},
+    support::process::{Lab, Node, eventually},
+};
+
+fn await_values(node: &Node<'_>, key: &str, values: &str) {
+    eventually(&format!("{key} is {values:?} at {}", node.name), || {
+        let output = node.client(&["state", "get", key]);
+        let code = if values.is_empty() { 4 } else { 0 };
+        output.stdout == values.as_bytes() && output.status.code() == Some(code)
+    });
+}
+
+#[test]
+fn entries_are_set_read_listed_and_deleted() {
+    let lab = Lab::new("state-entries");
+    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    assert_eq!(n1.text(&["state", "list"]), "KEY  NODE  VALUE\n");
+    assert_eq!(n1.exit_code(&["state", "list", "colour"]), 4);
+
+    n1.text(&["state", "set", "colour", "red\x1b"]);
+    n2.text(&[
+        "state",
+        "set",
+        "colour",
+        "blue",
+        "colours",
+        &"x".repeat(2_048),
+    ]);
+    await_values(&n1, "colour", "red\x1b\nblue\n");
+    assert_eq!(
+        n1.text(&["state", "list"]),
+        format!(
+            "KEY      NODE  VALUE\n\
+             colour   n1    red\\u{{1b}}\n\
+             colour   n2    blue\n\
+             colours  n2    {}… (2.0 KiB)\n",
+            "x".repeat(60)
+        )
+    );
+
+    with_input(
+        n2.command(&["state", "set", "logo", "-", "--delete", "colours"]),
+        &[0, 255],
+    );
+    eventually("the bytes arrive", || {
+        n1.client(&["state", "get", "logo", "--node", "n2"]).stdout == [0, 255]
+    });
+    assert_eq!(
+        n1.json(&["state", "list", "--node", "n2"]),
+        json!({"schema": 1, "node": "n1", "entries": [
+            {"node": "n2", "key": "colour", "value": "blue"},
+            {"node": "n2", "key": "logo", "value": null, "value_hex": "00ff"},
+        ]})
+    );
+
+    n1.text(&["state", "delete", "colour", "missing"]);
+    await_values(&n2, "colour", "blue\n");
+    n2.kill();
+    await_values(&n1, "colour", "");
+}
+
+#[test]
+fn a_refused_update_changes_nothing() {
+    let lab = Lab::new("state-refused");
+    let [n1] = cluster(&lab, ["n1"]);
+    let large = vec![0; nodosum::MAX_STATE_BYTES];
+    error_of(
+        &with_input(n1.command(&["state", "set", "a", "1", "b", "-"]), &large),
+        2,
+    );
+    error_of(&n1.client(&["state", "set", "a", "1", "", "2"]), 2);
+    let error = error_of(&n1.client(&["state", "set", "a", "1", "b"]), 2);
+    assert!(error.contains("the key \"b\" has no value"), "{error}");
+    assert_eq!(n1.json(&["state", "list"])["entries"], json!([]));
+}
+
+#[test]
+fn watching_prints_each_change_whole_until_the_node_stops() {
+    let lab = Lab::new("state-watch");
+    let [mut n1] = cluster(&lab, ["n1"]);
+    let mut list = Running::start(n1.command(&["state", "list", "--watch", "-o", "json"]));
+    let get = Running::start(n1.command(&["state", "get", "a", "--watch"]));
+    assert_eq!(list.json()["entries"], json!([]));
+    assert_eq!(get.line(), "");
+
+    n1.text(&["state", "set", "a", "1", "ab", "2"]);
+    assert_eq!(list.json()["entries"].as_array().unwrap().len(), 2);
+    assert_eq!([get.line(), get.line()], ["1", ""]);
+    n1.text(&["state", "delete", "a", "ab"]);
+    assert_eq!(list.json()["entries"], json!([]));
+    assert_eq!(get.line(), "");
+
+    n1.kill();
+    assert_eq!(list.exit_code(), Some(3));
+}
+
+#[test]
+fn a_held_entry_follows_its_check_and_returns_after_a_restart() {
+    let lab = Lab::new("hold-check");
+    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    let args = ["state", "hold", "web", "up", "--interval", "100ms"];
+    let mut hold = Running::script(&n2, &args, "test -e gate || { echo closed >&2; exit 7; }");
+    hold.await_note("warning: web is unhealthy: the command exited with 7: closed");
+    await_values(&n2, "web", "");
+
+    open_gate(&lab);
+    await_values(&n1, "web", "up\n");
+    for args in [
+        &["set", "web", "x"][..],
+        &["delete", "web"],
+        &["hold", "web", "x"],
+    ] {
+        let error = error_of(&n2.client(&[&["state"], args].concat()), 5);
+        assert!(error.contains("another client holds the key"), "{error}");
+    }
+
+    fs::remove_file(lab.path("gate")).unwrap();
+    await_values(&n1, "web", "");
+    open_gate(&lab);
+    restart(&mut n2);
+    await_values(&n2, "web", "up\n");
+    await_values(&n1, "web", "up\n");
+
+    assert_eq!(hold.stop(), Some(0));
+    await_values(&n1, "web", "");
+}
+
+#[test]
+fn rise_and_fall_count_checks_in_a_row() {
+    let lab = Lab::new("hold-streak");
+    let [n1] = cluster(&lab, ["n1"]);
+    // Each check waits for its own verdict. So when check N + 1 has begun, the result of check N is known.
+    let script = "echo >> checks; n=$(($(wc -l < checks))); until [ -s verdict$n ]; do sleep 0.02; done; exit $(cat verdict$n)";
+    let args = [
+        "state",
+        "hold",
+        "web",
+        "up",
+        "--rise",
+        "2",
+        "--fall",
+        "2",
+        "--interval",
+        "100ms",
+        "--timeout",
+        "10m",
+    ];
+    let _hold = Running::script(&n1, &args, script);
+
+    let steps = [
+        ("0", ""),
+        ("1", ""),
+        ("0", ""),
+        ("0", "up\n"),
+        ("1", "up\n"),
+        ("0", "up\n"),
+        ("1", "up\n"),
+        ("1", ""),
+    ];
+    for (number, (verdict, values)) in (1..).zip(steps) {
+        fs::write(lab.path(&format!("verdict{number}")), verdict).unwrap();
+        eventually("the next check begins", || {
+            fs::read(lab.path("checks")).unwrap_or_default().len() > number
+        });
+        await_values(&n1, "web", values);
+    }
+}
+
+#[test]
+fn a_held_entry_vanishes_if_its_holder_hangs_or_is_killed() {
+    let lab = Lab::new("hold-hangs");
+    let [n1] = cluster(&lab, ["n1"]);
+    let args = [
+        "state",
+        "hold",
+        "web",
+        "up",
+        "--interval",
+        "100ms",
+        "--timeout",
+        "100ms",
+    ];
+    let hold = Running::start(n1.command(&args));
+    await_values(&n1, "web", "up\n");
+
+    hold.signal(Signal::STOP);
+    await_values(&n1, "web", "");
+    hold.signal(Signal::CONT);
+    await_values(&n1, "web", "up\n");
+
+    hold.signal(Signal::KILL);
+    await_values(&n1, "web", "");
+    eventually("the key is free", || {
+        n1.exit_code(&["state", "set", "web", "x"]) == 0
+    });
+}

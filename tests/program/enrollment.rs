@@ -1,0 +1,1211 @@
+//! Clusters whose certificates need no person: a shared secret, issuers, and join tokens.
+//!
+//! Certificates last seconds here. With `NODOSUM_FULL=1`, ten nodes renew certificates of one minute for ten minutes,
+//! and 50 nodes join with one token.
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    clippy::print_stderr,
+    reason = "tests fail by panicking, run against the real clock, and say what they have measured"
+)]
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{SocketAddr, UdpSocket},
+    os::unix::fs::{PermissionsExt as _, symlink},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use boring::{ec::EcKey, x509::X509};
+use nodosum::{
+    CertificateSource, CloseCode, CredentialError, EnrollError, Enrollment, Fingerprint, Identity,
+    IssuerRefusal, JoinToken, NodeId, Ready, Secret, StartError, TokenScope,
+    ca::CertificateAuthority,
+    wire::{
+        control::Control,
+        enrollment::{Reply, decode_reply},
+        framing::StreamKind,
+    },
+};
+use prost::Message as _;
+use rustix::process::Signal;
+
+use crate::support::{
+    path::Path,
+    process::{Lab, Node, PATIENCE, eventually, for_a_while, free_addr, meshed, within},
+    raw_quic::{self, CONTROL, Certificate, End, Raw},
+    web,
+};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const ENROLLMENT_ALPN: &[u8] = b"nodosum-enroll/1";
+
+fn is_full() -> bool {
+    std::env::var_os("NODOSUM_FULL").is_some()
+}
+
+fn id(name: &str) -> NodeId {
+    name.parse().unwrap()
+}
+
+/// Replaces a file atomically, for this user alone.
+fn write(lab: &Lab, name: &str, content: impl AsRef<[u8]>) {
+    let temporary = lab.path(&format!("{name}.new"));
+    fs::write(&temporary, content).unwrap();
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600)).unwrap();
+    fs::rename(temporary, lab.path(name)).unwrap();
+}
+
+fn read(lab: &Lab, name: &str) -> String {
+    fs::read_to_string(lab.path(name)).unwrap()
+}
+
+fn new_secret(lab: &Lab) -> String {
+    let line = lab.done(&["secret", "create", "--cluster", &lab.cluster]);
+    line.trim().to_owned()
+}
+
+fn authority(lab: &Lab) -> CertificateAuthority {
+    CertificateAuthority::from_pem(&read(lab, "ca/ca.pem"), &read(lab, "ca/ca.key")).unwrap()
+}
+
+/// Prepares a node whose directory has no certificate.
+fn bare<'lab>(lab: &'lab Lab, name: &str) -> Node<'lab> {
+    fs::create_dir(lab.path(name)).unwrap();
+    lab.node(name)
+}
+
+/// Prepares nodes with fixed addresses and hand-made certificates. The first `issuers` of them are issuers, and all
+/// have the first two nodes as seeds.
+fn with_issuers<'lab>(
+    lab: &'lab Lab,
+    count: usize,
+    issuers: usize,
+    lifetime: &str,
+) -> Vec<Node<'lab>> {
+    let addresses: Vec<String> = (0..count).map(|_| free_addr().to_string()).collect();
+    let seeds = addresses[..2].join(",");
+
+    let mut nodes = Vec::new();
+    for (index, address) in addresses.iter().enumerate() {
+        let name = format!("n{index}");
+        // This is due for renewal at once, because its validity begins five minutes ago.
+        lab.done(&[
+            "tls",
+            "cert",
+            "create",
+            "--ca",
+            "ca",
+            "--node",
+            &name,
+            "--out",
+            &name,
+            "--valid-for",
+            "3m",
+        ]);
+
+        let state = format!("{name}.state");
+        let mut node = lab
+            .node(&name)
+            .flags(&["--seed", &seeds, "--state-dir", &state]);
+        if index < issuers {
+            let config = format!("{name}.toml");
+            write(
+                lab,
+                &config,
+                format!("ca = 'ca'\ncert_lifetime = '{lifetime}'\n"),
+            );
+            node.add_flags(&["--config", &config]);
+        }
+        node.bind(address);
+        nodes.push(node);
+    }
+    nodes
+}
+
+fn start_all(nodes: &mut [Node<'_>]) {
+    for node in nodes.iter_mut() {
+        node.start();
+    }
+    meshed(nodes, PATIENCE);
+}
+
+fn count(node: &Node<'_>, key: &str) -> u64 {
+    node.json(&["status"])[key].as_u64().unwrap()
+}
+
+/// Waits for a condition that takes seconds, with few processes.
+fn soon(what: &str, mut holds: impl FnMut() -> bool) {
+    within(2 * PATIENCE, what, || {
+        let is_true = holds();
+        if !is_true {
+            for_a_while(Duration::from_millis(300));
+        }
+        is_true
+    });
+}
+
+fn await_renewals(nodes: &[Node<'_>], more: u64) {
+    let before: Vec<u64> = nodes
+        .iter()
+        .map(|node| count(node, "certificate_renewals"))
+        .collect();
+    for (node, before) in nodes.iter().zip(before) {
+        soon(&format!("{} renews", node.name), || {
+            count(node, "certificate_renewals") >= before + more
+        });
+    }
+}
+
+fn await_issued(nodes: &[Node<'_>]) {
+    for node in nodes {
+        soon(
+            &format!("{} has a certificate from an issuer", node.name),
+            || node.json(&["status"])["certificate_source"] == "issuer",
+        );
+    }
+}
+
+fn logged(lab: &Lab, node: &Node<'_>, text: &str) -> usize {
+    read(lab, &format!("{}.log", node.name))
+        .matches(text)
+        .count()
+}
+
+fn metric(node: &Node<'_>, series: &str) -> f64 {
+    let http = node.json(&["status"])["http"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let body = web::get(http, "/metrics").body;
+    let value = body.lines().find_map(|line| line.strip_prefix(series));
+    value.unwrap().trim().parse().unwrap()
+}
+
+/// Runs a node that must refuse to start, and returns its error.
+fn refusal(lab: &Lab, flags: &[&str]) -> String {
+    let own = ["run", "--bind", "127.0.0.1:0", "--admin", "refused.sock"];
+    let output = lab.run(&[&own, flags].concat());
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(5), "{flags:?}: {error}");
+    error
+}
+
+/// The node that requests must leave alone, because it restarts.
+type Resting = Mutex<Option<String>>;
+
+/// Runs `work` while the nodes `n0` to `n<count - 1>` send requests to each other. Fails if one request fails.
+fn under_load(lab: &Lab, count: usize, work: impl FnOnce(&Resting)) {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, SeqCst);
+        }
+    }
+
+    let resting = Resting::default();
+    let is_over = AtomicBool::new(false);
+    let answered = thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let mut answered = 0;
+            for turn in 0.. {
+                if is_over.load(SeqCst) {
+                    break;
+                }
+                for_a_while(Duration::from_millis(100));
+
+                let from = format!("n{}", turn % count);
+                let to = format!("n{}", (turn + 1 + turn / count % (count - 1)) % count);
+                let resting = resting.lock().unwrap();
+                if resting
+                    .as_ref()
+                    .is_some_and(|node| [&from, &to].contains(&node))
+                {
+                    continue;
+                }
+                let admin = format!("{from}.sock");
+                let args = [
+                    "request",
+                    "--admin",
+                    &admin,
+                    "--to",
+                    &to,
+                    "--app",
+                    "echo",
+                    "--timeout",
+                    "60s",
+                    "x",
+                ];
+                let output = lab.run(&args);
+                drop(resting);
+                assert!(output.status.success(), "{from} to {to}: {output:?}");
+                answered += 1;
+            }
+            answered
+        });
+
+        let stop = Stop(&is_over);
+        work(&resting);
+        drop(stop);
+        load.join().unwrap()
+    });
+    assert!(answered > 0);
+    eprintln!("{}: {answered} requests, none failed", lab.cluster);
+}
+
+// ---- a shared secret
+
+#[test]
+fn one_secret_makes_a_cluster_however_it_is_pasted_and_is_shown_nowhere() {
+    let lab = Lab::new("one-secret");
+    let secret = new_secret(&lab);
+    write(&lab, "plain", &secret);
+    write(&lab, "pasted", format!("\u{feff} \"{secret}\" \r\n"));
+    write(&lab, "other", new_secret(&lab));
+    let seed = free_addr().to_string();
+
+    let variable = format!("NODOSUM_SECRET='{secret}'");
+    let mut nodes = [
+        bare(&lab, "n0").flags(&["--secret-file", "plain"]),
+        bare(&lab, "n1").flags(&["--secret-file", "pasted"]),
+        bare(&lab, "n2").within(&["env", &variable]),
+    ];
+    nodes[0].bind(&seed);
+    for node in &mut nodes {
+        let name = node.name.clone();
+        node.add_flags(&[
+            "--node",
+            &name,
+            "--seed",
+            &seed,
+            "--log",
+            "debug,quiche=warn",
+        ]);
+    }
+    start_all(&mut nodes);
+
+    let flags = ["--secret-file", "other", "--node", "n3", "--seed", &seed];
+    let mut stranger = bare(&lab, "n3").flags(&flags);
+    stranger.start();
+    eventually("the stranger says why it stays outside", || {
+        logged(&lab, &stranger, "the secret is of another cluster") > 0
+    });
+    assert_eq!(nodes[0].status_of("n3"), "unknown");
+
+    let before = nodes[0].member("n2");
+    nodes[2].kill();
+    nodes[2].start();
+    eventually("the restart is seen", || {
+        nodes[0].member("n2")["incarnation"].as_u64() > before["incarnation"].as_u64()
+    });
+    let after = nodes[0].member("n2");
+    assert_eq!(after["fingerprint_sha256"], before["fingerprint_sha256"]);
+
+    let status = nodes[2].text(&["status"]);
+    assert!(status.contains("every holder can be any node") && status.contains("never expires"));
+
+    let mut show = nodes[2].command(&["config", "show", "--origin"]);
+    let shown = show.env("NODOSUM_SECRET", &secret).output().unwrap().stdout;
+    nodes[2].text(&["debug", "bundle", "--for", "1s", "--out", "bundle.tar"]);
+    let parsed: Secret = secret.parse().unwrap();
+    let identity = Identity::from_secret(&parsed, &id("n9")).unwrap();
+    for text in [
+        shown,
+        fs::read(lab.path("bundle.tar")).unwrap(),
+        read(&lab, "n0.log").into(),
+        read(&lab, "n2.log").into(),
+        format!("{parsed:?} {:?}", nodosum::Node::builder(identity)).into(),
+    ] {
+        assert!(!text.is_empty());
+        assert!(!String::from_utf8_lossy(&text).contains(&secret[secret.len() - 30..]));
+    }
+}
+
+#[test]
+fn a_wrong_secret_or_token_gets_an_error_that_says_why_and_does_not_repeat_it() {
+    let lab = Lab::new("wrong-text");
+    let secret = new_secret(&lab);
+    let token = lab
+        .done(&["token", "create", "--ca", "ca"])
+        .trim()
+        .to_owned();
+    let brief = lab.done(&["token", "create", "--ca", "ca", "--valid-for", "1s"]);
+    let expires = brief.parse::<JoinToken>().unwrap().expires();
+    eventually("the token expires", || SystemTime::now() >= expires);
+
+    let renamed = secret.replace("wrong-text", "other");
+    let cases: [(&str, &str, &[&str], &str); 10] = [
+        (
+            "--secret-file",
+            &secret[..secret.len() - 1],
+            &[],
+            "is damaged",
+        ),
+        ("--secret-file", &renamed, &[], "is damaged"),
+        (
+            "--secret-file",
+            "correct horse battery staple",
+            &[],
+            "this is no secret",
+        ),
+        ("--secret-file", " \r\n", &[], "is empty"),
+        ("--secret-file", &token, &[], "a token, not a secret"),
+        (
+            "--secret-file",
+            &secret,
+            &["--cluster", "shop"],
+            "of another cluster",
+        ),
+        ("--token-file", &token[..token.len() - 9], &[], "is damaged"),
+        ("--token-file", &brief, &[], "expired on"),
+        (
+            "--token-file",
+            &token,
+            &["--cluster", "shop"],
+            "of another cluster",
+        ),
+        ("--token-file", &token, &[], "needs a seed"),
+    ];
+    for (flag, text, more, reason) in cases {
+        write(&lab, "text", text);
+        let error = refusal(&lab, &[&[flag, "text", "--node", "n0"], more].concat());
+        assert!(error.contains(reason), "{error}");
+        assert!(
+            !error.contains("horse")
+                && !error.contains(&secret[40..])
+                && !error.contains(&token[40..80])
+        );
+    }
+
+    write(&lab, "typed.toml", format!("secret_file = {secret}\n"));
+    for flags in [["--secret-file", &secret], ["--config", "typed.toml"]] {
+        let error = refusal(&lab, &flags);
+        assert!(
+            error.contains("secret") && !error.contains(&secret[40..]),
+            "{error}"
+        );
+    }
+
+    for at in 0..secret.len() {
+        let mut changed = secret.clone();
+        changed.replace_range(at..=at, if &secret[at..=at] == "a" { "b" } else { "a" });
+        let error = changed.parse::<Secret>().unwrap_err();
+        assert!(matches!(
+            error,
+            CredentialError::Damaged { .. } | CredentialError::Unrecognized { .. }
+        ));
+    }
+    let wrapped = format!("'{}\r\n  {}'", &token[..70], &token[70..]);
+    assert_eq!(wrapped.parse::<JoinToken>().unwrap().expose(), token);
+}
+
+#[test]
+fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
+    let lab = Lab::new("rotation");
+    let [old, new] = [(); 2].map(|()| new_secret(&lab));
+    let seed = free_addr().to_string();
+    let mut nodes = ["n0", "n1", "n2"].map(|name| {
+        write(&lab, &format!("{name}.secret"), &old);
+        write(
+            &lab,
+            &format!("{name}.toml"),
+            format!("secret_file = '{name}.secret'\n"),
+        );
+        let config = format!("{name}.toml");
+        bare(&lab, name).flags(&["--node", name, "--seed", &seed, "--config", &config])
+    });
+    nodes[0].bind(&seed);
+    start_all(&mut nodes);
+
+    let round = |change: &dyn Fn(&Node<'_>)| {
+        let certificate = |node: &Node<'_>| node.member(&node.name)["fingerprint_sha256"].clone();
+        let reloads = nodes
+            .each_ref()
+            .map(|node| logged(&lab, node, "certificates reloaded"));
+        for node in &nodes {
+            change(node);
+        }
+        for (node, before) in nodes.iter().zip(reloads) {
+            eventually("a reload", || {
+                logged(&lab, node, "certificates reloaded") > before
+            });
+        }
+        for node in &nodes {
+            for other in &nodes {
+                soon("all know each certificate", || {
+                    other.member(&node.name)["fingerprint_sha256"] == certificate(node)
+                });
+            }
+        }
+    };
+    let is_admitted = |secret: &str| {
+        let identity = Identity::from_secret(&secret.parse().unwrap(), &id("visitor")).unwrap();
+        let visitor = nodosum::Node::builder(identity).start().unwrap();
+        visitor.join(&[&seed], PATIENCE).is_ok()
+    };
+
+    under_load(&lab, 3, |_| {
+        for secrets in [
+            format!("{old}\n{new}"),
+            format!("{new}\n{old}"),
+            new.clone(),
+        ] {
+            round(&|node| write(&lab, &format!("{}.secret", node.name), &secrets));
+        }
+        assert!(!is_admitted(&old));
+
+        round(&|node| {
+            write(
+                &lab,
+                &format!("{}/ca.pem", node.name),
+                read(&lab, "ca/ca.pem"),
+            )
+        });
+        round(&|node| {
+            let issued = authority(&lab).issue(&id(&node.name), HOUR).unwrap();
+            write(&lab, &format!("{}/node.key", node.name), issued.key_pem);
+            write(
+                &lab,
+                &format!("{}/node.pem", node.name),
+                issued.certificate_pem,
+            );
+            soon("the node uses it", || {
+                node.json(&["status"])["certificate_source"] == "manual"
+            });
+        });
+        round(&|node| {
+            write(&lab, &format!("{}.toml", node.name), "");
+            node.signal(Signal::HUP);
+        });
+        assert!(!is_admitted(&new));
+    });
+
+    for node in &nodes {
+        let status = node.json(&["status"]);
+        assert_eq!(status["certificate_source"], "manual");
+        assert_eq!(status["trusts_secret"], false);
+        assert_eq!(logged(&lab, node, "member removed"), 0);
+    }
+}
+
+// ---- issuers
+
+#[test]
+fn certificates_renew_themselves_under_requests_and_restarts() {
+    let lab = Lab::new("renewing");
+    let (size, lifetime, length) = if is_full() {
+        (10, "1m", Duration::from_secs(600))
+    } else {
+        (4, "8s", Duration::ZERO)
+    };
+    let mut nodes = with_issuers(&lab, size, 2, lifetime);
+    start_all(&mut nodes);
+
+    let begun = Instant::now();
+    let mut restarts = 0;
+    under_load(&lab, size, |resting| {
+        while restarts < 2 || begun.elapsed() < length {
+            await_renewals(&nodes, 1);
+
+            let index = restarts * 3 % size;
+            *resting.lock().unwrap() = Some(nodes[index].name.clone());
+            nodes[index].kill();
+            nodes[index].start();
+            let name = &nodes[index].name;
+            for other in nodes.iter().filter(|other| other.name != *name) {
+                soon("the node is back", || {
+                    other.asks(name) && nodes[index].asks(&other.name)
+                });
+            }
+            *resting.lock().unwrap() = None;
+            restarts += 1;
+        }
+    });
+
+    let renewals: usize = nodes
+        .iter()
+        .map(|node| logged(&lab, node, "certificate renewed"))
+        .sum();
+    eprintln!(
+        "{size} nodes, {restarts} restarts, {renewals} renewals in {:?}",
+        begun.elapsed()
+    );
+    for node in &nodes {
+        let saved = Identity::from_dir(lab.path(&node.name)).unwrap();
+        assert_eq!(saved.source(), CertificateSource::Issuer);
+    }
+}
+
+#[test]
+fn without_issuers_nothing_stops_and_renewals_catch_up() {
+    let lab = Lab::new("no-issuer");
+    let mut nodes = with_issuers(&lab, 4, 2, "8s");
+    nodes[2].add_flags(&["--http", "127.0.0.1:0"]);
+    start_all(&mut nodes);
+    await_issued(&nodes);
+
+    nodes[0].kill();
+    await_renewals(&nodes[2..], 1);
+
+    nodes[1].kill();
+    soon("the certificate expires", || {
+        nodes[2].json(&["status"])["certificate_remaining_seconds"] == 0.0
+    });
+    soon("status tells", || {
+        nodes[2].text(&["status"]).contains("FAILING")
+    });
+    assert!(nodes[2].asks("n3") && nodes[3].asks("n2"));
+    eventually("a warning", || {
+        logged(&lab, &nodes[2], "cannot renew the certificate") > 0
+    });
+    assert_eq!(
+        metric(&nodes[2], "nodosum_certificate_renewal_failing"),
+        1.0
+    );
+    let doctor = String::from_utf8(nodes[2].client(&["doctor"]).stdout).unwrap();
+    assert!(doctor.contains("cannot renew the certificate"), "{doctor}");
+
+    // The issuer cannot verify the last record of its earlier process, and must still sign a newer one.
+    let expires = Identity::from_dir(lab.path("n1")).unwrap().not_after();
+    eventually("its certificate expires", || SystemTime::now() >= expires);
+    fs::remove_dir_all(lab.path("n1.state")).unwrap();
+    write(&lab, "n1.toml", "ca = 'ca'\n");
+    nodes[1].start();
+    for node in &nodes[2..] {
+        soon("the renewal catches up", || {
+            node.json(&["status"])["certificate_remaining_seconds"].as_f64() > Some(3_600.0)
+        });
+    }
+    assert_eq!(
+        metric(&nodes[2], "nodosum_certificate_renewal_failing"),
+        0.0
+    );
+    meshed(&nodes[1..], PATIENCE);
+}
+
+#[test]
+fn a_cluster_that_was_off_for_three_lifetimes_comes_back_by_itself() {
+    let lab = Lab::new("all-off");
+    let mut nodes = with_issuers(&lab, 3, 1, "5s");
+    start_all(&mut nodes);
+    for node in &nodes {
+        soon("the renewed certificate is saved", || {
+            Identity::from_dir(lab.path(&node.name)).unwrap().source() == CertificateSource::Issuer
+        });
+    }
+    for node in &mut nodes {
+        node.kill();
+    }
+    // Another test could take a free port meanwhile. Only the issuer needs its old one.
+    let reserved = [&nodes[0].quic, &nodes[0].gossip].map(UdpSocket::bind);
+    nodes[1].bind("127.0.0.1:0");
+    nodes[2].bind("127.0.0.1:0");
+    for_a_while(Duration::from_secs(15));
+
+    // The issuer comes last. A slow machine must not make the new certificates expire too.
+    write(&lab, "n0.toml", "ca = 'ca'\n");
+    nodes[2].spawn();
+    nodes[1].spawn();
+    eventually("a node says that it waits", || {
+        logged(&lab, &nodes[2], "waiting for a certificate") > 0
+    });
+    drop(reserved);
+    nodes[0].spawn();
+    meshed(&nodes, PATIENCE);
+    assert!(nodes[2].asks("n1"));
+}
+
+#[test]
+fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
+    let lab = Lab::new("final");
+    write(&lab, "denied", "");
+    let mut nodes = with_issuers(&lab, 2, 1, "1h");
+    for node in &mut nodes {
+        node.add_flags(&["--denied-file", "denied"]);
+    }
+    start_all(&mut nodes);
+    let addresses: Vec<SocketAddr> = nodes
+        .iter()
+        .map(|node| node.quic.parse().unwrap())
+        .collect();
+    let ca = authority(&lab);
+
+    // Each thief has a hand-made certificate, and collects two renewed ones.
+    let thieves = ["by-first", "by-last", "by-name"].map(|name| {
+        let first = Certificate::from(ca.issue(&id(name), HOUR).unwrap());
+        let second = renewed(&ca, &first, addresses[0]);
+        let issued_at = identity_of(&ca, &second).not_before();
+        let mut third = renewed(&ca, &second, addresses[0]);
+        while identity_of(&ca, &third).not_before() == issued_at {
+            for_a_while(Duration::from_secs(1));
+            third = renewed(&ca, &second, addresses[0]);
+        }
+        [first, second, third]
+    });
+    let last = identity_of(&ca, &thieves[1][2]);
+    let member = nodosum::Node::builder(last.clone())
+        .seed(&nodes[0].quic)
+        .start()
+        .unwrap();
+    member.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+    for node in &nodes {
+        eventually("the thief is a member", || {
+            node.status_of("by-last") == "alive"
+        });
+    }
+
+    let first = Fingerprint(identity_of(&ca, &thieves[0][0]).fingerprint());
+    let last = Fingerprint(last.fingerprint());
+    write(
+        &lab,
+        "denied",
+        format!("{first}\n{last}\nnode by-name  # stolen\n"),
+    );
+    for node in &nodes {
+        eventually("the list is in use", || {
+            logged(&lab, node, "deny-list changed") > 0
+        });
+        eventually("the thief is gone", || {
+            node.status_of("by-last") == "unknown"
+        });
+    }
+    member.abort();
+
+    for is_restarted in [false, true] {
+        if is_restarted {
+            for node in &mut nodes {
+                node.kill();
+                node.start();
+            }
+        }
+        for certificate in thieves.iter().flatten() {
+            for address in &addresses {
+                for alpn in [raw_quic::ALPN, ENROLLMENT_ALPN] {
+                    let end = verdict(|| dial(*address, certificate, alpn));
+                    assert_eq!(end, End::Code(CloseCode::Denied.to_wire()));
+                }
+            }
+        }
+    }
+
+    let innocent = Certificate::from(ca.issue(&id("by-last"), HOUR).unwrap());
+    renewed(&ca, &innocent, addresses[0]);
+}
+
+fn identity_of(ca: &CertificateAuthority, own: &Certificate) -> Identity {
+    let authority = ca.certificate_pem();
+    Identity::from_pem(
+        own.certificate_pem.as_bytes(),
+        own.key_pem.as_bytes(),
+        authority.as_bytes(),
+    )
+    .unwrap()
+}
+
+fn dial(address: SocketAddr, own: &Certificate, alpn: &[u8]) -> Raw {
+    Raw::dial(address, None, &mut raw_quic::config(Some(own), &[alpn]))
+}
+
+/// Returns how a node closes the connection that `open` makes. Tries again if a busy machine lets it time out.
+fn verdict(open: impl Fn() -> Raw) -> End {
+    let timed_out = [End::Silent, End::Code(CloseCode::Overloaded.to_wire())];
+    let mut end = End::Silent;
+    eventually("a verdict", || {
+        end = open().end();
+        !timed_out.contains(&end)
+    });
+    end
+}
+
+/// Sends `request` to a node, with the certificate `own` in the handshake.
+fn ask(address: SocketAddr, own: &Certificate, request: &[u8]) -> Reply {
+    let mut reply = None;
+    // On a busy machine, the node may close the connection before it has answered.
+    eventually("a reply", || {
+        let mut raw = dial(address, own, ENROLLMENT_ALPN);
+        raw.push(CONTROL, raw_quic::preamble(StreamKind::Control, ""));
+        raw.push(
+            CONTROL,
+            raw_quic::control(Control::Enroll(request.to_vec())),
+        );
+        raw.until("a reply or the end", |raw| {
+            !raw.control_frames().is_empty()
+                || raw.quic.peer_error().is_some()
+                || raw.quic.is_closed()
+        });
+        if let Some(Control::Enrolled(bytes)) = raw.control_frames().pop() {
+            reply = Some(decode_reply(&bytes).unwrap());
+        }
+        let _ = raw.quic.close(true, 0, b"");
+        raw.turn();
+        reply.is_some()
+    });
+    reply.unwrap()
+}
+
+fn ask_to_renew(ca: &CertificateAuthority, own: &Certificate, address: SocketAddr) -> Reply {
+    let request = identity_of(ca, own).renewal_request().unwrap();
+    ask(address, own, &request.to_bytes())
+}
+
+fn renewed(ca: &CertificateAuthority, own: &Certificate, address: SocketAddr) -> Certificate {
+    let chain = ask_to_renew(ca, own, address).unwrap();
+    let pem = X509::from_der(&chain[0]).unwrap().to_pem().unwrap();
+    Certificate {
+        certificate_pem: String::from_utf8(pem).unwrap(),
+        key_pem: own.key_pem.clone(),
+    }
+}
+
+fn new_authority(valid_for: Duration) -> CertificateAuthority {
+    CertificateAuthority::new(&"shop".parse().unwrap(), valid_for).unwrap()
+}
+
+fn issuer(ca: &CertificateAuthority) -> nodosum::Builder {
+    nodosum::Node::builder(ca.identity(&id("issuer"), HOUR).unwrap()).issuer(ca)
+}
+
+/// Returns a certificate that has expired this long ago.
+fn expired(ca: &CertificateAuthority, name: &str, ago: Duration) -> Certificate {
+    let (certificate_pem, key_pem) = crate::support::certificates::issue(ca, name, |params| {
+        params.not_before = (SystemTime::now() - ago - HOUR).into();
+        params.not_after = (SystemTime::now() - ago).into();
+    });
+    Certificate {
+        certificate_pem,
+        key_pem,
+    }
+}
+
+#[test]
+fn an_issuer_signs_only_what_the_proof_allows() {
+    let ca = new_authority(1_000 * HOUR);
+    let secret = Secret::generate(ca.cluster()).unwrap();
+    let identity = ca
+        .identity(&id("issuer"), HOUR)
+        .unwrap()
+        .trusting_secret(&secret)
+        .unwrap();
+    let builder = nodosum::Node::builder(identity)
+        .issuer(&ca)
+        .renewal_grace(2 * HOUR);
+    let node = builder.start().unwrap();
+    let address = node.quic_addr();
+
+    let recent = expired(&ca, "n1", HOUR);
+    assert_eq!(
+        identity_of(&ca, &renewed(&ca, &recent, address)).node(),
+        &id("n1")
+    );
+    assert!(matches!(
+        verdict(|| dial(address, &recent, raw_quic::ALPN)),
+        End::Alert(_)
+    ));
+    let ancient = expired(&ca, "n1", 3 * HOUR);
+    assert_eq!(
+        ask_to_renew(&ca, &ancient, address),
+        Err(IssuerRefusal::Expired)
+    );
+
+    let honest = identity_of(&ca, &recent).renewal_request().unwrap();
+    let victim = ca
+        .identity(&id("voter"), HOUR)
+        .unwrap()
+        .renewal_request()
+        .unwrap();
+    let mut forged = [honest.clone(), honest.clone(), honest];
+    forged[0].name = victim.name;
+    forged[1].proof = victim.proof;
+    forged[2].key_info = victim.key_info;
+    for request in forged {
+        assert_eq!(
+            ask(address, &recent, &request.to_bytes()),
+            Err(IssuerRefusal::Invalid)
+        );
+    }
+
+    // The issuer's node trusts the secret, but a certificate for it would outlast the secret.
+    let of_secret = Identity::from_secret(&secret, &id("voter")).unwrap();
+    let request = of_secret.renewal_request().unwrap().to_bytes();
+    assert_eq!(
+        ask(address, &recent, &request),
+        Err(IssuerRefusal::Untrusted)
+    );
+
+    // A member that passes the request on may lack the deny-list, so the issuer checks it too.
+    node.set_denied([Fingerprint::of_node(&id("n2"))]).unwrap();
+    let request = ca
+        .identity(&id("n2"), HOUR)
+        .unwrap()
+        .renewal_request()
+        .unwrap();
+    assert_eq!(
+        ask(address, &recent, &request.to_bytes()),
+        Err(IssuerRefusal::Denied)
+    );
+
+    eventually("endless renewals are slowed down", || {
+        thread::scope(|scope| {
+            let askers = [(); 12].map(|()| scope.spawn(|| ask_to_renew(&ca, &recent, address)));
+            let replies = askers.map(|asker| asker.join().unwrap());
+            replies.contains(&Err(IssuerRefusal::Busy))
+        })
+    });
+    renewed(&ca, &expired(&ca, "n3", HOUR), address);
+}
+
+#[test]
+fn an_issuer_replaces_a_certificate_from_a_time_when_its_clock_was_ahead() {
+    let ca = new_authority(1_000 * HOUR);
+    let (certificate_pem, key_pem) = crate::support::certificates::issue(&ca, "issuer", |params| {
+        params
+            .distinguished_name
+            .push(rcgen::DnType::OrganizationName, "nodosum issuer");
+        params.not_before = (SystemTime::now() + HOUR).into();
+    });
+    let early = identity_of(
+        &ca,
+        &Certificate {
+            certificate_pem,
+            key_pem,
+        },
+    );
+
+    let node = nodosum::Node::builder(early).issuer(&ca).start().unwrap();
+    assert!(node.status().certificate_valid_from() <= SystemTime::now());
+}
+
+#[test]
+fn an_issuer_of_the_old_ca_passes_a_token_of_the_new_one_on() {
+    let [old, new] = [(); 2].map(|()| new_authority(1_000 * HOUR));
+    let builder = |name: &str, own: &CertificateAuthority, other: &CertificateAuthority| {
+        let identity = own.identity(&id(name), HOUR).unwrap();
+        let identity = identity.trusting_ca(other.certificate_pem().as_bytes());
+        nodosum::Node::builder(identity.unwrap()).issuer(own)
+    };
+    let first = builder("n1", &old, &new).start().unwrap();
+    let seed = first.quic_addr().to_string();
+    let _second = builder("n2", &new, &old).seed(&seed).start().unwrap();
+
+    let both = new.certificate_pem() + &old.certificate_pem();
+    let both = CertificateAuthority::from_pem(&both, &new.key_pem()).unwrap();
+    let token = both.join_token(&TokenScope::Node(id("n3")), HOUR).unwrap();
+    let enrollment = Enrollment::new(token).seeds([seed]);
+    soon("the token is accepted", || {
+        enrollment.identity(PATIENCE).is_ok()
+    });
+}
+
+#[test]
+fn nothing_is_issued_beyond_the_end_of_the_ca() {
+    let ca = new_authority(2 * HOUR);
+    let node = issuer(&ca).start().unwrap();
+    let end = ca.issue(&id("n1"), 9 * HOUR).unwrap().not_after;
+
+    let own = Certificate::from(ca.issue(&id("n1"), HOUR).unwrap());
+    let last = renewed(&ca, &own, node.quic_addr());
+    assert_eq!(identity_of(&ca, &last).not_after(), end);
+    assert_eq!(
+        ask_to_renew(&ca, &last, node.quic_addr()),
+        Err(IssuerRefusal::CaExpiring)
+    );
+}
+
+#[test]
+fn a_program_renews_under_an_intermediate_ca_and_keeps_that_in_its_state_directory() {
+    let lab = Lab::new("linked");
+    let (root_pem, ca) = intermediate_authority();
+    let issuer = issuer(&ca).start().unwrap();
+
+    // Nodes do not write through links, with which Kubernetes mounts its read-only secrets.
+    let own = expired(&ca, "n1", HOUR);
+    let original = own.certificate_pem + &ca.certificate_pem();
+    write(&lab, "mounted.pem", &original);
+    symlink("mounted.pem", lab.path("node.pem")).unwrap();
+    write(&lab, "node.key", own.key_pem);
+    write(&lab, "ca.pem", root_pem);
+    let from_files = || Identity::from_dir(lab.path("")).unwrap();
+    let builder = || nodosum::Node::builder(from_files()).state_dir(lab.path("state"));
+
+    let alone = builder().start().unwrap_err();
+    assert!(matches!(alone, StartError::Identity(_)), "{alone}");
+
+    let mut node = None;
+    eventually("the node starts", || {
+        node = builder().seed(issuer.quic_addr().to_string()).start().ok();
+        node.is_some()
+    });
+    let node = node.unwrap();
+    node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    let expires = node.status().certificate_expires();
+    node.renew_identity(from_files()).unwrap();
+    assert_eq!(node.status().certificate_expires(), expires);
+    node.shutdown(PATIENCE);
+    issuer.shutdown(PATIENCE);
+
+    assert_eq!(read(&lab, "node.pem"), original);
+    // A process that another test is starting can hold the directory's lock for a moment.
+    eventually("the node starts without an issuer", || {
+        builder()
+            .start()
+            .is_ok_and(|node| node.status().certificate_expires() == expires)
+    });
+}
+
+/// Returns the certificate of a company's root CA, and an intermediate CA with a P-384 key for the cluster.
+fn intermediate_authority() -> (String, CertificateAuthority) {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa,
+        KeyPair, NameConstraints,
+    };
+    let params = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+    };
+    let root =
+        CertifiedIssuer::self_signed(params("company"), KeyPair::generate().unwrap()).unwrap();
+
+    let mut own = params("shop");
+    own.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("shop.nodosum".into())],
+        excluded_subtrees: Vec::new(),
+    });
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    let certificate = own.signed_by(&key, &root).unwrap();
+    let ca = CertificateAuthority::from_pem(&certificate.pem(), &key.serialize_pem()).unwrap();
+    (root.pem(), ca)
+}
+
+// ---- join tokens
+
+#[test]
+fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
+    let lab = Lab::new("autoscaling");
+    let size = if is_full() { 50 } else { 5 };
+    lab.done(&[
+        "token", "create", "--ca", "ca", "--prefix", "web", "--out", "token",
+    ]);
+    let mut issuer = bare(&lab, "n0").flags(&["--ca", "ca", "--node", "n0"]);
+    issuer.start();
+    let mut seed = lab.node("n1").flags(&["--seed", &issuer.quic]);
+    seed.start();
+    seed.wait(2, 1, PATIENCE);
+
+    let flags = [
+        "--token-file",
+        "token",
+        "--seed",
+        &seed.quic,
+        "--workers",
+        "1",
+    ];
+    let mut nodes: Vec<Node<'_>> = (0..size)
+        .map(|index| bare(&lab, &format!("host{index}")).flags(&flags))
+        .collect();
+    let begun = Instant::now();
+    for node in &mut nodes {
+        node.spawn();
+    }
+    for node in &nodes {
+        node.wait(size + 2, size + 1, 3 * PATIENCE);
+    }
+    eprintln!(
+        "{size} nodes with one token were one cluster after {:?}",
+        begun.elapsed()
+    );
+
+    let name_of = |node: &Node<'_>| node.json(&["status"])["node"].as_str().unwrap().to_owned();
+    let names: BTreeSet<String> = nodes.iter().map(name_of).collect();
+    assert_eq!(names.len(), size);
+    assert!(
+        names.iter().all(|name| name.starts_with("web-")),
+        "{names:?}"
+    );
+
+    let name = name_of(&nodes[0]);
+    fs::remove_file(lab.path("token")).unwrap();
+    issuer.kill();
+    nodes[0].kill();
+    nodes[0].spawn();
+    nodes[0].wait(size + 1, size, PATIENCE);
+    assert_eq!(name_of(&nodes[0]), name);
+}
+
+#[test]
+fn a_token_works_over_a_bad_path_and_beyond_max_connections() {
+    let ca = new_authority(1_000 * HOUR);
+    let first = issuer(&ca).certificate_lifetime(Duration::from_secs(12));
+    let mut nodes = vec![first.max_connections(3).start().unwrap()];
+    let token = ca.join_token(&TokenScope::Prefix(id("web")), HOUR).unwrap();
+
+    for _ in 0..6 {
+        let seed = nodes.last().unwrap().quic_addr();
+        let path = Path::to(seed);
+        path.set_delay(Duration::from_millis(20));
+        path.set_loss(10);
+        let enrollment = Enrollment::new(token.clone()).seeds([path.addr.to_string()]);
+        let builder = nodosum::Node::builder(enrollment.identity(PATIENCE).unwrap());
+        nodes.push(
+            builder
+                .max_connections(3)
+                .seed(seed.to_string())
+                .start()
+                .unwrap(),
+        );
+    }
+    for node in &nodes {
+        eventually("each node renews", || {
+            node.status().certificate.renewals > 0
+        });
+    }
+}
+
+/// Takes a token apart, as its holder can.
+fn certificate_of(token: &JoinToken) -> Certificate {
+    #[derive(prost::Message)]
+    struct Payload {
+        #[prost(bytes = "vec", tag = "1")]
+        scalar: Vec<u8>,
+        #[prost(bytes = "vec", tag = "2")]
+        certificate: Vec<u8>,
+    }
+
+    let text = token.expose();
+    let mut data = text
+        .splitn(4, '_')
+        .nth(3)
+        .unwrap()
+        .replace('-', "+")
+        .replace('_', "/");
+    while !data.len().is_multiple_of(4) {
+        data.push('=');
+    }
+    let data = boring::base64::decode_block(&data).unwrap();
+    let payload = Payload::decode(&data[1..data.len() - 4]).unwrap();
+
+    let curve = b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
+    let key = [&b"\x30\x31\x02\x01\x01\x04\x20"[..], &payload.scalar, curve].concat();
+    let key = EcKey::private_key_from_der(&key)
+        .unwrap()
+        .private_key_to_pem();
+    let certificate = X509::from_der(&payload.certificate).unwrap().to_pem();
+    Certificate {
+        certificate_pem: String::from_utf8(certificate.unwrap()).unwrap(),
+        key_pem: String::from_utf8(key.unwrap()).unwrap(),
+    }
+}
+
+#[test]
+fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
+    let lab = Lab::new("token-holder");
+    write(&lab, "denied", "");
+    let flags = [
+        "--ca",
+        "ca",
+        "--voter",
+        "n0",
+        "--http",
+        "127.0.0.1:0",
+        "--denied-file",
+        "denied",
+    ];
+    let mut issuer = lab.node("n0").flags(&flags);
+    issuer.start();
+    let address = issuer.quic.parse().unwrap();
+    let requests = |outcome: &str| {
+        metric(
+            &issuer,
+            &format!("nodosum_certificate_requests_total{{outcome=\"{outcome}\"}}"),
+        )
+    };
+    lab.done(&["token", "create", "--ca", "ca", "--out", "token"]);
+    let token: JoinToken = read(&lab, "token").parse().unwrap();
+    let with_token = ["--token-file", "token", "--seed", &issuer.quic];
+
+    let error = refusal(&lab, &[&with_token[..], &["--node", "n0"]].concat());
+    assert!(error.contains("does not allow this node name"), "{error}");
+    assert!(requests("name") >= 1.0);
+
+    let own = certificate_of(&token);
+    let hello = || {
+        let hello = raw_quic::hello("n1", token.cluster());
+        let preamble = raw_quic::preamble(StreamKind::Control, "");
+        [preamble, raw_quic::control(Control::Hello(hello.into()))].concat()
+    };
+    for (alpn, code) in [
+        (raw_quic::ALPN, CloseCode::Identity),
+        (ENROLLMENT_ALPN, CloseCode::Protocol),
+    ] {
+        let end = verdict(|| {
+            let mut raw = dial(address, &own, alpn);
+            raw.push(CONTROL, hello());
+            raw
+        });
+        assert_eq!(end, End::Code(code.to_wire()));
+    }
+    eventually("the attempt is counted", || {
+        metric(
+            &issuer,
+            "nodosum_quic_connection_errors_total{kind=\"identity\"}",
+        ) >= 1.0
+    });
+
+    let mut raw = dial(address, &own, ENROLLMENT_ALPN);
+    raw.push(2, vec![0; 400_000]);
+    let end = raw.end();
+    assert!(
+        [End::Code(CloseCode::Overloaded.to_wire()), End::Silent].contains(&end),
+        "{end:?}"
+    );
+    assert!(raw.quic.stats().sent_bytes < 400_000);
+
+    // An issuer signs 100 certificates for a token in ten seconds.
+    let enrollment = Enrollment::new(token.clone()).seeds([&issuer.quic]);
+    let begun = Instant::now();
+    for _ in 0..100 {
+        enrollment.identity(PATIENCE).unwrap();
+    }
+    let joined = enrollment.identity(PATIENCE).unwrap();
+    assert!(begun.elapsed() >= Duration::from_secs(10));
+    assert!(requests("issued") >= 101.0);
+
+    let member = nodosum::Node::builder(joined)
+        .seed(&issuer.quic)
+        .start()
+        .unwrap();
+    eventually("the node joins", || {
+        issuer.status_of(member.id().as_str()) == "alive"
+    });
+    let inspected = lab.done(&["token", "inspect", "token"]);
+    write(&lab, "denied", inspected.split_whitespace().last().unwrap());
+    eventually("its token is denied", || {
+        issuer.status_of(member.id().as_str()) == "unknown"
+    });
+    assert!(refusal(&lab, &with_token).contains("on the deny-list"));
+
+    let of_name = authority(&lab)
+        .join_token(&TokenScope::Node(id("n4")), HOUR)
+        .unwrap();
+    let named = Enrollment::new(of_name)
+        .seeds([&issuer.quic])
+        .identity(PATIENCE);
+    assert_eq!(named.unwrap().node(), &id("n4"));
+
+    let foreign = new_authority(HOUR)
+        .join_token(&TokenScope::Node(id("n4")), HOUR)
+        .unwrap();
+    let error = Enrollment::new(foreign)
+        .seeds([&issuer.quic])
+        .identity(PATIENCE)
+        .unwrap_err();
+    assert!(matches!(error, EnrollError::OtherCluster { .. }), "{error}");
+}

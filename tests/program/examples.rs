@@ -1,0 +1,251 @@
+//! Runs the programs in `examples` as several processes, and kills some of them.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+#![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    path::Path,
+    process::{Child, ChildStdin, Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+use nodosum::crossbeam_channel::{Receiver, bounded};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::process::{Lab, PATIENCE, eventually, free_addr};
+
+struct Program {
+    child: Child,
+    input: ChildStdin,
+    lines: Receiver<String>,
+}
+
+impl Program {
+    /// Starts the example as the node `node`, and returns it with its address.
+    fn start(lab: &Lab, example: &str, node: &str, seed: Option<&str>) -> (Self, String) {
+        lab.certify(node);
+        let built = Path::new(env!("CARGO_BIN_EXE_nodosum"));
+        let binary = built.with_file_name("examples").join(example);
+        assert!(binary.exists(), "run this first: cargo build --examples");
+        let addr = free_addr().to_string();
+        let mut child = Command::new(binary)
+            .arg(lab.path(node))
+            .arg(&addr)
+            .args(seed)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (sender, lines) = bounded(10_000);
+        let output = BufReader::new(child.stdout.take().unwrap());
+        thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                sender.send(line).unwrap();
+            }
+        });
+        let input = child.stdin.take().unwrap();
+        let program = Self {
+            child,
+            input,
+            lines,
+        };
+        assert_eq!(program.line(), format!("{node} at {addr}"));
+        (program, addr)
+    }
+
+    fn three(lab: &Lab, example: &str) -> [Self; 3] {
+        let (first, seed) = Self::start(lab, example, "n1", None);
+        let [second, third] =
+            ["n2", "n3"].map(|node| Self::start(lab, example, node, Some(&seed)).0);
+        [first, second, third]
+    }
+
+    fn line(&self) -> String {
+        self.lines.recv_timeout(PATIENCE).unwrap()
+    }
+
+    /// Skips lines until one begins with `prefix`, and returns it.
+    fn await_line(&self, prefix: &str) -> String {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let line = self.lines.recv_deadline(deadline).expect(prefix);
+            if line.starts_with(prefix) {
+                return line;
+            }
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    fn write(&mut self, line: &str) {
+        writeln!(self.input, "{line}").unwrap();
+    }
+
+    fn kill(&mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+    }
+
+    /// Ends the program as a service manager does. It must end without an error.
+    fn end(mut self) {
+        self.signal(Signal::TERM);
+        assert!(self.child.wait().unwrap().success());
+    }
+}
+
+#[test]
+fn a_service_reloads_its_certificate_and_leaves_gracefully() {
+    let lab = Lab::new("service");
+    let (first, seed) = Program::start(&lab, "service", "n1", None);
+    let (second, _) = Program::start(&lab, "service", "n2", Some(&seed));
+    first.await_line("n2: hello n1");
+
+    let certificate = lab.path("n1").join("node.pem");
+    let valid = fs::read(&certificate).unwrap();
+    fs::write(&certificate, "not a certificate").unwrap();
+    first.signal(Signal::HUP);
+    let line = first.await_line("certificate ");
+    assert!(line.starts_with("certificate not reloaded"), "{line}");
+
+    fs::write(&certificate, valid).unwrap();
+    first.signal(Signal::HUP);
+    assert_eq!(first.await_line("certificate "), "certificate reloaded");
+    first.await_line("n2: hello n1");
+
+    second.end();
+    first.await_line("n2 has left");
+    first.end();
+}
+
+#[test]
+fn the_manual_shows_the_code_of_the_service() {
+    let manual = include_str!("../../docs/PROGRAMS.md");
+    let (_, rest) = manual.split_once("```rust\n").unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+    assert!(include_str!("../../examples/service.rs").contains(code));
+}
+
+#[test]
+fn a_work_queue_loses_no_job_with_a_worker() {
+    let lab = Lab::new("work-queue");
+    let [mut first, second, mut third] = Program::three(&lab, "work_queue");
+    let is_by = |line: &str, node: &str| line.ends_with(node);
+    // The first node has no other workers at the beginning.
+    eventually("the third node works", || {
+        first.write("15");
+        let line = first.line();
+        assert!(line.starts_with("15: 3 by "), "{line}");
+        is_by(&line, "n3")
+    });
+    let jobs: Vec<u64> = (1_000_000_007..1_000_000_407).collect();
+    for (number, job) in jobs.iter().enumerate() {
+        first.write(&job.to_string());
+        if number == 100 {
+            third.kill();
+        }
+    }
+    let done: BTreeSet<u64> = jobs
+        .iter()
+        .map(|_| first.line().split(':').next().unwrap().parse().unwrap())
+        .collect();
+    assert!(done.into_iter().eq(jobs), "each job has one result");
+    first.end();
+    second.end();
+}
+
+#[test]
+fn a_sharded_cache_keeps_every_value_when_a_node_dies() {
+    let lab = Lab::new("sharded-cache");
+    let [mut first, mut second, mut third] = Program::three(&lab, "sharded_cache");
+    let mut owners = BTreeSet::new();
+    eventually("all three keep values", || {
+        for key in 0..20 {
+            first.write(&format!("probe{key}=x"));
+            first.line();
+            first.write(&format!("probe{key}"));
+            let line = first.line();
+            owners.insert(line.rsplit(' ').next().unwrap().to_owned());
+        }
+        owners.len() == 3
+    });
+    for key in 0..200 {
+        first.write(&format!("key{key}=value {key}"));
+        assert_eq!(first.line(), format!("key{key}: 2 copies"));
+    }
+    third.kill();
+    for key in 0..200 {
+        second.write(&format!("key{key}"));
+        let line = second.line();
+        assert!(
+            line.starts_with(&format!("key{key}=value {key} from n")),
+            "{line}"
+        );
+    }
+    first.end();
+    second.end();
+}
+
+#[test]
+fn a_timetable_goes_on_without_the_node_that_was_responsible() {
+    let lab = Lab::new("timetable");
+    let mut programs = Program::three(&lab, "timetable");
+    let runs = |program: &Program| program.lines.try_iter().any(|line| line == "report");
+    // The nodes first have to meet.
+    let mut responsible = 3;
+    eventually("one node is responsible", || {
+        programs
+            .iter()
+            .for_each(|it| it.lines.try_iter().for_each(drop));
+        crate::support::process::for_a_while(Duration::from_secs(3));
+        let all: Vec<usize> = (0..3).filter(|i| runs(&programs[*i])).collect();
+        responsible = all.first().copied().unwrap_or(3);
+        all.len() == 1
+    });
+    programs[responsible].kill();
+    let mut others: Vec<Program> = programs.into_iter().collect();
+    others.remove(responsible);
+    eventually("another node takes over", || others.iter().any(runs));
+    others.into_iter().for_each(Program::end);
+}
+
+#[test]
+fn one_leader_at_a_time_counts_and_another_one_goes_on_when_it_stops() {
+    let lab = Lab::new("leader");
+    let mut programs = Vec::from(Program::three(&lab, "leader"));
+    let mut counts = BTreeSet::new();
+    // Returns the program that leads next.
+    let mut next_leader = |programs: &[Program]| {
+        let mut leader = None;
+        eventually("one node leads", || {
+            for (index, program) in programs.iter().enumerate() {
+                for line in program.lines.try_iter() {
+                    match line.parse::<u64>() {
+                        Ok(count) => assert!(counts.insert(count), "{count} twice"),
+                        Err(_) => leader = Some(index),
+                    }
+                }
+            }
+            leader.is_some()
+        });
+        leader.unwrap()
+    };
+    let first = next_leader(&programs);
+    // The followers get their numbers from the leader.
+    for program in &programs {
+        while program.line().parse::<u64>().is_err() {}
+    }
+    let stopped = Pid::from_child(&programs[first].child);
+    kill_process(stopped, Signal::STOP).unwrap();
+    let second = next_leader(&programs);
+    assert_ne!(first, second);
+    kill_process(stopped, Signal::CONT).unwrap();
+    programs.remove(second).kill();
+    next_leader(&programs);
+    programs.into_iter().for_each(Program::end);
+}

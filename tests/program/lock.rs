@@ -1,0 +1,750 @@
+//! Tests `nodosum lock` on real processes, and the other commands about leases.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Read, Write as _},
+    os::unix::{
+        fs::PermissionsExt as _,
+        net::{UnixListener, UnixStream},
+        process::CommandExt as _,
+    },
+    process::{Child, Command, Stdio},
+    thread,
+    time::Duration,
+};
+
+use crossbeam_channel::{Receiver, bounded};
+use rustix::{
+    process::{Pid, Signal, geteuid, kill_process, kill_process_group},
+    time::{ClockId, clock_gettime},
+};
+use serde_json::{Value, json};
+
+use crate::support::process::{Lab, Node, PATIENCE, eventually, for_a_while, meshed};
+
+/// Prints its process id, and runs until its standard input closes.
+const WAITS: &str = "echo $$; exec cat";
+
+/// Prints its process id, and runs until it gets SIGKILL.
+const STUBBORN: &str = "trap : TERM; echo $$; while :; do sleep 0.02; done";
+
+/// Prepares a node that is the only voter.
+fn lone_voter(lab: &Lab) -> Node<'_> {
+    lab.node("n1")
+        .flags(&["--profile", "local", "--voter", "n1"])
+}
+
+fn voting(mut node: Node<'_>) -> Node<'_> {
+    node.start();
+    node.text(&["wait", "--voting", "--timeout", "60s"]);
+    node
+}
+
+fn lock(script: &str) -> [&str; 6] {
+    ["lock", "job", "--", "sh", "-c", script]
+}
+
+/// A command in a process group of its own, like a job of a shell. Dropping it kills the group.
+struct Running {
+    child: Child,
+    stdout: Receiver<String>,
+    stderr: Receiver<String>,
+}
+
+impl Running {
+    fn start(mut command: Command) -> Self {
+        command.process_group(0).stdin(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        Self {
+            stdout: lines_of(child.stdout.take().unwrap()),
+            stderr: lines_of(child.stderr.take().unwrap()),
+            child,
+        }
+    }
+
+    #[track_caller]
+    fn line(&self) -> String {
+        match self.stdout.recv_timeout(PATIENCE) {
+            Ok(line) => line,
+            Err(error) => panic!("{error}: {:?}", Vec::from_iter(self.stderr.try_iter())),
+        }
+    }
+
+    #[track_caller]
+    fn pid_in_line(&self) -> Pid {
+        Pid::from_raw(self.line().parse().unwrap()).unwrap()
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(self.pid(), signal).unwrap();
+    }
+
+    fn signal_group(&self, signal: Signal) {
+        kill_process_group(self.pid(), signal).unwrap();
+    }
+
+    fn close_stdin(&mut self) {
+        self.child.stdin = None;
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        eventually("the command exits", || {
+            self.child.try_wait().unwrap().is_some()
+        });
+        self.child.try_wait().unwrap().unwrap().code()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Ok(None) = self.child.try_wait() {
+            let _ = kill_process_group(self.pid(), Signal::KILL);
+            let _ = self.child.wait();
+        }
+    }
+}
+
+fn lines_of(output: impl Read + Send + 'static) -> Receiver<String> {
+    let (sender, lines) = bounded(1_000);
+    let forward = move || {
+        for line in BufReader::new(output).lines().map_while(Result::ok) {
+            let _ = sender.send(line);
+        }
+    };
+    thread::Builder::new().spawn(forward).unwrap();
+    lines
+}
+
+/// Returns the state and the parent of a process, unless it is gone.
+fn stat(pid: Pid) -> Option<(String, Pid)> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+    let state = fields.next()?.to_owned();
+    Some((state, Pid::from_raw(fields.next()?.parse().ok()?)?))
+}
+
+fn is_alive(pid: Pid) -> bool {
+    stat(pid).is_some_and(|(state, _)| state != "Z")
+}
+
+fn parent_of(pid: Pid) -> Pid {
+    stat(pid).unwrap().1
+}
+
+/// Waits until the node serves exactly this many admin clients.
+fn await_clients(node: &Node<'_>, count: usize) {
+    eventually("the clients are connected", || {
+        let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+        let names = tasks.filter_map(|task| fs::read(task.ok()?.path().join("comm")).ok());
+        names.filter(|name| name == b"nd-admin-client\n").count() == count
+    });
+}
+
+fn is_held(node: &Node<'_>) -> bool {
+    node.exit_code(&["lock", "job", "--no-wait", "--", "true"]) == 75
+}
+
+/// Returns true if this host lets the test run a program within these words.
+fn is_possible(within: &[&str]) -> bool {
+    let probe = Command::new(within[0])
+        .args(&within[1..])
+        .arg("true")
+        .output();
+    probe.is_ok_and(|output| output.status.success())
+}
+
+/// Writes to standard error directly, because the test harness would hide the output of `eprintln!`.
+fn skip(reason: &str) {
+    let _ = writeln!(std::io::stderr(), "SKIPPED: {reason}");
+}
+
+#[test]
+fn the_command_runs_as_it_would_without_lock() {
+    let lab = Lab::new("lock-plain");
+    let node = voting(lone_voter(&lab));
+
+    // The script has no `#!`, and leaves a process in the background.
+    let script = "read line; echo \"$line $1\" >&7; (sleep 0.2; echo late >late) & exit 9\n";
+    fs::write(lab.path("script"), script).unwrap();
+    fs::set_permissions(lab.path("script"), fs::Permissions::from_mode(0o700)).unwrap();
+
+    let shell = ["sh", "-c", "echo input | \"$@\" 7>&1", "sh"];
+    let args = ["lock", "job", "--", "./script", "two words"];
+    let mut job = Running::start(node.command_within(&shell, &args));
+    assert_eq!(job.line(), "input two words");
+    assert_eq!(job.exit_code(), Some(9));
+    assert!(lab.path("late").exists());
+
+    assert_eq!(node.exit_code(&lock("kill -KILL $$")), 137);
+    assert_eq!(node.exit_code(&["lock", "job", "--", "./missing"]), 127);
+}
+
+#[test]
+fn children_that_lock_inherits_from_a_shell_are_left_alone() {
+    let lab = Lab::new("lock-foreign");
+    let node = voting(lone_voter(&lab));
+    let script = "exec 7<&0; (read line <&7; echo survived) & exec \"$@\" </dev/null";
+    let shell = ["sh", "-c", script, "sh"];
+
+    let mut finished = Running::start(node.command_within(&shell, &lock("true")));
+    assert_eq!(finished.exit_code(), Some(0));
+    finished.close_stdin();
+    assert_eq!(finished.line(), "survived");
+
+    let mut killed = Running::start(node.command_within(&shell, &lock(STUBBORN)));
+    let job = killed.pid_in_line();
+    kill_process(parent_of(job), Signal::KILL).unwrap();
+    assert_eq!(killed.exit_code(), Some(137));
+    assert!(!is_alive(job));
+    killed.close_stdin();
+    assert_eq!(killed.line(), "survived");
+}
+
+#[test]
+fn a_job_outside_the_process_group_dies_with_any_process_of_lock() {
+    let lab = Lab::new("lock-killed");
+    let node = voting(lone_voter(&lab));
+
+    for victim in ["group", "lock", "keeper", "guard", "guard after Ctrl-Z"] {
+        let args = ["lock", "job", "--", "setsid", "sh", "-c", STUBBORN];
+        let running = Running::start(node.command(&args));
+        let job = running.pid_in_line();
+        let keeper = parent_of(job);
+        let guard = parent_of(keeper);
+        let next = format!("test ! -e /proc/{job}");
+        let mut next = Running::start(node.command(&lock(&next)));
+
+        match victim {
+            "group" => running.signal_group(Signal::KILL),
+            "lock" => running.signal(Signal::KILL),
+            "keeper" => kill_process(keeper, Signal::KILL).unwrap(),
+            "guard" => kill_process(guard, Signal::KILL).unwrap(),
+            _ => {
+                running.signal_group(Signal::TSTP);
+                eventually("the keeper stops", || stat(keeper).unwrap().0 == "T");
+                kill_process(guard, Signal::KILL).unwrap();
+            }
+        }
+        assert_eq!(next.exit_code(), Some(0), "{victim}");
+    }
+}
+
+#[test]
+fn ctrl_z_keeps_the_lease_and_the_job_still_ends_with_it() {
+    let lab = Lab::new("lock-ctrl-z");
+    let mut node = voting(lone_voter(&lab));
+    let args = ["lock", "job", "--", "setsid", "sh", "-c", STUBBORN];
+    let mut running = Running::start(node.command(&args));
+    let job = running.pid_in_line();
+
+    running.signal_group(Signal::TSTP);
+    eventually("lock stops", || stat(running.pid()).unwrap().0 == "T");
+    assert!(is_held(&node) && is_alive(job));
+
+    node.kill();
+    eventually("the job is killed", || !is_alive(job));
+    running.signal_group(Signal::CONT);
+    assert_eq!(running.exit_code(), Some(69));
+}
+
+#[test]
+fn a_suspended_waiter_lets_others_pass_and_is_guarded_when_it_continues() {
+    let lab = Lab::new("lock-suspended");
+    let node = voting(lone_voter(&lab));
+    let mut first = Running::start(node.command(&lock(WAITS)));
+    first.line();
+    let mut suspended = Running::start(node.command(&lock(STUBBORN)));
+    await_clients(&node, 2);
+    suspended.signal(Signal::STOP);
+    assert!(is_held(&node));
+
+    first.close_stdin();
+    let mut third = Running::start(node.command(&lock("true")));
+    assert_eq!(third.exit_code(), Some(0));
+    assert!(suspended.stdout.is_empty());
+
+    suspended.signal(Signal::CONT);
+    let job = suspended.pid_in_line();
+    node.signal(Signal::STOP);
+    assert_eq!(suspended.exit_code(), Some(69));
+    assert!(!is_alive(job));
+}
+
+#[test]
+fn nothing_that_a_job_writes_gives_its_lease_away() {
+    let lab = Lab::new("lock-writes");
+    let node = voting(lone_voter(&lab));
+
+    // The shell closes both descriptors, so that the job can reach only what `lock` has opened.
+    let shell = ["bash", "-c", "exec \"$@\" 3>&- 150>&-", "bash"];
+    let script = "for fd in 3 150; do echo starting >&$fd && echo $fd; done; cat";
+    let args = ["lock", "job", "--", "bash", "-c", script];
+    let running = Running::start(node.command_within(&shell, &args));
+
+    assert_eq!(running.line(), "150");
+    assert!(is_held(&node));
+}
+
+#[test]
+fn a_job_keeps_its_lease_if_all_processes_of_lock_are_killed_at_once() {
+    let lab = Lab::new("lock-orphan");
+    let node = voting(lone_voter(&lab));
+    let args = ["lock", "job", "--", "setsid", "sh", "-c", WAITS];
+    let mut running = Running::start(node.command(&args));
+    let keeper = parent_of(running.pid_in_line());
+    let guard = parent_of(keeper);
+
+    // Each is stopped first, so that none can react to the death of another.
+    for pid in [running.pid(), keeper, guard] {
+        kill_process(pid, Signal::STOP).unwrap();
+        eventually("it stops", || stat(pid).unwrap().0 == "T");
+    }
+    for pid in [keeper, guard, running.pid()] {
+        kill_process(pid, Signal::KILL).unwrap();
+    }
+    assert_eq!(running.exit_code(), None);
+    assert!(is_held(&node));
+
+    running.close_stdin();
+    assert_eq!(node.exit_code(&lock("true")), 0);
+}
+
+#[test]
+fn each_signal_reaches_the_job_once() {
+    let lab = Lab::new("lock-signals");
+    let node = voting(lone_voter(&lab));
+    let script = "for s in HUP INT USR1 USR2 TERM WINCH; do trap \"echo $s\" $s; done; \
+                  echo ready; while :; do sleep 0.02; done";
+    let signals = [
+        (Signal::HUP, "HUP"),
+        (Signal::INT, "INT"),
+        (Signal::USR1, "USR1"),
+        (Signal::USR2, "USR2"),
+        (Signal::TERM, "TERM"),
+    ];
+
+    // With `env` the job stays in the process group, and with `setsid` it leaves.
+    for prefix in ["env", "setsid"] {
+        // A test that runs in the background inherits ignored signals.
+        let defaults = ["env", "--default-signal"];
+        let args = ["lock", "job", "--", prefix, "sh", "-c", script];
+        let running = Running::start(node.command_within(&defaults, &args));
+        assert_eq!(running.line(), "ready");
+
+        for (signal, name) in signals {
+            for send in [Running::signal, Running::signal_group] {
+                send(&running, signal);
+                assert_eq!(running.line(), name, "{prefix}");
+                // A second copy would arrive before this signal does.
+                running.signal(Signal::WINCH);
+                assert_eq!(running.line(), "WINCH", "{prefix} {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn sigterm_also_ends_what_a_shell_leaves_behind() {
+    let lab = Lab::new("lock-term");
+    let node = voting(lone_voter(&lab));
+    let mut running = Running::start(node.command(&lock("sleep 1000 & echo $!; wait")));
+    let orphan = running.pid_in_line();
+
+    running.signal(Signal::TERM);
+    assert_eq!(running.exit_code(), Some(143));
+    assert!(!is_alive(orphan));
+}
+
+#[test]
+fn a_job_that_a_signal_cuts_short_after_its_command_is_no_success() {
+    let lab = Lab::new("lock-late-signal");
+    let node = voting(lone_voter(&lab));
+    for send in [Running::signal, Running::signal_group] {
+        let mut running = Running::start(node.command(&lock("sleep 600 & echo $$")));
+        let command = running.pid_in_line();
+        eventually("the command is reaped", || stat(command).is_none());
+        send(&running, Signal::TERM);
+        assert_eq!(running.exit_code(), Some(143));
+    }
+
+    // A command may kill its own helpers.
+    assert_eq!(node.exit_code(&lock("sleep 600 & kill $!")), 0);
+}
+
+#[test]
+fn a_waiter_whose_node_stops_exits_with_3() {
+    let lab = Lab::new("lock-stopped");
+    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    node.start();
+    let mut waiter = Running::start(node.command(&lock("true")));
+    await_clients(&node, 1);
+    node.signal(Signal::TERM);
+    assert_eq!(waiter.exit_code(), Some(3));
+}
+
+#[test]
+fn a_signal_that_nohup_ignores_stays_ignored() {
+    let lab = Lab::new("lock-nohup");
+    let node = voting(lone_voter(&lab));
+    let mut running = Running::start(node.command_within(&["nohup"], &lock(WAITS)));
+    running.line();
+
+    running.signal_group(Signal::HUP);
+    running.close_stdin();
+    assert_eq!(running.exit_code(), Some(0));
+}
+
+#[test]
+fn node_and_lock_need_no_common_clock() {
+    let ahead = [
+        "unshare",
+        "--map-root-user",
+        "--time",
+        "--boottime",
+        "100000",
+    ];
+    if !is_possible(&ahead) {
+        skip("no time namespaces; see unshare(1)");
+        return;
+    }
+    let lab = Lab::new("lock-clocks");
+
+    let node = voting(lone_voter(&lab));
+    let mut running = Running::start(node.command_within(&ahead, &lock("sleep 0.3")));
+    assert_eq!(running.exit_code(), Some(0));
+    drop(node);
+
+    let node = voting(lone_voter(&lab).within(&ahead));
+    let mut running = Running::start(node.command(&lock(WAITS)));
+    running.line();
+    node.signal(Signal::STOP);
+    assert_eq!(running.exit_code(), Some(69));
+}
+
+#[test]
+fn a_job_that_cannot_be_signalled_is_reported() {
+    let without_kill = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
+    let as_nobody = ["setpriv", "--reuid=65534"];
+    if !geteuid().is_root() || !is_possible(&[&without_kill[..], &as_nobody].concat()) {
+        skip("only root can run a job as another user");
+        return;
+    }
+    let lab = Lab::new("lock-user");
+    let mut node = voting(lone_voter(&lab));
+    let args = [&["lock", "job", "--"], &as_nobody[..], &["sh", "-c", WAITS]].concat();
+    let mut running = Running::start(node.command_within(&without_kill, &args));
+    let job = running.pid_in_line();
+
+    node.kill();
+    let warning = running.stderr.recv_timeout(PATIENCE).unwrap();
+    let expected = format!("warning: cannot signal process {job} ");
+    assert!(warning.starts_with(&expected), "{warning}");
+
+    running.close_stdin();
+    assert_eq!(running.exit_code(), Some(69));
+}
+
+#[test]
+fn seventy_waiters_all_get_their_turn_and_shut_nobody_out() {
+    let lab = Lab::new("lock-many");
+    let node = voting(lone_voter(&lab).flags(&["--lease-time", "4s"]));
+    let mut first = Running::start(node.command(&lock(WAITS)));
+    first.line();
+
+    let mut waiters = Vec::new();
+    for _ in 0..70 {
+        let alone = lock("mkdir busy && rmdir busy");
+        waiters.push(Running::start(node.command(&alone)));
+    }
+    await_clients(&node, 71);
+    node.text(&["status"]);
+
+    first.close_stdin();
+    for mut waiter in waiters {
+        assert_eq!(waiter.exit_code(), Some(0));
+    }
+}
+
+#[test]
+fn a_waiter_keeps_its_place_however_long_it_waits() {
+    let lab = Lab::new("lock-queue");
+    let node = voting(lone_voter(&lab));
+    let mut first = Running::start(node.command(&lock(WAITS)));
+    first.line();
+
+    // The waits span several lease times, so that claims are renewed in between.
+    let mut waiters = Vec::new();
+    for name in ["second", "third"] {
+        let script = format!("echo {name} >>order");
+        waiters.push(Running::start(node.command(&lock(&script))));
+        await_clients(&node, 1 + waiters.len());
+        for_a_while(Duration::from_millis(5_500));
+    }
+
+    first.close_stdin();
+    for mut waiter in waiters {
+        assert_eq!(waiter.exit_code(), Some(0));
+    }
+    let order = fs::read_to_string(lab.path("order")).unwrap();
+    assert_eq!(order, "second\nthird\n");
+}
+
+/// Runs `script` in a shell on a terminal. `$NODOSUM` is the program.
+fn on_a_terminal(node: &Node<'_>, script: &str) -> Running {
+    let terminal =
+        "NODOSUM=$1 SHELL=/bin/bash exec script --quiet --return --command \"$2\" /dev/null";
+    let shell = ["env", "--default-signal", "sh", "-c", terminal, "sh"];
+    Running::start(node.command_within(&shell, &[script]))
+}
+
+#[test]
+fn a_terminal_is_told_what_lock_waits_for() {
+    let lab = Lab::new("lock-terminal");
+    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    node.start();
+    let line = on_a_terminal(&node, "$NODOSUM lock job -- true").line();
+    assert!(line.starts_with("waiting for job: "), "{line}");
+    assert!(line.contains("n1: it has just started"), "{line}");
+    drop(node);
+
+    let node = voting(lone_voter(&lab));
+    let holder = Running::start(node.command(&lock(WAITS)));
+    holder.line();
+    let mut quiet = Running::start(node.command(&lock("true")));
+    let line = on_a_terminal(&node, "$NODOSUM lock job -- true").line();
+    assert_eq!(line.trim_end(), "waiting for job: n1 holds the lease");
+
+    drop(holder);
+    assert_eq!(quiet.exit_code(), Some(0));
+    assert_eq!(quiet.stderr.iter().next(), None);
+}
+
+#[test]
+fn ctrl_c_ends_the_script_around_lock() {
+    let lab = Lab::new("lock-ctrl-c");
+    let node = voting(lone_voter(&lab));
+    let script = "$NODOSUM lock job -- sh -c 'echo ready; exec sleep 1000'; exit 0";
+    let mut terminal = on_a_terminal(&node, script);
+    while terminal.line().trim_end() != "ready" {}
+
+    let keyboard = terminal.child.stdin.as_mut().unwrap();
+    keyboard.write_all(b"\x03").unwrap();
+    assert_eq!(terminal.exit_code(), Some(130));
+}
+
+#[test]
+fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
+    let lab = Lab::new("lock-skip");
+    let skip = ["lock", "job", "--skip-if-held", "--", "sh", "-c", "exit 75"];
+    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    node.start();
+    assert_eq!(node.exit_code(&skip), 69);
+    drop(node);
+
+    let node = voting(lone_voter(&lab));
+    assert_eq!(node.exit_code(&skip), 75);
+    let holder = Running::start(node.command(&lock(WAITS)));
+    holder.line();
+    let output = node.client(&skip);
+    assert!(output.status.success(), "{output:?}");
+    assert!(output.stdout.is_empty() && output.stderr.is_empty());
+}
+
+fn uptime() -> f64 {
+    let uptime = Duration::try_from(clock_gettime(ClockId::Boottime));
+    uptime.unwrap().as_secs_f64()
+}
+
+fn read_json(reader: &mut BufReader<&UnixStream>) -> Value {
+    let mut line = String::new();
+    reader.read_line(&mut line).unwrap();
+    serde_json::from_str(&line).unwrap()
+}
+
+/// Pretends to be the node `n1`, and returns its next client with the request.
+fn accept(listener: &UnixListener) -> (UnixStream, Value) {
+    listener.set_nonblocking(true).unwrap();
+    let mut client = None;
+    eventually("a client connects", || {
+        client = listener.accept().ok();
+        client.is_some()
+    });
+    let (stream, _) = client.unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let request = read_json(&mut BufReader::new(&stream));
+    (stream, request)
+}
+
+#[test]
+fn lock_works_with_a_node_of_an_earlier_version() {
+    let lab = Lab::new("lock-old-node");
+    let listener = UnixListener::bind(lab.short_path("n1.sock")).unwrap();
+    let mut running = Running::start(lab.node("n1").command(&lock("echo $NODOSUM_FENCE; cat")));
+    let (mut stream, request) = accept(&listener);
+    assert_eq!(request["command"], "lock");
+
+    eventually("the command starts", || {
+        let report = json!({ "reply": "lease", "fence": 7, "until_seconds": uptime() + 2.0 });
+        stream.write_all(format!("{report}\n").as_bytes()).unwrap();
+        !running.stdout.is_empty()
+    });
+    assert_eq!(running.line(), "7");
+
+    assert_eq!(running.exit_code(), Some(69));
+    // Such a node would take any byte for the release of the lease.
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+}
+
+#[test]
+fn a_lock_of_an_earlier_version_works_with_the_node() {
+    let lab = Lab::new("lock-old-client");
+    let mut node = lone_voter(&lab);
+    node.start();
+    let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
+    stream.write_all(format!("{request}\n").as_bytes()).unwrap();
+
+    // Such a client takes its first reply for the grant, and then waits for later expiry times.
+    let mut reader = BufReader::new(&stream);
+    let grant = read_json(&mut reader);
+    assert!(grant["fence"].is_u64(), "{grant}");
+    let expiry = grant["until_seconds"].as_f64().unwrap();
+    (&stream).write_all(b"starting\n").unwrap();
+    eventually("the lease is renewed", || {
+        read_json(&mut reader)["until_seconds"].as_f64().unwrap() > expiry + 0.1
+    });
+    assert!(is_held(&node));
+
+    drop(stream);
+    assert_eq!(node.exit_code(&lock("true")), 0);
+}
+
+#[test]
+fn leases_prints_the_holder_and_follows_it() {
+    let lab = Lab::new("lock-holder");
+    let [n1, mut n2, mut n3] = lab.three("local").map(|node| {
+        node.text(&["wait", "--voting"]);
+        node
+    });
+    let free = n1.client(&["leases", "job"]);
+    assert_eq!((free.status.code(), free.stdout.len()), (Some(4), 0));
+    let mut follower = Running::start(n1.command(&["leases", "job", "--follow"]));
+    assert_eq!(follower.line(), "-");
+
+    let mut holder = Running::start(n2.command(&lock("echo $NODOSUM_FENCE; cat")));
+    let fence: u64 = holder.line().parse().unwrap();
+    assert_eq!(follower.line(), "n2");
+    assert_eq!(n1.text(&["leases", "job"]), "n2\n");
+    assert_eq!(n1.json(&["leases", "job"])["fence"], fence);
+    holder.close_stdin();
+    assert_eq!(follower.line(), "-");
+
+    n1.signal(Signal::STOP);
+    assert_eq!(follower.line(), "?");
+    n1.signal(Signal::CONT);
+    assert_eq!(follower.line(), "-");
+
+    n2.kill();
+    n3.kill();
+    assert_eq!(follower.line(), "?");
+    assert_eq!(n1.exit_code(&["leases", "job"]), 69);
+    drop(n1);
+    assert_eq!(follower.exit_code(), Some(3));
+}
+
+#[test]
+fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
+    let lab = Lab::new("lock-log");
+    let [n1, mut n2, mut n3] = lab.three("local");
+
+    // `nodosum lock` would end its job and release the lease before that expires. This client keeps it.
+    let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
+    stream.write_all(format!("{request}\n").as_bytes()).unwrap();
+    read_json(&mut BufReader::new(&stream));
+    n2.kill();
+    n3.kill();
+
+    let find = |message: &str| n1.log().into_iter().find(|line| line["msg"] == message);
+    eventually("the loss is logged", || find("lease lost").is_some());
+    let gain = find("lease gained").unwrap();
+    let loss = find("lease lost").unwrap();
+    assert_eq!(gain["lease"], "job");
+    assert_eq!(loss["fence"], gain["fence"]);
+    assert!(loss["reason"].as_str().unwrap().contains("n2"), "{loss}");
+}
+
+#[test]
+fn wait_voting_returns_when_a_voter_votes_and_at_once_on_other_nodes() {
+    let lab = Lab::new("lock-voting");
+    let mut starting = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    starting.start();
+    let output = starting.client(&["wait", "--voting", "--timeout", "100ms"]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(4), "{error}");
+    assert!(error.contains("not voting: it has just started"), "{error}");
+    drop(starting);
+
+    voting(
+        lab.node("n2")
+            .flags(&["--voter", "n1", "--lease-time", "10m"]),
+    );
+    let node = voting(lone_voter(&lab));
+    node.text(&["lock", "job", "--no-wait", "--", "true"]);
+}
+
+#[test]
+fn wait_voting_does_not_trust_a_node_that_ignores_the_condition() {
+    let lab = Lab::new("lock-old-wait");
+    let listener = UnixListener::bind(lab.short_path("n1.sock")).unwrap();
+    let mut running = Running::start(lab.node("n1").command(&["wait", "--voting"]));
+
+    for problem in [json!("it has just started, and votes in 1 s"), Value::Null] {
+        let voters = json!([{ "node": "n1", "problem": problem }]);
+        let leases =
+            json!({ "reply": "leases", "schema": 1, "node": "n1", "voters": voters, "leases": [] });
+        for (command, reply) in [("wait", json!({ "reply": "done" })), ("leases", leases)] {
+            let (mut stream, request) = accept(&listener);
+            assert_eq!(request["command"], command);
+            stream.write_all(format!("{reply}\n").as_bytes()).unwrap();
+        }
+    }
+    assert_eq!(running.exit_code(), Some(0));
+}
+
+#[test]
+fn doctor_warns_of_two_voters_and_of_lists_that_differ() {
+    let lab = Lab::new("lock-doctor");
+    let first = voting(lone_voter(&lab));
+    let flags = [
+        "--profile",
+        "local",
+        "--voter",
+        "n2,n3",
+        "--seed",
+        &first.quic,
+    ];
+    let second = voting(lab.node("n2").flags(&flags));
+    let nodes = [first, second];
+    meshed(&nodes, PATIENCE);
+
+    for (node, expected) in nodes.iter().zip(["n2", "two voters"]) {
+        eventually(expected, || {
+            let report = node.client(&["doctor", "-o", "json"]).stdout;
+            let report: Value = serde_json::from_slice(&report).unwrap();
+            report["findings"].as_array().unwrap().iter().any(|it| {
+                let text = it["told"].as_str().unwrap().to_lowercase();
+                it["subject"] == "leases" && it["level"] == "warn" && text.contains(expected)
+            })
+        });
+    }
+}

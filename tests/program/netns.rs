@@ -1,0 +1,763 @@
+//! Runs nodes as processes in separate network namespaces, which a bridge connects. So the tests
+//! can separate nodes, make a seed node lose all packets, and change a node's address.
+//!
+//! This needs root and the programs `ip` and `nft`. Without them, each test prints that it was
+//! skipped. No packet leaves the namespaces, because the bridge is in a namespace too.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
+#![expect(clippy::print_stderr, reason = "how long it took is worth reading")]
+#![expect(clippy::disallowed_methods, reason = "tests measure by the real clock")]
+
+use std::{
+    fs,
+    io::Write as _,
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use nodosum::unversioned::{record::Record, roster::Image};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::{
+    namespaces::{has, ip, name_of, remove_stale, system},
+    process::{
+        Lab, Node, PATIENCE, eventually, for_a_while, meshed, nothing_alarming,
+        one_connection_per_pair, since, time, within,
+    },
+};
+
+/// All nodes use this port for QUIC and the next one for gossip.
+const PORT: u16 = 7_946;
+
+/// If one of three members dies, the other two declare it dead within this time. After up to 4 s,
+/// one of them has sent a ping to the dead member and got no answer. After up to 0.5 s more, the
+/// other one has heard of this. Both then suspect the dead member for 3 s. These times apply to the
+/// profile `local`; see `src/membership/verdict.rs`.
+const LOCAL_DEATH: Duration = Duration::from_millis(7_500);
+
+/// The maximum time of one dial.
+const DIAL: Duration = Duration::from_secs(5);
+
+/// The time in which a cluster must be complete again after a node has begun to dial.
+const REJOIN: Duration = Duration::from_secs(10);
+
+/// After the network was repaired, a node dials a dead member again within this time. A dial that
+/// began before the repair takes up to 5 s. The pause after it takes 30 s and a random time of up
+/// to 7.5 s.
+const DEAD_RETRY: Duration = Duration::from_millis(37_500 + 5_000);
+
+/// Returns why these tests cannot run on this system, or `None`.
+fn missing(test: &str) -> Option<String> {
+    if !rustix::process::geteuid().is_root() {
+        return Some("network namespaces need root".to_owned());
+    }
+    for program in ["ip", "nft"] {
+        if !has(program) {
+            return Some(format!("there is no {program}"));
+        }
+    }
+    let probe = name_of(test, "probe");
+    let made = system("ip", &["netns", "add", &probe]);
+    if !made.status.success() {
+        let why = String::from_utf8_lossy(&made.stderr).into_owned();
+        return Some(format!("no namespace can be made: {why}"));
+    }
+    let table = [
+        "netns", "exec", &probe, "nft", "add", "table", "inet", "probe",
+    ];
+    let filters = system("ip", &table);
+    let bridge = ["-n", &probe, "link", "add", "br0", "type", "bridge"];
+    let bridges = system("ip", &bridge);
+    ip(&["netns", "delete", &probe]);
+    for (tried, what) in [(filters, "nft"), (bridges, "a bridge")] {
+        if !tried.status.success() {
+            let why = String::from_utf8_lossy(&tried.stderr).into_owned();
+            return Some(format!("{what} does not work here: {why}"));
+        }
+    }
+    None
+}
+
+/// The hosts `n1`, `n2` and so on. Each host is a network namespace, and a bridge connects them. At
+/// the end of the test, the namespaces are removed.
+struct Network {
+    test: String,
+    hosts: Vec<String>,
+}
+
+impl Network {
+    /// Creates the namespaces. If the system does not allow this, prints the reason and returns
+    /// `None`.
+    fn new(test: &str, count: u8) -> Option<Self> {
+        if let Some(why) = missing(test) {
+            // The test harness would hide the output of `eprintln!`.
+            let line = format!("SKIPPED: {test}: {why}\n");
+            let _ = std::io::stderr().write_all(line.as_bytes());
+            return None;
+        }
+        remove_stale();
+        let mut network = Self {
+            test: test.to_owned(),
+            hosts: Vec::new(),
+        };
+        let switch = network.add("switch");
+        ip(&["-n", &switch, "link", "add", "br0", "type", "bridge"]);
+        ip(&["-n", &switch, "link", "set", "br0", "up"]);
+        for number in 1..=count {
+            let name = format!("n{number}");
+            let host = network.add(&name);
+            let peer = ["peer", "name", "eth0", "netns", &host];
+            ip(&[
+                &["-n", &switch, "link", "add", &name, "type", "veth"],
+                &peer[..],
+            ]
+            .concat());
+            ip(&["-n", &switch, "link", "set", &name, "master", "br0", "up"]);
+            network.address(&name, &address(number));
+            ip(&["-n", &host, "link", "set", "eth0", "up"]);
+            ip(&["-n", &host, "link", "set", "lo", "up"]);
+        }
+        Some(network)
+    }
+
+    fn add(&mut self, name: &str) -> String {
+        let namespace = self.namespace(name);
+        ip(&["netns", "add", &namespace]);
+        self.hosts.push(name.to_owned());
+        namespace
+    }
+
+    fn namespace(&self, name: &str) -> String {
+        name_of(&self.test, name)
+    }
+
+    fn address(&self, name: &str, address: &str) {
+        let with_mask = format!("{address}/24");
+        let namespace = self.namespace(name);
+        ip(&[
+            "-n", &namespace, "address", "add", &with_mask, "dev", "eth0",
+        ]);
+    }
+
+    fn remove_address(&self, name: &str, address: &str) {
+        let with_mask = format!("{address}/24");
+        let namespace = self.namespace(name);
+        ip(&[
+            "-n", &namespace, "address", "del", &with_mask, "dev", "eth0",
+        ]);
+    }
+
+    /// Drops everything that arrives at the host `at` from the address `from`.
+    fn deafen(&self, at: &str, from: &str) {
+        let namespace = self.namespace(at);
+        let rules = "add table inet cut; \
+             add chain inet cut in { type filter hook input priority 0; }; ";
+        let rules = format!("{rules} add rule inet cut in ip saddr {from} drop");
+        ip(&["netns", "exec", &namespace, "nft", &rules]);
+    }
+
+    fn cut(&self, left: &[u8], right: &[u8]) {
+        for one in left {
+            for other in right {
+                self.deafen(&format!("n{one}"), &address(*other));
+                self.deafen(&format!("n{other}"), &address(*one));
+            }
+        }
+    }
+
+    fn heal(&self) {
+        for host in self.hosts.iter().filter(|host| *host != "switch") {
+            let namespace = self.namespace(host);
+            // Deleting a table that does not exist would fail, so this creates it first.
+            let rules = "add table inet cut; delete table inet cut";
+            ip(&["netns", "exec", &namespace, "nft", rules]);
+        }
+    }
+
+    /// Prepares a node with these flags on the host with this number.
+    fn node<'lab>(&self, lab: &'lab Lab, number: u8, flags: &[&str]) -> Node<'lab> {
+        let name = format!("n{number}");
+        let namespace = self.namespace(&name);
+        let mut node = lab.node(&name).flags(flags);
+        node.bind(&format!("{}:{PORT}", address(number)));
+        node.within(&["ip", "netns", "exec", &namespace])
+    }
+
+    /// Starts `n1` to `n3`, with `n1` as the seed of the others, and waits until all are connected.
+    fn three<'lab>(&self, lab: &'lab Lab) -> [Node<'lab>; 3] {
+        let seed = quic(1);
+        let seeded = ["--profile", "local", "--seed", &seed];
+        let mut nodes = [
+            self.node(lab, 1, &seeded[..2]),
+            self.node(lab, 2, &seeded),
+            self.node(lab, 3, &seeded),
+        ];
+        for node in &mut nodes {
+            node.start();
+        }
+        meshed(&nodes, PATIENCE);
+        nodes
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        for host in &self.hosts {
+            system("ip", &["netns", "delete", &self.namespace(host)]);
+        }
+    }
+}
+
+#[test]
+fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
+    let Some(network) = Network::new("ways", 3) else {
+        return;
+    };
+    let lab = Lab::new("netns-ways");
+    // The kernel would answer from the first address of the host.
+    let second = "10.77.0.101";
+    network.address("n1", second);
+    let advertised = quic(1);
+    let mut n1 = network.node(&lab, 1, &["--advertise", &advertised]);
+    n1.bind(&format!("0.0.0.0:{PORT}"));
+    n1.start();
+    let seed = format!("{second}:{PORT}");
+    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    n2.start();
+    n2.wait(2, 1, PATIENCE);
+    let seeds = &n2.json(&["status"])["seeds"];
+    assert_eq!(seeds[0]["failures"], 0, "{seeds}");
+
+    let mut n3 = network.node(&lab, 3, &["--seed", &seed]);
+    n3.bind(&format!("127.0.0.1:{PORT}"));
+    n3.start();
+    let told = |node: &Node<'_>, mend: &str| {
+        let log = node.log();
+        let mut lines = log
+            .iter()
+            .filter(|line| line["msg"] == "others cannot reach this node");
+        lines.any(|line| line["mend"].as_str().unwrap().starts_with(mend))
+    };
+    eventually("the address is named", || told(&n3, "add --bind"));
+    let doctor = n3.client(&["doctor"]);
+    let doctor = String::from_utf8(doctor.stdout).unwrap();
+    assert!(doctor.contains("hint: add --bind"), "{doctor}");
+    // The doctor also finds that in the settings, before a node runs.
+    let file = lab.path("n3.toml");
+    let settings = format!("bind = \"127.0.0.1:{PORT}\"\nseeds = [\"{seed}\"]\n");
+    fs::write(&file, settings).unwrap();
+    let (host, file) = (network.namespace("n3"), file.to_string_lossy());
+    let program = env!("CARGO_BIN_EXE_nodosum");
+    let doctor = ["netns", "exec", &host, program, "doctor", "--config", &file];
+    let doctor = String::from_utf8(system("ip", &doctor).stdout).unwrap();
+    assert!(doctor.contains("hint: add --bind"), "{doctor}");
+    network.remove_address("n2", &address(2));
+    eventually("the lost address is named", || {
+        told(&n2, "bring the address back")
+    });
+}
+
+/// A container gets its address when it starts, and another one when its network is back.
+#[test]
+fn a_node_tells_the_address_that_leads_to_the_others_also_after_a_change() {
+    let Some(network) = Network::new("moves", 2) else {
+        return;
+    };
+    let lab = Lab::new("netns-moves");
+    let mut n1 = network.node(&lab, 1, &[]);
+    n1.start();
+    let seed = quic(1);
+    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    n2.bind(&format!("0.0.0.0:{PORT}"));
+    n2.start();
+    n2.wait(2, 1, PATIENCE);
+    let told = || n1.member("n2");
+    eventually("the address is known", || told()["quic_addr"] == quic(2));
+    network.remove_address("n2", &address(2));
+    network.address("n2", &address(102));
+    eventually("the new address is known", || {
+        told()["quic_addr"] == quic(102) && told()["status"] == "alive"
+    });
+    assert_eq!(n2.json(&["status"])["quic_addr"], quic(102));
+}
+
+#[test]
+fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
+    let Some(mut network) = Network::new("docker", 2) else {
+        return;
+    };
+    let lab = Lab::new("netns-docker");
+    let (host, container) = (network.namespace("n1"), network.add("box"));
+    ip(&[
+        "-n", &host, "link", "add", "docker0", "type", "veth", "peer", "name", "eth0", "netns",
+        &container,
+    ]);
+    ip(&[
+        "-n",
+        &host,
+        "address",
+        "add",
+        "172.17.0.1/16",
+        "dev",
+        "docker0",
+    ]);
+    ip(&["-n", &host, "link", "set", "docker0", "up"]);
+    network.address("box", "172.17.0.2");
+    ip(&["-n", &container, "link", "set", "eth0", "up"]);
+    ip(&[
+        "-n",
+        &container,
+        "route",
+        "add",
+        "default",
+        "via",
+        "172.17.0.1",
+    ]);
+
+    let mut n1 = network.node(&lab, 1, &[]);
+    n1.bind(&format!("0.0.0.0:{PORT}"));
+    n1.start();
+    assert_eq!(n1.quic, quic(1));
+    let seed = quic(1);
+    let mut boxed = lab
+        .node("box")
+        .flags(&["--seed", &seed])
+        .within(&["ip", "netns", "exec", &container]);
+    boxed.bind(&format!("0.0.0.0:{PORT}"));
+    boxed.start();
+    n1.wait(2, 1, PATIENCE);
+
+    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    n2.start();
+    eventually("the other host knows an address that it reaches", || {
+        n2.member("n1")["quic_addr"] == quic(1)
+    });
+}
+
+#[test]
+fn a_stable_ipv6_address_is_advertised_instead_of_a_temporary_one() {
+    let Some(network) = Network::new("privacy", 1) else {
+        return;
+    };
+    let lab = Lab::new("netns-privacy");
+    let host = network.namespace("n1");
+    let settings =
+        "cd /proc/sys/net/ipv6/conf/eth0 && echo 2 > use_tempaddr && echo 0 > accept_dad";
+    ip(&["netns", "exec", &host, "sh", "-c", settings]);
+    ip(&[
+        "-n",
+        &host,
+        "address",
+        "add",
+        "fd77::1/64",
+        "dev",
+        "eth0",
+        "mngtmpaddr",
+        "nodad",
+    ]);
+    eventually("the kernel prefers the temporary address", || {
+        let route = system("ip", &["-n", &host, "route", "get", "fd77::2"]).stdout;
+        let route = String::from_utf8(route).unwrap();
+        route.contains("src fd77:") && !route.contains("src fd77::1 ")
+    });
+
+    let mut n1 = network.node(&lab, 1, &["--seed", &format!("[fd77::2]:{PORT}")]);
+    n1.bind(&format!("[::]:{PORT}"));
+    n1.start();
+    assert_eq!(n1.quic, format!("[fd77::1]:{PORT}"));
+}
+
+#[test]
+fn the_doctor_tells_a_narrow_path_from_a_closed_port() {
+    let Some(network) = Network::new("narrow", 2) else {
+        return;
+    };
+    let lab = Lab::new("netns-narrow");
+    let mut n1 = network.node(&lab, 1, &[]);
+    n1.start();
+    ip(&[
+        "-n",
+        &network.namespace("switch"),
+        "link",
+        "set",
+        "n1",
+        "mtu",
+        "1000",
+    ]);
+
+    let host = network.namespace("n2");
+    let examine = |seed: &str| {
+        let program = env!("CARGO_BIN_EXE_nodosum");
+        let nobody = lab.path("nobody.sock");
+        let doctor = [
+            "doctor",
+            "--seed",
+            seed,
+            "--timeout",
+            "1s",
+            "--admin",
+            nobody.to_str().unwrap(),
+        ];
+        let output = system(
+            "ip",
+            &[&["netns", "exec", &host, program], &doctor[..]].concat(),
+        );
+        String::from_utf8(output.stdout).unwrap()
+    };
+    eventually("the path is named", || {
+        examine(&quic(1)).contains("too narrow for QUIC")
+    });
+    let closed = examine(&format!("{}:9", address(1)));
+    assert!(closed.contains("does not answer over UDP"), "{closed}");
+}
+
+fn address(number: u8) -> String {
+    format!("10.77.0.{number}")
+}
+
+fn quic(number: u8) -> String {
+    format!("{}:{PORT}", address(number))
+}
+
+/// Checks that each log is short and contains no warning or error. `departures` returns how often
+/// the log of one node may report the loss of another.
+fn calm(nodes: &[Node<'_>], departures: impl Fn(&str, &str) -> usize) {
+    nothing_alarming(nodes);
+    for node in nodes {
+        let lines = node.log().len();
+        // A start needs three lines in the log. Each peer that comes needs two more, and each peer
+        // that goes needs up to two: the loss of its connection, and its death.
+        assert!(lines <= 30, "{}: {lines} lines", node.name);
+        for peer in nodes {
+            let told = node.departures(&peer.name);
+            let expected = 2 * departures(&node.name, &peer.name);
+            assert!(told <= expected, "{}: {told} of {}", node.name, peer.name);
+        }
+    }
+}
+
+fn one_if_cut(node: &str, peer: &str) -> usize {
+    usize::from((node == "n1") != (peer == "n1"))
+}
+
+/// Both cases run at the same time to save time.
+#[test]
+fn partitions_of_ten_seconds_and_of_a_minute_heal() {
+    thread::scope(|scope| {
+        let long = scope.spawn(a_minute);
+        ten_seconds();
+        long.join().unwrap();
+    });
+}
+
+fn ten_seconds() {
+    let Some(network) = Network::new("short", 3) else {
+        return;
+    };
+    let lab = Lab::new("netns-short");
+    let nodes = network.three(&lab);
+    network.cut(&[1], &[2, 3]);
+    let cut = SystemTime::now();
+    // n2 and n3 must declare n1 dead in time. But n1 may take longer: all its pings fail, so it
+    // assumes that it may have a problem itself. Here, n1 only has to suspect n2 and n3.
+    for node in &nodes[1..] {
+        let dead = node.await_event("member_dead", "n1", 1);
+        let took = since(cut, &dead["at"]);
+        assert!(took <= LOCAL_DEATH, "{}: {took:?}", node.name);
+    }
+    for peer in ["n2", "n3"] {
+        eventually("n1 doubts both", || nodes[0].status_of(peer) != "alive");
+    }
+    assert_eq!(nodes[1].status_of("n3"), "alive");
+    for_a_while(Duration::from_secs(10).saturating_sub(cut.elapsed().unwrap()));
+    network.heal();
+    // n2 and n3 declared n1 dead less than 15 s ago, so they still send gossip to it. From this
+    // gossip, n1 learns that it was declared dead, and refutes this.
+    meshed(&nodes, REJOIN);
+    one_connection_per_pair(&nodes);
+    everybody_answers(&nodes);
+    calm(&nodes, one_if_cut);
+}
+
+/// The separation lasts a minute. That is much longer than the 15 s for which dead members still
+/// get gossip.
+fn a_minute() {
+    let Some(network) = Network::new("long", 3) else {
+        return;
+    };
+    let lab = Lab::new("netns-long");
+    let nodes = network.three(&lab);
+    network.cut(&[1], &[2, 3]);
+    let cut = Instant::now();
+    for (node, peer) in [(0, "n2"), (0, "n3"), (1, "n1"), (2, "n1")] {
+        nodes[node].await_event("member_dead", peer, 1);
+        nodes[node].await_event("disconnected", peer, 1);
+        let conns = nodes[node].conns();
+        let row = conns.iter().find(|row| row["peer"] == peer).unwrap();
+        assert_ne!(row["state"], "established", "{row}");
+    }
+    for_a_while(Duration::from_secs(60).saturating_sub(cut.elapsed()));
+    network.heal();
+    // n1 and the other two nodes no longer exchange gossip, because each side believes that the
+    // other is dead. But both sides still dial dead members from time to time.
+    let healed = Instant::now();
+    meshed(&nodes, DEAD_RETRY + REJOIN);
+    eprintln!("healed after {:?}", healed.elapsed());
+    one_connection_per_pair(&nodes);
+    everybody_answers(&nodes);
+    calm(&nodes, one_if_cut);
+}
+
+#[test]
+fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
+    let Some(network) = Network::new("roster", 3) else {
+        return;
+    };
+    let lab = Lab::new("netns-roster");
+    let seed = quic(1);
+    let states = ["n1.state", "n2.state", "n3.state"];
+    let flags = |number: usize| {
+        let flags = ["--profile", "local", "--state-dir", states[number - 1]];
+        [&flags[..], &["--seed", &seed][..]].concat()
+    };
+    let mut nodes = [
+        network.node(&lab, 1, &flags(1)[..4]),
+        network.node(&lab, 2, &flags(2)),
+        network.node(&lab, 3, &flags(3)),
+    ];
+    for node in &mut nodes {
+        node.start();
+    }
+    meshed(&nodes, PATIENCE);
+    let remembers = |node: &str, other: &str| {
+        let path = lab.path(&format!("{node}.state/roster"));
+        let image = fs::read(path).ok().and_then(|b| Image::decode(&b).ok());
+        image.is_some_and(|image| {
+            image.entries.iter().any(|entry| {
+                let record = Record::decode(&entry.record.payload).unwrap();
+                record.node.as_str() == other
+            })
+        })
+    };
+    eventually("n3 has saved that it knows n2", || remembers("n3", "n2"));
+    let incarnation = nodes[1].member("n3")["incarnation"].as_u64();
+    nodes[0].kill();
+    nodes[2].kill();
+    let begun = Instant::now();
+    nodes[2].start();
+    let left = (REJOIN + DIAL).saturating_sub(begun.elapsed());
+    nodes[2].wait(2, 1, left);
+    nodes[1].wait(2, 1, REJOIN);
+    eprintln!("found after {:?}", begun.elapsed());
+    for (node, peer) in [(1, "n3"), (2, "n2")] {
+        eventually("one connection", || {
+            let conns = nodes[node].conns();
+            let up = |row: &&Value| row["peer"] == peer && row["state"] == "established";
+            let all = |row: &&Value| row["peer"] == peer;
+            conns.iter().filter(up).count() == 1 && conns.iter().filter(all).count() == 1
+        });
+    }
+    everybody_answers(&nodes[1..]);
+    assert!(nodes[1].member("n3")["incarnation"].as_u64() > incarnation);
+    nothing_alarming(&nodes);
+}
+
+/// Checks that each node answers the requests of all others.
+fn everybody_answers(nodes: &[Node<'_>]) {
+    for node in nodes {
+        for peer in nodes.iter().filter(|peer| peer.name != node.name) {
+            assert!(node.asks(&peer.name), "{} to {}", node.name, peer.name);
+        }
+    }
+}
+
+#[test]
+fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
+    let Some(network) = Network::new("hole", 3) else {
+        return;
+    };
+    let lab = Lab::new("netns-hole");
+    let (hole, other) = (quic(1), quic(2));
+    let mut nodes = [
+        network.node(&lab, 1, &[]),
+        network.node(&lab, 2, &["--seed", &hole]),
+        network
+            .node(&lab, 3, &["--seed", &hole, "--seed", &other])
+            .filter("debug,quiche=warn"),
+    ];
+    for node in &mut nodes[..2] {
+        node.start();
+    }
+    meshed(&nodes[..2], PATIENCE);
+    network.cut(&[1], &[3]);
+    let started = Instant::now();
+    nodes[2].start();
+    nodes[2].wait(2, 1, DIAL.saturating_sub(started.elapsed()));
+    let ready = started.elapsed();
+    assert!(ready < DIAL / 2, "the hole delayed it: {ready:?}");
+    assert_eq!(
+        nodes[2].exit_code(&["wait", "--ready", "--timeout", "1s"]),
+        0
+    );
+    assert!(nodes[2].asks("n2") && nodes[1].asks("n3"));
+
+    // n3 cannot reach n1, but n2 can. n2 has told n3 that n1 is a member of the cluster. So n3
+    // dials n1 again and again.
+    let row = || {
+        let conns = nodes[2].conns();
+        let row = conns.iter().find(|row| row["peer"] == "n1").cloned();
+        row.unwrap_or_default()
+    };
+    let mut seen = Value::Null;
+    eventually("a failed dial of n1 and the next one planned", || {
+        seen = row();
+        seen["dials"].as_u64() >= Some(1) && seen["next_dial_seconds"].is_f64()
+    });
+    assert_eq!(seen["state"], "down", "{seen}");
+    let next = seen["next_dial_seconds"].as_f64().unwrap();
+    assert!((0.0..=10.0 * 1.25).contains(&next), "{seen}");
+    let error = seen["last_error"].as_str().unwrap();
+    assert!(error.contains("5s"), "{error}");
+    let dials = seen["dials"].as_u64();
+    eventually("one more dial", || row()["dials"].as_u64() > dials);
+
+    // Reads from the log how long each dial of the seed took.
+    let log = nodes[2].log();
+    let about_seed = |msg: &str| -> Vec<&Value> {
+        log.iter()
+            .filter(|line| line["msg"] == msg && line["seed"] == *hole)
+            .collect()
+    };
+    let (begun, ended) = (about_seed("dialling"), about_seed("seed not reached"));
+    assert!(!ended.is_empty(), "{log:#?}");
+    for (begun, ended) in begun.iter().zip(&ended) {
+        let took = since(time(&begun["ts"]), &ended["ts"]).as_secs_f64();
+        assert!((4.5..=5.5).contains(&took), "{took}");
+    }
+    nothing_alarming(&nodes);
+
+    network.heal();
+    // n3 believes that n1 is alive, so it waits at most 10 s between two dials of n1. One dial may
+    // have begun before the network was repaired.
+    meshed(&nodes, Duration::from_secs(10) + DIAL + REJOIN);
+    one_connection_per_pair(&nodes);
+    nothing_alarming(&nodes);
+}
+
+#[test]
+fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
+    let Some(network) = Network::new("alone", 2) else {
+        return;
+    };
+    let lab = Lab::new("netns-alone");
+    network.cut(&[1], &[2]);
+    let hole = quic(1);
+    let mut node = network
+        .node(&lab, 2, &["--seed", &hole])
+        .filter("debug,quiche=warn");
+
+    // A node that dials the silent seed must still stop quickly.
+    node.start();
+    let asked = Instant::now();
+    node.signal(Signal::TERM);
+    let status = node.ended(PATIENCE);
+    let took = asked.elapsed();
+    assert_eq!(status.code(), Some(0), "{status}");
+    assert!(took < DIAL / 2, "the hole delayed its end: {took:?}");
+    let lines_before = node.log().len();
+
+    let started = Instant::now();
+    node.start();
+    let bound = started.elapsed();
+    assert!(bound < DIAL / 2, "the hole delayed its start: {bound:?}");
+    let conns = node.conns();
+    assert_eq!(conns.len(), 1, "{conns:?}");
+    assert_eq!(conns[0]["state"], "handshaking");
+    assert_eq!(conns[0]["peer"], Value::Null, "its name is not known yet");
+    assert_eq!(conns[0]["addr"], hole);
+    assert_eq!(node.exit_code(&["wait", "--ready", "--timeout", "30s"]), 0);
+    let ready = started.elapsed().as_secs_f64();
+    assert!((4.5..=6.0).contains(&ready), "{ready}");
+    assert_eq!(node.json(&["status"])["ready"], true);
+
+    // The node dials its only seed again after a random time. The maximum of this time doubles with
+    // each attempt.
+    let mut lines = Vec::new();
+    let mut about_seed = |msg: &str| -> Vec<SystemTime> {
+        lines = node.log().split_off(lines_before);
+        lines.retain(|line| line["msg"] == msg && line["seed"] == hole);
+        lines.iter().map(|line| time(&line["ts"])).collect()
+    };
+    eventually("a third dial", || about_seed("dialling").len() >= 3);
+    let (begun, ended) = (about_seed("dialling"), about_seed("seed not reached"));
+    for (dial, (ended, next)) in ended.iter().zip(&begun[1..]).enumerate() {
+        let pause = next.duration_since(*ended).unwrap_or_default();
+        // A busy machine may be up to 400 ms late.
+        let bound = Duration::from_millis(100 << dial) + Duration::from_millis(400);
+        assert!(pause <= bound, "after {dial}: {pause:?}");
+        let took = ended.duration_since(begun[dial]).unwrap().as_secs_f64();
+        assert!((4.5..=5.5).contains(&took), "{took}");
+    }
+    network.heal();
+    let mut seed = network.node(&lab, 1, &[]);
+    seed.start();
+    // The time between two dials can have grown to 10 s, and one dial may already have begun.
+    node.wait(2, 1, Duration::from_secs(10) + DIAL + REJOIN);
+    nothing_alarming(&[node, seed]);
+}
+
+#[test]
+fn a_killed_node_comes_back_with_the_same_and_with_another_address() {
+    let Some(network) = Network::new("rejoin", 3) else {
+        return;
+    };
+    let lab = Lab::new("netns-rejoin");
+    let mut nodes = network.three(&lab);
+
+    // Restarts n3 three times: immediately, after the others have declared it dead, and with a new
+    // address.
+    nodes[2].kill();
+    let killed = Instant::now();
+    nodes[2].start();
+    rejoined(&nodes, REJOIN.saturating_sub(killed.elapsed()));
+
+    nodes[2].kill();
+    for node in &nodes[..2] {
+        node.await_event("member_dead", "n3", 1);
+    }
+    let started = Instant::now();
+    nodes[2].start();
+    rejoined(&nodes, REJOIN.saturating_sub(started.elapsed()));
+
+    nodes[2].kill();
+    network.remove_address("n3", &address(3));
+    network.address("n3", &address(33));
+    nodes[2].bind(&format!("{}:{PORT}", address(33)));
+    let started = Instant::now();
+    nodes[2].start();
+    rejoined(&nodes, REJOIN.saturating_sub(started.elapsed()));
+    for node in &nodes[..2] {
+        assert_eq!(node.member("n3")["quic_addr"], format!("10.77.0.33:{PORT}"));
+        let dials = node.conns();
+        let row = dials.iter().find(|row| row["peer"] == "n3").unwrap();
+        let addr = row["addr"].as_str().unwrap();
+        assert!(addr.starts_with("10.77.0.33:"), "{row}");
+    }
+    calm(&nodes, |_, peer| if peer == "n3" { 3 } else { 0 });
+}
+
+/// Waits until n3 is back and exchanges requests with both others in both directions.
+fn rejoined(nodes: &[Node<'_>; 3], limit: Duration) {
+    let started = Instant::now();
+    let left = || limit.saturating_sub(started.elapsed());
+    let [n1, n2, n3] = nodes;
+    n3.wait(3, 2, left());
+    for node in [n1, n2] {
+        within(left(), "requests both ways", || {
+            node.asks("n3") && n3.asks(&node.name)
+        });
+    }
+    meshed(nodes, left());
+    one_connection_per_pair(nodes);
+}
