@@ -30,7 +30,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const VALID_FOR: Duration = Duration::from_secs(86_400);
 
 /// How long the program watches idle nodes.
@@ -193,7 +193,7 @@ fn run(cli: &Cli) -> Outcome<()> {
         }
     }
     for node in &pair.nodes {
-        node.shutdown(PATIENCE);
+        node.shutdown(TIMEOUT);
     }
     Ok(())
 }
@@ -204,7 +204,7 @@ fn connect() -> Outcome<Pair> {
     let second = Node::builder(authority.identity(&"n2".parse()?, VALID_FOR)?)
         .seed(first.quic_addr().to_string())
         .start()?;
-    second.wait_ready(Ready::Peers(1), PATIENCE)?;
+    second.wait_ready(Ready::Peers(1), TIMEOUT)?;
     let there = first.register("bench")?;
     there.on_request_inline(|request| Ok(request.payload.clone()));
     let here = second.register("bench")?;
@@ -218,7 +218,7 @@ fn connect() -> Outcome<Pair> {
 
 fn requests(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     for _ in 0..count {
-        pair.here.request(&pair.peer, payload, PATIENCE)?;
+        pair.here.request(&pair.peer, payload, TIMEOUT)?;
     }
     Ok(())
 }
@@ -237,7 +237,7 @@ fn many_requests(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
             chain.app.request_then(
                 &chain.peer,
                 &chain.payload,
-                PATIENCE,
+                TIMEOUT,
                 move |reply| match reply {
                     Ok(_) if left > 0 => ask(&next, left - 1),
                     last => drop(
@@ -268,10 +268,10 @@ fn many_requests(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
 
 fn messages(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     let inbox = pair.there.messages().clone();
-    let taker = thread::spawn(move || (0..count).all(|_| inbox.recv_timeout(PATIENCE).is_ok()));
+    let taker = thread::spawn(move || (0..count).all(|_| inbox.recv_timeout(TIMEOUT).is_ok()));
     for _ in 0..count {
         // `send` takes the payload by value, so this call copies `payload`. That is one of the counted allocations.
-        pair.here.send(&pair.peer, payload, PATIENCE)?;
+        pair.here.send(&pair.peer, payload, TIMEOUT)?;
     }
     if taker.join().is_ok_and(|all| all) {
         Ok(())
@@ -284,17 +284,17 @@ fn messages(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
 fn datagrams(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     for _ in 0..count {
         pair.here.send_datagram(&pair.peer, payload)?;
-        pair.there.datagrams().recv_timeout(PATIENCE)?;
+        pair.there.datagrams().recv_timeout(TIMEOUT)?;
     }
     Ok(())
 }
 
 fn pieces(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
-    let mut writer = pair.here.open_stream(&pair.peer, PATIENCE)?;
+    let mut writer = pair.here.open_stream(&pair.peer, TIMEOUT)?;
     let total = count * payload.len() as u64;
     let streams = pair.there.streams().clone();
     let reader = thread::spawn(move || -> Outcome<u64> {
-        let mut stream = streams.recv_timeout(PATIENCE)?;
+        let mut stream = streams.recv_timeout(TIMEOUT)?;
         let mut piece = vec![0; PIECE_BYTES];
         let mut taken = 0;
         loop {

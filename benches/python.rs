@@ -20,7 +20,7 @@ use std::{
 };
 
 use nodosum::{App, Identity, Node, NodeId};
-use support::process::{Lab, PATIENCE, eventually, free_addr};
+use support::process::{Lab, TIMEOUT, eventually, free_addr};
 
 /// The rate that the best row must reach.
 const MIN_RATE: f64 = 5_000.0;
@@ -64,7 +64,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     let app = node.register("upper")?;
     let to: NodeId = "host".parse()?;
     eventually("the worker answers", || {
-        app.request(&to, "", PATIENCE).is_ok()
+        app.request(&to, "", TIMEOUT).is_ok()
     });
 
     println!("callers  requests/s    median       p99");
@@ -107,7 +107,7 @@ fn call_until(app: &App, to: &NodeId, deadline: Instant) -> Vec<Duration> {
     let mut latencies = Vec::new();
     while Instant::now() < deadline {
         let sent_at = Instant::now();
-        let reply = app.request(to, [b'a'; PAYLOAD_BYTES], PATIENCE);
+        let reply = app.request(to, [b'a'; PAYLOAD_BYTES], TIMEOUT);
         latencies.push(sent_at.elapsed());
         assert_eq!(reply.expect("the worker answers"), [b'A'; PAYLOAD_BYTES]);
     }

@@ -1,7 +1,7 @@
 //! Tests how connections end. For each reason there must be exactly one event and one log line with
 //! that reason. Afterwards the process must be idle.
 //!
-//! The tests read the log and the processor time of the whole process, so they run one after the
+//! The tests read the log and the CPU time of the whole process, so they run one after the
 //! other.
 #![expect(
     clippy::disallowed_methods,
@@ -30,7 +30,7 @@ use nodosum::{
     wire::{control::Control, framing::StreamKind},
 };
 use support::{
-    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id},
+    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, full_mesh, id},
     raw_quic::{ALPN, CONTROL, Raw, config, control, hello, preamble, unit},
 };
 
@@ -39,7 +39,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// How long a test watches the process after a connection has ended.
 const WATCHED: Duration = Duration::from_secs(2);
 
-/// The processor time that some idle nodes may use while a test watches them. The limit is
+/// The CPU time that some idle nodes may use while a test watches them. The limit is
 /// generous, because the machine may be busy.
 const CPU_ALLOWED: Duration = Duration::from_millis(300);
 
@@ -197,7 +197,7 @@ fn await_end(events: &Events, peer: &str, reason: &str) {
 
 // ---- the process
 
-/// The processor time of the process and of each thread, in ticks of 10 ms.
+/// The CPU time of the process and of each thread, in ticks of 10 ms.
 struct Usage {
     at: Instant,
     process: u64,
@@ -239,7 +239,7 @@ impl Usage {
     }
 }
 
-/// Returns a thread's name and processor time from a line of `/proc/…/stat`.
+/// Returns a thread's name and CPU time from a line of `/proc/…/stat`.
 fn parse(stat: &str) -> (String, u64) {
     let (head, tail) = stat.rsplit_once(") ").unwrap();
     let name = head.split_once('(').unwrap().1.to_owned();
@@ -286,7 +286,7 @@ impl Relay {
         let target = Arc::new(Mutex::new(None));
         let swallows = Arc::new(AtomicBool::new(false));
         let (to, off) = (Arc::clone(&target), Arc::clone(&swallows));
-        // Nothing stops the threads of the relay. Without datagrams, they use no processor time, so
+        // Nothing stops the threads of the relay. Without datagrams, they use no CPU time, so
         // they do not disturb later tests.
         std::thread::spawn(move || {
             let mut backs: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
@@ -393,7 +393,7 @@ fn a_killed_peer_is_refused_by_its_host_and_dialled_with_backoff() {
             // The remaining node accepted the connection. Without `connected_accept`, all accepted
             // connections share one socket. The system does not report a closed port on such a
             // socket. So the node only notices that the peer is silent.
-            let silence = "nothing heard for the idle time-out";
+            let silence = "nothing heard for the idle timeout";
             await_end(&events, name, silence);
             turn.assert_quiet(&events);
             assert_eq!(turn.ends_told(name).len(), 1);
@@ -441,17 +441,17 @@ fn a_peer_that_vanishes_is_given_up_at_the_idle_time_out() {
     let first = start("n1", &relays[0], None);
     let second = start("n2", &relays[1], Some(relays[0].addr));
     let nodes = [first, second];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let events = nodes.each_ref().map(Node::events);
     for relay in &relays {
         relay.swallows.store(true, SeqCst);
     }
-    turn.assert_one_end(&events[0], "n2", "nothing heard for the idle time-out");
-    turn.assert_one_end(&events[1], "n1", "nothing heard for the idle time-out");
+    turn.assert_one_end(&events[0], "n2", "nothing heard for the idle timeout");
+    turn.assert_one_end(&events[1], "n1", "nothing heard for the idle timeout");
     for relay in &relays {
         relay.swallows.store(false, SeqCst);
     }
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
 }
 
 /// The relays drop all datagrams. To n1, this looks as if the process of n2 had stopped responding.
@@ -461,7 +461,7 @@ fn a_member_that_hangs_is_disconnected_once_it_is_dead_and_callers_are_told() {
     let lab = Lab::new("hangs");
     let relays = [(); 4].map(|()| Relay::new());
     let settings = transport::Config {
-        idle_timeout: 2 * PATIENCE,
+        idle_timeout: 2 * TIMEOUT,
         ping_interval: SECOND / 4,
         ..transport::Config::default()
     };
@@ -477,7 +477,7 @@ fn a_member_that_hangs_is_disconnected_once_it_is_dead_and_callers_are_told() {
     let first = start("n1", [&relays[0], &relays[1]], None);
     let second = start("n2", [&relays[2], &relays[3]], Some(relays[0].addr));
     let nodes = [first, second];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let app = nodes[0].register("orders").unwrap();
     let there = nodes[1].register("orders").unwrap();
     let to = nodes[1].id();
@@ -485,8 +485,8 @@ fn a_member_that_hangs_is_disconnected_once_it_is_dead_and_callers_are_told() {
     for relay in &relays {
         relay.swallows.store(true, SeqCst);
     }
-    app.send(to, "lost", PATIENCE).unwrap();
-    let flushed = app.flush(to, PATIENCE);
+    app.send(to, "lost", TIMEOUT).unwrap();
+    let flushed = app.flush(to, TIMEOUT);
     assert!(
         matches!(flushed, Err(SendErrorKind::Disconnected { .. })),
         "{flushed:?}"
@@ -494,7 +494,7 @@ fn a_member_that_hangs_is_disconnected_once_it_is_dead_and_callers_are_told() {
     await_event(&events, "end", |kind| {
         matches!(kind, EventKind::Disconnected { .. })
     });
-    let delivery = app.broadcast(b"to all", PATIENCE);
+    let delivery = app.broadcast(b"to all", TIMEOUT);
     assert!(delivery.ok.is_empty(), "{delivery:?}");
     drop(there);
 }
@@ -512,8 +512,8 @@ fn a_seed_that_is_a_black_hole_delays_nothing_and_is_given_up_after_five_seconds
         .seed(port_of(&hub))
         .start()
         .unwrap();
-    node.wait_ready(Ready::Started, PATIENCE).unwrap();
-    node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+    node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     let dial_is =
         |text: &'static str| move |line: &Line| line.text == text && line.is_about("addr", addr);
     let (begun, ended) = (dial_is("dialling"), dial_is("handshake ended"));
@@ -542,7 +542,7 @@ fn a_dial_of_a_closed_port_is_refused_and_repeated_with_backoff() {
     let lab = Lab::new("closed");
     let node = lab.builder("n1").start().unwrap();
     let port = free_addr();
-    let error = node.join(&[port.to_string()], PATIENCE).unwrap_err();
+    let error = node.join(&[port.to_string()], TIMEOUT).unwrap_err();
     let told = error.to_string();
     assert!(told.contains("port refused by the peer's host"), "{told}");
     let since = Usage::now();
@@ -593,7 +593,7 @@ fn dials_of_black_holes_follow_the_backoff() {
         .start()
         .unwrap();
     // The node becomes ready after its first dial has failed, because it has no other seed.
-    alone.wait_ready(Ready::Started, PATIENCE).unwrap();
+    alone.wait_ready(Ready::Started, TIMEOUT).unwrap();
 
     // The second case: n1 and n2 know each other through the hub, but neither can reach the other.
     let hub = lab.builder("n9").start().unwrap();
@@ -667,14 +667,14 @@ fn a_peer_that_has_forgotten_the_connection_resets_it() {
     let first = start(local(), local()).unwrap();
     let (quic, gossip) = (first.quic_addr(), first.gossip_addr());
     let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
-    second.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     let events = second.events();
     first.abort();
     drop(first);
     let again = start(quic, gossip).unwrap();
     turn.assert_one_end(&events, "n1", FORGOTTEN);
-    again.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
-    full_mesh(&[again, second], PATIENCE);
+    again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+    full_mesh(&[again, second], TIMEOUT);
 }
 
 #[test]
@@ -688,13 +688,13 @@ fn a_peer_that_restarts_with_a_renewed_key_resets_the_connection() {
     };
     let first = start();
     let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
-    second.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     let events = second.events();
     first.abort();
     drop(first);
     let again = start();
     await_end(&events, "n1", FORGOTTEN);
-    again.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
 }
 
 /// Starts two nodes. `n1` has dialled `n2` through the relay.
@@ -704,7 +704,7 @@ fn through_a_relay(lab: &Lab) -> ([Node; 2], support::relay::Relay) {
     let second = second.start().unwrap();
     let first = lab.builder("n1").seed(relay.addr.to_string());
     let nodes = [first.start().unwrap(), second];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     (nodes, relay)
 }
 
@@ -716,7 +716,7 @@ fn a_peer_whose_address_changes_on_the_way_gets_a_new_connection() {
     relay.change_ports();
     await_end(&first, "n2", FORGOTTEN);
     await_end(&second, "n1", "closed by the peer: address changed");
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
 }
 
 #[test]
@@ -725,7 +725,7 @@ fn a_datagram_that_comes_again_from_elsewhere_ends_no_connection() {
     let (nodes, relay) = through_a_relay(&Lab::new("replayed"));
     let events = nodes.each_ref().map(Node::events);
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    stranger.set_read_timeout(Some(PATIENCE)).unwrap();
+    stranger.set_read_timeout(Some(TIMEOUT)).unwrap();
     let recorded = relay.recorded_inbound();
     let is_long = |datagram: &&Vec<u8>| datagram[0] & 0x80 == 0 && datagram.len() > 60;
     let recorded = recorded.iter().find(is_long).unwrap();
@@ -752,7 +752,7 @@ fn a_tls_alert_is_told_once_however_often_it_comes() {
     eventually("several refusals, seen from both ends", || {
         ends(ours).len() >= 3 && ends(theirs).len() >= 3
     });
-    stranger.wait_ready(Ready::Started, PATIENCE).unwrap();
+    stranger.wait_ready(Ready::Started, TIMEOUT).unwrap();
     let before = ends(ours).len();
     let since = Usage::now();
     std::thread::sleep(WATCHED);

@@ -10,7 +10,7 @@ mod support;
 use std::{fs, thread, time::Duration};
 
 use nodosum::{EventKind, MemberStatus, Ready, SendErrorKind};
-use support::cluster::{Lab, PATIENCE, await_event, eventually, full_mesh, id};
+use support::cluster::{Lab, TIMEOUT, await_event, eventually, full_mesh, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -68,16 +68,16 @@ fn each_connection_gets_a_thread_of_its_own_with_its_first_request() {
         let shown = fs::read_to_string("/proc/thread-self/comm").unwrap();
         let name = thread::current().name().unwrap().to_owned();
         enter.send((name, shown)).unwrap();
-        let _ = released.recv_timeout(2 * PATIENCE);
+        let _ = released.recv_timeout(2 * TIMEOUT);
         Ok(Vec::new())
     });
-    let ask = |app: &nodosum::App| app.request_async(nodes[0].id(), "", 2 * PATIENCE).unwrap();
+    let ask = |app: &nodosum::App| app.request_async(nodes[0].id(), "", 2 * TIMEOUT).unwrap();
     nodes
         .iter()
-        .for_each(|it| it.wait_ready(Ready::Peers(5), PATIENCE).unwrap());
+        .for_each(|it| it.wait_ready(Ready::Peers(5), TIMEOUT).unwrap());
     let replies: Vec<_> = apps[1..].iter().map(ask).collect();
     for _ in &replies {
-        let (name, shown) = entered.recv_timeout(PATIENCE).unwrap();
+        let (name, shown) = entered.recv_timeout(TIMEOUT).unwrap();
         assert!(name.starts_with("nd-peer-"), "{name}");
         assert_eq!(shown.trim(), name);
     }
@@ -113,7 +113,7 @@ fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_
     });
     let nodes: Vec<_> = [first].into_iter().chain(others).collect();
     for node in &nodes {
-        node.wait_ready(Ready::Peers(5), PATIENCE).unwrap();
+        node.wait_ready(Ready::Peers(5), TIMEOUT).unwrap();
     }
     if is_alone {
         // The test may have to wait, because a new thread has no name until it first runs.
@@ -134,7 +134,7 @@ fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_
                 scope.spawn(move || {
                     for round in 0..200 {
                         let payload = format!("{i} to {j}, {round}");
-                        let reply = app.request(other.id(), &payload, PATIENCE);
+                        let reply = app.request(other.id(), &payload, TIMEOUT);
                         assert_eq!(reply.as_deref(), Ok(payload.as_bytes()));
                     }
                 });
@@ -143,7 +143,7 @@ fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_
     });
     // The end of one node must not affect connections between the others.
     nodes[5].abort();
-    let reply = apps[1].request(nodes[2].id(), "still", PATIENCE);
+    let reply = apps[1].request(nodes[2].id(), "still", TIMEOUT);
     assert_eq!(reply.as_deref(), Ok(&b"still"[..]));
     for node in &nodes[..5] {
         let report = node.shutdown(10 * SECOND);
@@ -159,7 +159,7 @@ fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_
 fn a_node_without_seeds_becomes_ready_at_once() {
     let lab = Lab::new("alone");
     let node = lab.builder("n1").start().unwrap();
-    node.wait_ready(Ready::Started, PATIENCE).unwrap();
+    node.wait_ready(Ready::Started, TIMEOUT).unwrap();
     assert!(node.status().ready);
 }
 
@@ -196,7 +196,7 @@ fn a_killed_node_is_found_dead_and_a_leaving_one_left() {
 fn messages_arrive_in_order_and_are_acknowledged() {
     let lab = Lab::new("order");
     let nodes = lab.start(2);
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let sender = nodes[0].register("log").unwrap();
     let receiver = nodes[1].register("log").unwrap();
     let to = nodes[1].id();

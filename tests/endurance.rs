@@ -31,7 +31,7 @@ use nodosum::{
     App, ConnectionState, EventKind, Events, Fingerprint, Identity, Node, NodeId, Profile, Ready,
     RequestError, SendErrorKind, Stream, transport::Config,
 };
-use support::cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh};
+use support::cluster::{Lab, TIMEOUT, eventually, free_addr, full_mesh};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -105,7 +105,7 @@ impl Turn {
 
     fn assert_nothing_left(&self) {
         eventually("all threads are gone", || node_threads().is_empty());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while descriptors().len() != self.descriptors.len() {
             assert!(
                 Instant::now() < deadline,
@@ -199,7 +199,7 @@ fn a_quarter_gigabyte_passes_through_small_windows_while_the_reader_pauses() {
     let seed = first.quic_addr().to_string();
     let second = lab.builder("n2").seed(seed).transport(config());
     let nodes = [first, second.start().unwrap()];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let here = nodes[0].register("bytes").unwrap();
     let there = nodes[1].register("bytes").unwrap();
     let bytes = amount(256, 8) << 20;
@@ -207,7 +207,7 @@ fn a_quarter_gigabyte_passes_through_small_windows_while_the_reader_pauses() {
     let opened = here.open_stream(nodes[1].id(), 10 * SECOND).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| write_all(&opened, bytes));
-        let accepted = there.streams().recv_timeout(PATIENCE).unwrap();
+        let accepted = there.streams().recv_timeout(TIMEOUT).unwrap();
         assert_eq!(read_all(&accepted), bytes);
     });
     eprintln!("{} MiB in {:?}", bytes >> 20, began.elapsed());
@@ -223,7 +223,7 @@ fn ask(app: &App, to: &NodeId, thread: u64, count: u64) -> Duration {
     for round in 0..count {
         let number = thread << 32 | round;
         let began = Instant::now();
-        let answer = app.request(to, number.to_be_bytes(), PATIENCE);
+        let answer = app.request(to, number.to_be_bytes(), TIMEOUT);
         longest = longest.max(began.elapsed());
         assert_eq!(answer, Ok((!number).to_be_bytes().to_vec()));
     }
@@ -260,7 +260,7 @@ fn a_million_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
     let longest = thread::scope(|scope| {
         scope.spawn(|| {
             for number in 0..messages {
-                here.send(to, number.to_be_bytes(), PATIENCE).unwrap();
+                here.send(to, number.to_be_bytes(), TIMEOUT).unwrap();
             }
         });
         let ask = |thread| {
@@ -279,7 +279,7 @@ fn a_million_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
         began.elapsed()
     );
     assert!(longest < LONGEST_REQUEST + by_others(), "{longest:?}");
-    here.flush(to, PATIENCE).unwrap();
+    here.flush(to, TIMEOUT).unwrap();
     assert!(order.try_iter().eq(0..messages), "messages out of order");
     assert_eq!(asked.0.load(Relaxed), each * THREADS);
     let numbers = (0..THREADS).flat_map(|thread| (0..each).map(move |round| thread << 32 | round));
@@ -308,7 +308,7 @@ fn the_connection(node: &Node) -> Option<nodosum::Side> {
 fn keep_asking(app: &App, to: &NodeId, answered: &AtomicU64, is_over: &AtomicBool) {
     while !is_over.load(Relaxed) {
         let is_first = answered.load(Relaxed) == 0;
-        match app.request(to, "?", PATIENCE) {
+        match app.request(to, "?", TIMEOUT) {
             Ok(_) => {
                 answered.fetch_add(1, Relaxed);
             }
@@ -372,7 +372,7 @@ fn dial_each_other(lab: &Lab, delays: [Duration; 2]) {
             let (answered, is_over) = (&answered[index], &is_over);
             scope.spawn(move || keep_asking(app, to, answered, is_over))
         });
-        full_mesh(&nodes, PATIENCE);
+        full_mesh(&nodes, TIMEOUT);
         eventually("both have one connection, and it is the same", || {
             let sides = [the_connection(&nodes[0]), the_connection(&nodes[1])];
             matches!(sides, [Some(one), Some(other)] if one != other)
@@ -382,7 +382,7 @@ fn dial_each_other(lab: &Lab, delays: [Duration; 2]) {
         });
         for (app, to) in apps.iter().zip([nodes[1].id(), nodes[0].id()]) {
             for _ in 0..10 {
-                app.request(to, "!", PATIENCE).unwrap();
+                app.request(to, "!", TIMEOUT).unwrap();
             }
         }
         eventually("both have asked all the while", || {
@@ -439,7 +439,7 @@ fn connect_at_once(lab: &Lab, count: usize) -> Duration {
                 together.wait();
                 let began = Instant::now();
                 let node = builder.start().unwrap();
-                node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+                node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
                 (node, began.elapsed())
             })
         };
@@ -524,7 +524,7 @@ fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
     let began = Instant::now();
     (0..times).for_each(|_| act());
     let took = began.elapsed();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Holdings::of(node) != before {
         let now = Holdings::of(node);
         assert!(Instant::now() < deadline, "{before:?}, now {now:?}");
@@ -545,7 +545,7 @@ fn ten_thousand_visits_leave_nothing_behind() {
     again_and_again(&host, "visits", amount(10_000, 100), || {
         let visitor = Node::builder(visitor.clone()).profile(Profile::Local);
         let visitor = visitor.seed(&seed).start().unwrap();
-        visitor.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+        visitor.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
         visitor.abort();
     });
     shut_down(&[host]);
@@ -570,7 +570,7 @@ fn ten_thousand_failed_dials_leave_nothing_behind() {
     let seeds = seeds.map(|addr| addr.to_string());
     let times = amount(10_000, 90).div_ceil(3);
     again_and_again(&node, "dials of all three", times, || {
-        node.join(&seeds, PATIENCE).unwrap_err();
+        node.join(&seeds, TIMEOUT).unwrap_err();
     });
     let dials = node.figures().connections.dials;
     eprintln!("dials: {dials:?}");
@@ -603,7 +603,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
     let identity = Identity::from_dir(lab.path("n1")).unwrap();
     let builder = Node::builder(identity).profile(Profile::Local);
     let node = builder.seed(&victim.quic).start().unwrap();
-    node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     let to = &support::cluster::id("n2");
     let events = node.events();
     let app = node.register("echo").unwrap();
@@ -636,7 +636,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         for _ in 0..16 {
             scope.spawn(|| {
                 let error = loop {
-                    match app.request(to, "?", PATIENCE) {
+                    match app.request(to, "?", TIMEOUT) {
                         Ok(_) => answered.fetch_add(1, Relaxed),
                         Err(error) => break error,
                     };
@@ -647,7 +647,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         }
         scope.spawn(|| {
             let error = loop {
-                let pending = app.request_async(to, vec![1; 100_000], PATIENCE);
+                let pending = app.request_async(to, vec![1; 100_000], TIMEOUT);
                 match pending.and_then(nodosum::PendingReply::wait) {
                     Ok(_) => answered.fetch_add(1, Relaxed),
                     Err(error) => break error,
@@ -660,8 +660,8 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
             let error = loop {
                 let (told, outcome) = std::sync::mpsc::channel();
                 let then = move |outcome| told.send(outcome).unwrap();
-                let asked = app.request_then(to, "?", PATIENCE, then);
-                let outcome = asked.and_then(|()| outcome.recv_timeout(PATIENCE).unwrap());
+                let asked = app.request_then(to, "?", TIMEOUT, then);
+                let outcome = asked.and_then(|()| outcome.recv_timeout(TIMEOUT).unwrap());
                 match outcome {
                     Ok(_) => answered.fetch_add(1, Relaxed),
                     Err(error) => break error,
@@ -673,7 +673,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         scope.spawn(|| {
             // Nobody reads these messages, so `send` soon waits for free space.
             let error = loop {
-                if let Err(error) = app.send(to, vec![2; 50_000], PATIENCE) {
+                if let Err(error) = app.send(to, vec![2; 50_000], TIMEOUT) {
                     break error.kind;
                 }
             };
@@ -682,16 +682,16 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         });
         scope.spawn(|| {
             // The peer never accepts this stream, so `read` waits.
-            let stream = app.open_stream(to, PATIENCE).unwrap();
-            stream.set_read_timeout(Some(PATIENCE));
+            let stream = app.open_stream(to, TIMEOUT).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT));
             (&stream).write_all(b"hello").unwrap();
             let error = (&stream).read(&mut [0; 1]).unwrap_err();
             let is_typed = error.kind() == std::io::ErrorKind::ConnectionAborted;
             end("read", error.to_string(), is_typed);
         });
         scope.spawn(|| {
-            let stream = app.open_stream(to, PATIENCE).unwrap();
-            stream.set_write_timeout(Some(PATIENCE));
+            let stream = app.open_stream(to, TIMEOUT).unwrap();
+            stream.set_write_timeout(Some(TIMEOUT));
             let error = loop {
                 if let Err(error) = (&stream).write(&[3; 10_000]) {
                     break error;
@@ -704,7 +704,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         let killed_at = Instant::now();
         victim.kill();
         let is_death = |kind| matches!(kind, EventKind::MemberDead { .. });
-        while !is_death(events.recv_timeout(PATIENCE).unwrap().kind) {}
+        while !is_death(events.recv_timeout(TIMEOUT).unwrap().kind) {}
         (killed_at, Instant::now())
     });
     let ended = ended.into_inner().unwrap();

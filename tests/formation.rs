@@ -25,7 +25,7 @@ use nodosum::{
     App, BootId, ConnectionState, MemberStatus, Node, NodeId, NotReady, Profile, Ready, Side,
     transport::Config,
 };
-use support::cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh, id};
+use support::cluster::{Lab, TIMEOUT, eventually, free_addr, full_mesh, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -169,10 +169,10 @@ fn one_connection_per_pair(nodes: &[Node]) -> Result<(), String> {
     }
 }
 
-fn await_one_connection_per_pair(nodes: &[Node], patience: Duration) {
-    let deadline = Instant::now() + patience;
+fn await_one_connection_per_pair(nodes: &[Node], timeout: Duration) {
+    let deadline = Instant::now() + timeout;
     while let Err(why) = one_connection_per_pair(nodes) {
-        assert!(Instant::now() < deadline, "after {patience:?}: {why}");
+        assert!(Instant::now() < deadline, "after {timeout:?}: {why}");
         std::thread::park_timeout(Duration::from_millis(5));
     }
 }
@@ -180,8 +180,8 @@ fn await_one_connection_per_pair(nodes: &[Node], patience: Duration) {
 /// Starts `count` nodes at the same time. The first `seeds` of them are the seeds of all nodes,
 /// even of themselves.
 ///
-/// The nodes have a longer idle time-out than the default, to test a limit of quiche. In a
-/// handshake, quiche has only 128 bytes for the transport parameters. The longer time-out needs
+/// The nodes have a longer idle timeout than the default, to test a limit of quiche. In a
+/// handshake, quiche has only 128 bytes for the transport parameters. The longer timeout needs
 /// more of these bytes. A Retry also needs more, because it adds a connection id. Some clients get
 /// a Retry if many handshakes run at once.
 fn start_at_once(lab: &Lab, count: usize, seeds: usize) -> Vec<Node> {
@@ -240,14 +240,14 @@ fn forms_at_once(cluster: &str, count: usize, seeds: usize) {
     let started = Instant::now();
     let nodes = start_at_once(&lab, count, seeds);
     for node in &nodes {
-        node.wait_ready(Ready::Started, PATIENCE).unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
     }
-    full_mesh(&nodes, PATIENCE.saturating_sub(started.elapsed()));
+    full_mesh(&nodes, TIMEOUT.saturating_sub(started.elapsed()));
     for node in &nodes {
         node.wait_ready(Ready::FullMesh, SECOND).unwrap();
     }
     eprintln!("{count} nodes: full mesh after {:?}", started.elapsed());
-    await_one_connection_per_pair(&nodes, PATIENCE);
+    await_one_connection_per_pair(&nodes, TIMEOUT);
     eprintln!("{count} nodes: settled after {:?}", started.elapsed());
     shut_down(&nodes);
     for node in &nodes {
@@ -299,7 +299,7 @@ fn a_first_node_becomes_ready_although_its_seeds_are_closed_ports_and_black_hole
                 "{error} does not name the seed"
             );
         }
-        node.wait_ready(Ready::Started, PATIENCE).unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
         assert!(node.status().ready);
         shut_down(&[node]);
     }
@@ -351,7 +351,7 @@ fn waiting_for_what_does_not_come_answers_in_time_and_says_what_is_missing() {
     // A thread that already waits must return when the node shuts down.
     let waiter = {
         let node = nodes[0].clone();
-        std::thread::spawn(move || node.wait_ready(Ready::Peers(9), PATIENCE))
+        std::thread::spawn(move || node.wait_ready(Ready::Peers(9), TIMEOUT))
     };
     shut_down(&nodes);
     assert_eq!(waiter.join().unwrap(), Err(NotReady::Stopped));
@@ -362,7 +362,7 @@ fn waiting_for_what_does_not_come_answers_in_time_and_says_what_is_missing() {
         Ready::FullMesh,
     ] {
         let asked = Instant::now();
-        assert_eq!(nodes[0].wait_ready(ready, PATIENCE), Err(NotReady::Stopped));
+        assert_eq!(nodes[0].wait_ready(ready, TIMEOUT), Err(NotReady::Stopped));
         assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
     }
     drop(nodes);
@@ -385,7 +385,7 @@ fn rejoins_ten_times(cluster: &str, mut moves: impl FnMut(u32) -> bool) {
     let lab = Lab::new(cluster);
     let mut nodes = lab.start(3);
     let mut apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
-    await_one_connection_per_pair(&nodes, PATIENCE);
+    await_one_connection_per_pair(&nodes, TIMEOUT);
     let seeds = [
         nodes[0].quic_addr().to_string(),
         nodes[1].quic_addr().to_string(),
@@ -405,8 +405,8 @@ fn rejoins_ten_times(cluster: &str, mut moves: impl FnMut(u32) -> bool) {
         let boot = new.boot_id();
         apps.push(answers_with_its_life(&new));
         nodes.push(new);
-        let patience = 10 * SECOND;
-        let deadline = started + patience;
+        let timeout = 10 * SECOND;
+        let deadline = started + timeout;
         loop {
             let outcome = is_whole_again(&nodes, &apps, boot);
             match outcome {
@@ -485,7 +485,7 @@ fn another_node_on_the_ports_of_a_killed_one_is_itself() {
             .all(|node| alive(node) == [id("n1"), id("n2"), id("n4")])
     });
     for node in &nodes {
-        node.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+        node.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     }
     shut_down(&nodes);
     drop(nodes);
@@ -529,7 +529,7 @@ fn nodes_on_ipv4_and_on_ipv6_meet_through_one_that_has_both() {
     ];
     let apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
     let boot = nodes[2].boot_id();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     eventually("the connections are in use", || {
         is_whole_again(&nodes, &apps, boot).is_ok()
     });
@@ -551,8 +551,8 @@ fn of_two_nodes_that_dial_each_other_one_connection_survives() {
     let lab = Lab::new("cross");
     for _ in 0..10 {
         let nodes = start_at_once(&lab, 2, 2);
-        full_mesh(&nodes, PATIENCE);
-        await_one_connection_per_pair(&nodes, PATIENCE);
+        full_mesh(&nodes, TIMEOUT);
+        await_one_connection_per_pair(&nodes, TIMEOUT);
         shut_down(&nodes);
     }
     alone.end();
@@ -574,7 +574,7 @@ fn the_drop_of_the_last_handle_ends_every_thread_although_an_application_handle_
     let lab = Lab::new("dropped");
     let mut nodes = lab.start(2);
     let apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
-    apps[0].request(nodes[1].id(), b"", PATIENCE).unwrap();
+    apps[0].request(nodes[1].id(), b"", TIMEOUT).unwrap();
     let clone = nodes.remove(0);
     drop(nodes);
     eventually("n2 is disconnected", || clone.peers().is_empty());
@@ -606,7 +606,7 @@ fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory
     }
     let lab = Lab::new("leak");
     let stayer = lab.builder("n1").profile(Profile::Local).start().unwrap();
-    stayer.wait_ready(Ready::Started, PATIENCE).unwrap();
+    stayer.wait_ready(Ready::Started, TIMEOUT).unwrap();
     // A thread sets its name when it first runs.
     let own = ["nd-reactor", "nd-time"];
     eventually("its threads have their names", || {
@@ -624,7 +624,7 @@ fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory
             .start()
             .unwrap();
         let boot = guest.boot_id();
-        guest.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+        guest.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
         eventually("the stayer is connected to this life", || {
             let knows = stayer
                 .members()

@@ -22,7 +22,7 @@ use std::{
 use log::{LevelFilter, Log, Metadata, Record};
 use nodosum::{App, Node, RequestError, wire::control::Control, wire::framing::StreamKind};
 use support::{
-    cluster::{Lab, PATIENCE, eventually, id},
+    cluster::{Lab, TIMEOUT, eventually, id},
     raw_quic::{ALPN, CONTROL, End, Raw},
 };
 
@@ -74,7 +74,7 @@ impl Log for Forwarder {
                 node.keys(),
             );
             for member in node.members() {
-                let _ = app.send(&member.node, record.args().to_string(), PATIENCE);
+                let _ = app.send(&member.node, record.args().to_string(), TIMEOUT);
             }
         }
         IS_FORWARDING.set(false);
@@ -93,23 +93,23 @@ fn live(lab: &Lab, nodes: &[Node]) {
     apps[1].on_request_inline(|request| Ok(request.payload.clone()));
     for size in [1, 100_000] {
         let payload = vec![7; size];
-        assert_eq!(apps[0].request(to, &payload, PATIENCE), Ok(payload.clone()));
-        apps[0].send_confirmed(to, payload, PATIENCE).unwrap();
+        assert_eq!(apps[0].request(to, &payload, TIMEOUT), Ok(payload.clone()));
+        apps[0].send_confirmed(to, payload, TIMEOUT).unwrap();
     }
-    let stream = apps[0].open_stream(to, PATIENCE).unwrap();
+    let stream = apps[0].open_stream(to, TIMEOUT).unwrap();
     (&stream).write_all(b"words").unwrap();
     stream.finish();
     let mut words = String::new();
-    let far_end = apps[1].streams().recv_timeout(PATIENCE).unwrap();
+    let far_end = apps[1].streams().recv_timeout(TIMEOUT).unwrap();
     (&far_end).read_to_string(&mut words).unwrap();
     assert_eq!(words, "words");
     nodes[0].emit_event("event", "to all").unwrap();
 
     // The peer does not have this application.
     let alone = nodes[0].register("alone").unwrap();
-    let refused = alone.request(to, "?", PATIENCE);
+    let refused = alone.request(to, "?", TIMEOUT);
     assert!(matches!(refused, Err(RequestError::NoHandler { .. })));
-    assert!(alone.send_confirmed(to, "?", PATIENCE).is_err());
+    assert!(alone.send_confirmed(to, "?", TIMEOUT).is_err());
 
     // The certificate of this node comes from another authority.
     let seed = nodes[0].quic_addr().to_string();
@@ -121,7 +121,7 @@ fn live(lab: &Lab, nodes: &[Node]) {
     stranger.abort();
 
     // This peer breaks the protocol.
-    let issued = lab.authority.issue(&id("n0"), PATIENCE).unwrap();
+    let issued = lab.authority.issue(&id("n0"), TIMEOUT).unwrap();
     let mut config = support::raw_quic::config(Some(&issued.into()), &[ALPN]);
     let mut raw = Raw::dial(nodes[0].quic_addr(), None, &mut config);
     let mut opening = support::raw_quic::preamble(StreamKind::Control, "");
@@ -163,7 +163,7 @@ fn a_logger_can_call_the_node_from_every_line_that_writes_a_record() {
         live(&lab, &nodes);
         done.send(()).unwrap();
     });
-    let outcome = is_done.recv_timeout(2 * PATIENCE);
+    let outcome = is_done.recv_timeout(2 * TIMEOUT);
     let lines = FORWARDER.lines.lock().unwrap();
     assert!(outcome.is_ok(), "{outcome:?} after {lines:#?}");
     let quiche = lines.keys().filter(|(file, _)| file.contains("quiche"));

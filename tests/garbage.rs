@@ -29,7 +29,7 @@ use nodosum::{
     unversioned::{Rng, trust::Header},
 };
 use support::{
-    cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh, id},
+    cluster::{Lab, TIMEOUT, eventually, free_addr, full_mesh, id},
     relay::Relay,
 };
 
@@ -158,7 +158,7 @@ fn relayed_cluster(lab: &Lab, count: usize) -> Vec<Relayed> {
         all.push(Relayed::start(lab, &format!("n{i}"), Some(seed)));
     }
     let nodes: Vec<Node> = all.iter().map(|relayed| relayed.node.clone()).collect();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     eventually("one connection per pair is left", || {
         all.iter().all(|relayed| {
             let state = State::of(&relayed.node);
@@ -540,7 +540,7 @@ fn recorded_gossip_that_is_sent_again_changes_nothing_and_revives_nobody() {
     let seed = all[0].quic.addr;
     all.push(Relayed::start(&lab, "n3", Some(seed)));
     let nodes: Vec<Node> = all.iter().map(|relayed| relayed.node.clone()).collect();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     eventually("it has settled", || {
         all.iter().all(|relayed| {
             let state = State::of(&relayed.node);

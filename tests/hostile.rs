@@ -43,7 +43,7 @@ use nodosum::{
 use prost::Message as _;
 use ring::rand::SystemRandom;
 use support::{
-    cluster::{Chatter, Lab, PATIENCE, eventually, free_addr, full_mesh, id},
+    cluster::{Chatter, Lab, TIMEOUT, eventually, free_addr, full_mesh, id},
     raw_quic::{
         ALPN, CONTROL, Certificate, End, Raw, config, control, hello, preamble, request, unit,
     },
@@ -99,7 +99,7 @@ impl<'a> Watch<'a> {
     fn begin(nodes: &'a [Node]) -> Self {
         // Nodes can be connected before they have finished joining. So this function waits until they have finished.
         for node in nodes {
-            node.wait_ready(Ready::Started, PATIENCE).unwrap();
+            node.wait_ready(Ready::Started, TIMEOUT).unwrap();
         }
         nodes.iter().for_each(turn);
         let honest: Vec<NodeId> = nodes.iter().map(|node| node.id().clone()).collect();
@@ -546,7 +546,7 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
     let mut nodes = vec![start(0, None)];
     let seed = nodes[0].quic_addr();
     nodes.extend([start(1, Some(seed)), start(2, Some(seed))]);
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     eventually("ten seconds' worth of gossip was recorded", || {
         relays.iter().all(|relay| relay.has_seen(60))
     });
@@ -595,7 +595,7 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
     drop(gone);
     nodes.push(start(2, Some(seed)));
     let boot = nodes[2].boot_id();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     eventually("everybody knows the new life", || {
         nodes.iter().all(|node| {
             let known = member(node, &id("n3"));
@@ -851,7 +851,7 @@ fn events_are_neither_forged_in_the_name_of_others_nor_played_again() {
     let builder = lab.builder("n3").seed(&seed);
     nodes.push(builder.start().unwrap());
     for node in &nodes {
-        node.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+        node.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     }
     let events = nodes[2].events();
     let mut insider = Insider::dial(&lab, "n8", &nodes[2]);
@@ -1122,7 +1122,7 @@ fn an_insider_lies_about_others_in_vain() {
     let dead = id("n3");
     nodes[2].abort();
     let by_insider = format!("forced out by {}", insider.name);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         assert!(
             Instant::now() < deadline,
@@ -1206,7 +1206,7 @@ fn syncs_without_end_or_without_a_reader_are_cut_off() {
     let mut deaf = Insider::dial(&lab, "n9", &nodes[0]);
     deaf.loot();
     deaf.raw.reads = false;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while deaf.raw.quic.peer_error().is_none() {
         assert!(Instant::now() < deadline, "it may ask for ever");
         if deaf.raw.quic.peer_streams_left_bidi() > 0 {
@@ -1239,7 +1239,7 @@ fn talking(name: &str) -> (Lab, Vec<Node>, Chatter) {
     let first = start("n1", Vec::new());
     let seed = first.quic_addr().to_string();
     let nodes = vec![first, start("n2", vec![seed])];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let chatter = Chatter::begin(&nodes);
     (lab, nodes, chatter)
 }
@@ -1397,7 +1397,7 @@ fn handshakes_that_are_begun_and_left_take_no_more_than_their_share() {
     // During the flood, new clients must first prove their address. A real node does this and gets in.
     let late = lab.builder("n3").seed(nodes[0].quic_addr().to_string());
     let late = late.start().unwrap();
-    late.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+    late.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     assert!(nodes[0].status().transport.retries > 0);
     // If a host has not proved its address, the node allows it 16 handshakes at once. This check tolerates 17.
     assert!((1..=17).contains(&most), "{most} handshakes at once");

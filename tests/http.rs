@@ -19,7 +19,7 @@ use std::{
 
 use nodosum::{EventKind, Node};
 use support::{
-    cluster::{Lab, PATIENCE, await_event, eventually, full_mesh, id},
+    cluster::{Lab, TIMEOUT, await_event, eventually, full_mesh, id},
     web::{Answer, connect, get, get_with, read_one, say},
 };
 
@@ -48,7 +48,7 @@ fn cluster(lab: &Lab, count: usize) -> (Vec<Node>, SocketAddr) {
         let node = lab.builder(&format!("n{i}")).seed(&seed);
         nodes.push(node.start().unwrap());
     }
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     (nodes, http)
 }
 
@@ -66,7 +66,7 @@ fn every_path_answers_and_what_is_wrong_is_refused() {
     let (nodes, http) = cluster(&lab, 3);
 
     eventually("everybody tells how far all others are", || {
-        let times = nodes[1].round_trip_times(PATIENCE);
+        let times = nodes[1].round_trip_times(TIMEOUT);
         let is_whole =
             |(node, row): (_, &BTreeMap<_, _>)| row.len() == 2 && !row.contains_key(node);
         times.len() == 3 && times.iter().all(is_whole)
@@ -261,7 +261,7 @@ fn a_client_that_does_not_take_its_answer_is_dropped() {
         asked += 1;
     }
     assert!(asked < 100_000, "it was always read");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     // After the server has closed the connection, writing fails.
     while stream.write_all(b"G").is_ok_and(|()| true) || is_timeout(&stream) {
         assert!(Instant::now() < deadline, "it was not dropped");
@@ -304,7 +304,7 @@ fn readiness_can_wait_until_a_voter_votes() {
     assert_eq!(get(http, "/readyz?voter").status, 200);
 
     let (voting, http) = start("n3", "n3", Duration::from_millis(500));
-    voting.wait_voting(PATIENCE).unwrap();
+    voting.wait_voting(TIMEOUT).unwrap();
     assert_eq!(get(http, "/readyz?voter").status, 200);
     stop(vec![starting, no_voter, voting]);
 }
@@ -318,7 +318,7 @@ fn a_node_is_not_ready_as_soon_as_it_leaves() {
     assert_eq!(get(http, "/readyz").status, 200);
     let leaver = nodes[0].clone();
     let leaving = std::thread::Builder::new();
-    let leaving = leaving.spawn(move || leaver.leave(PATIENCE)).unwrap();
+    let leaving = leaving.spawn(move || leaver.leave(TIMEOUT)).unwrap();
     await_event(&events, "leaving", |kind| *kind == EventKind::Leaving);
     let ready = get(http, "/readyz");
     assert_eq!(ready.status, 503);
@@ -427,7 +427,7 @@ fn what_peers_say_is_shown_as_text() {
         .seed(first.quic_addr().to_string())
         .tag("<b>", hostile);
     let nodes = vec![first, second.start().unwrap()];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     nodes[1].emit_event("news", hostile).unwrap();
     let mut page = get(http, "/debug/quic");
     eventually("the event is on the page", || {
@@ -520,7 +520,7 @@ fn the_program_serves_the_objects_that_its_commands_print() {
         .node("n2")
         .flags(&["--seed", &seed, "--profile", "local"]);
     second.start();
-    first.wait(2, 1, PATIENCE);
+    first.wait(2, 1, TIMEOUT);
     let ports = fs::read_to_string(lab.path("n1.ports")).unwrap();
     let ports: serde_json::Value = serde_json::from_str(&ports).unwrap();
     let http: SocketAddr = ports["http"].as_str().unwrap().parse().unwrap();
@@ -550,7 +550,7 @@ fn the_program_serves_the_objects_that_its_commands_print() {
         assert_eq!(say(http, &request).status, 200, "{named:?}");
     }
     first.signal(rustix::process::Signal::TERM);
-    assert!(first.ended(PATIENCE).success());
+    assert!(first.ended(TIMEOUT).success());
     assert!(
         TcpStream::connect(http).is_err(),
         "the server outlived the node"
@@ -631,14 +631,14 @@ fn busy_cluster(lab: &Lab) -> (Vec<Node>, SocketAddr) {
     }
     let n2 = id("n2");
     for i in 0..50_u8 {
-        assert_eq!(apps[0].request(&n2, [i], PATIENCE).unwrap(), [i]);
-        apps[0].send(&n2, [i], PATIENCE).unwrap();
-        apps[1].send(&id("n1"), [i], PATIENCE).unwrap();
+        assert_eq!(apps[0].request(&n2, [i], TIMEOUT).unwrap(), [i]);
+        apps[0].send(&n2, [i], TIMEOUT).unwrap();
+        apps[1].send(&id("n1"), [i], TIMEOUT).unwrap();
     }
-    apps[0].flush(&n2, PATIENCE).unwrap();
-    apps[1].flush(&id("n1"), PATIENCE).unwrap();
+    apps[0].flush(&n2, TIMEOUT).unwrap();
+    apps[1].flush(&id("n1"), TIMEOUT).unwrap();
     let stranger = nodes[1].register("stranger").unwrap();
-    stranger.send(&id("n1"), [1], PATIENCE).unwrap();
+    stranger.send(&id("n1"), [1], TIMEOUT).unwrap();
     let events = nodes[0].events();
     nodes.pop().unwrap().abort();
     // On a busy machine, either event can come first.
@@ -789,16 +789,16 @@ fn no_counter_runs_backwards_when_connections_are_replaced() {
     for life in 0..4 {
         let other = nodes[1].register("chat").unwrap();
         for _ in 0..20 {
-            app.send(&id("n2"), vec![7; 10_000], PATIENCE).unwrap();
+            app.send(&id("n2"), vec![7; 10_000], TIMEOUT).unwrap();
             look("while sending");
         }
-        app.flush(&id("n2"), PATIENCE).unwrap();
+        app.flush(&id("n2"), TIMEOUT).unwrap();
         assert_eq!(other.messages().len(), 20);
         let events = nodes[0].events();
         if life % 2 == 0 {
             nodes[1].abort();
         } else {
-            nodes[1].shutdown(PATIENCE);
+            nodes[1].shutdown(TIMEOUT);
         }
         drop(other);
         await_event(&events, "end of n2", |kind| {

@@ -57,7 +57,7 @@ const IDLE: u64 = 15 * SEC;
 /// After this many unanswered pings in a row, the connection reports that the peer may be dead.
 const PINGS_MISSED: u8 = 3;
 /// How long a node keeps a connection after the peer's host said that nobody listens on the port.
-const REFUSED_PATIENCE: u64 = SEC;
+const REFUSED_TIMEOUT: u64 = SEC;
 /// If nothing arrives for this long after a ping, the connection counts as stalled.
 const STALL: u64 = 500 * MS;
 
@@ -1793,7 +1793,7 @@ impl Arena {
             self.on_down(conn, end, &CloseReason::Reset);
         } else {
             let reason = Box::new(CloseReason::Refused);
-            self.later(REFUSED_PATIENCE, Due::Down { conn, end, reason });
+            self.later(REFUSED_TIMEOUT, Due::Down { conn, end, reason });
         }
     }
 

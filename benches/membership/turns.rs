@@ -6,7 +6,7 @@
 //! Their addresses are on loopback, and nobody answers there, so the node dials them and begins to suspect them. Then
 //! the node is told to reject all their certificates.
 //!
-//! Meanwhile another thread asks the node a cheap question again and again. This thread measures how much processor
+//! Meanwhile another thread asks the node a cheap question again and again. This thread measures how much CPU
 //! time the reactor uses before each answer. The largest value is the longest turn. Processor time does not include the
 //! time in which the reactor waits for other work on this machine.
 
@@ -33,7 +33,7 @@ use super::{
     support::raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit},
 };
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);
 
 pub(crate) const E15: (&str, &str, Experiment) = (
@@ -48,7 +48,7 @@ fn longest_turns(context: &Context) -> Findings {
     let node = Node::builder(identity(&authority, "a"))
         .start()
         .expect("a node");
-    node.wait_ready(Ready::Started, PATIENCE)
+    node.wait_ready(Ready::Started, TIMEOUT)
         .expect("it is alone");
     let others: Vec<(Fingerprint, Vec<u8>)> =
         (0..members).map(|i| stranger(&authority, i)).collect();
@@ -90,7 +90,7 @@ fn longest_turns(context: &Context) -> Findings {
     }
 }
 
-/// Returns the processor time that the reactor has used so far. The thread's name is enough to find it, because this
+/// Returns the CPU time that the reactor has used so far. The thread's name is enough to find it, because this
 /// process has only one node.
 fn busy() -> Duration {
     let threads = fs::read_dir("/proc/self/task").expect("Linux");

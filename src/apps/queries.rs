@@ -609,11 +609,11 @@ mod tests {
         Arc::new(Queries::new(AppContext::new(id("me")), BootId([1; 16])))
     }
 
-    fn ask(queries: &Arc<Queries>, number: u64, expected: &[&str], patience: Duration) -> Answers {
+    fn ask(queries: &Arc<Queries>, number: u64, expected: &[&str], timeout: Duration) -> Answers {
         let slot = Arc::new(Slot::default());
         slot.expect(expected.iter().map(|name| id(name)).collect());
         queries.insert(number, &slot);
-        let deadline = now() + patience;
+        let deadline = now() + timeout;
         Answers { slot, deadline }
     }
 

@@ -745,10 +745,10 @@ mod tests {
     #[cfg(feature = "ca")]
     fn a_scrape_waits_for_no_lock_of_a_connection() {
         use crate::{Node, Ready, ca::Authority};
-        let patience = Duration::from_secs(60);
-        let authority = Authority::new(&"unit".parse().unwrap(), patience * 60).unwrap();
+        let timeout = Duration::from_secs(60);
+        let authority = Authority::new(&"unit".parse().unwrap(), timeout * 60).unwrap();
         let start = |name: &str, seed: Option<String>| {
-            let identity = authority.identity(&name.parse().unwrap(), patience * 30);
+            let identity = authority.identity(&name.parse().unwrap(), timeout * 30);
             let builder = Node::builder(identity.unwrap()).seeds(seed);
             let builder = builder.voters(["n1", "n2"]);
             let node = builder.http("127.0.0.1:0".parse().unwrap()).start();
@@ -757,7 +757,7 @@ mod tests {
         let first = start("n1", None);
         let second = start("n2", Some(first.quic_addr().to_string()));
         for node in [&first, &second] {
-            node.wait_ready(Ready::Peers(1), patience).unwrap();
+            node.wait_ready(Ready::Peers(1), timeout).unwrap();
         }
         let shared = Arc::clone(first.shared());
         let peers = shared.snapshot.peers();
@@ -772,7 +772,7 @@ mod tests {
             )))
         };
         let thread = crate::sys::threads::spawn("nd-work-1", scrape).unwrap();
-        let (text, _, _) = scraped.recv_timeout(patience).unwrap();
+        let (text, _, _) = scraped.recv_timeout(timeout).unwrap();
         assert!(text.contains("nodosum_quic_peer_up{peer=\"n2\"} 1"));
         let described: Vec<_> = text
             .lines()
@@ -787,7 +787,7 @@ mod tests {
         assert!(distinct.contains(&"nodosum_leases") && distinct.contains(&"process_open_fds"));
         drop(held);
         thread.join().unwrap();
-        second.shutdown(patience);
-        first.shutdown(patience);
+        second.shutdown(timeout);
+        first.shutdown(timeout);
     }
 }

@@ -60,7 +60,7 @@ fn connected(count: usize) -> Vec<Node> {
     let others = others.map(|builder| builder.start().unwrap());
     let nodes: Vec<Node> = std::iter::once(first).chain(others).collect();
     for node in &nodes {
-        node.wait_ready(Ready::Peers(count - 1), PATIENCE).unwrap();
+        node.wait_ready(Ready::Peers(count - 1), TIMEOUT).unwrap();
     }
     nodes
 }
@@ -71,7 +71,7 @@ fn connected(count: usize) -> Vec<Node> {
 ///
 /// In a cluster, this can happen after a reconnect. The test simulates it with connections to three different peers.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "time-outs are real")]
+#[expect(clippy::disallowed_methods, reason = "timeouts are real")]
 fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let nodes = connected(4);
     let link = |from: usize, to: usize| {
@@ -94,7 +94,7 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let successor = Arc::downgrade(&second);
     drop(second);
     nodes[2].abort();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while successor.strong_count() > 0 {
         assert!(Instant::now() < deadline, "the second connection stays");
         std::thread::park_timeout(Duration::from_millis(5));
@@ -102,10 +102,10 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     let early = third.flush(&app, soon());
     assert!(matches!(early, Err(SendErrorKind::Timeout(_))), "{early:?}");
     drop(standstill);
-    assert_eq!(third.flush(&app, Instant::now() + PATIENCE), Ok(()));
+    assert_eq!(third.flush(&app, Instant::now() + TIMEOUT), Ok(()));
 }
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `n2` never really dies. The test only tells the connection of `n1` that `n2` is dead. Later it
 /// freezes `n2`'s end of the connection, so that `n2` stops answering.
@@ -113,7 +113,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_time_out() {
     let authority = authority();
     let config = transport::Config {
-        idle_timeout: 10 * PATIENCE,
+        idle_timeout: 10 * TIMEOUT,
         ping_interval: Duration::from_millis(50),
         ..transport::Config::default()
     };
@@ -121,12 +121,12 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     let nodes = nodes.map(|builder| builder.start().unwrap());
     let events = nodes[0].events();
     let seed = nodes[0].quic_addr().to_string();
-    nodes[1].join(&[seed], PATIENCE).unwrap();
+    nodes[1].join(&[seed], TIMEOUT).unwrap();
     let apps = nodes
         .each_ref()
         .map(|node| node.register("orders").unwrap());
     for node in &nodes {
-        node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+        node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     }
     // Waits for `MemberUp` first. On that event, `n1` sends `Doubt(false)` to its connection to `n2`,
     // which would undo the command `Doubt(true)` below.
@@ -140,12 +140,12 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     let (near, far) = (link(0, 1), link(1, 0));
     assert!(near.command(transport::Command::Doubt(true)));
     for _ in 0..10 {
-        nodes[0].ping(nodes[1].id(), PATIENCE).unwrap();
+        nodes[0].ping(nodes[1].id(), TIMEOUT).unwrap();
         std::thread::park_timeout(Duration::from_millis(50));
     }
     assert_eq!(near.info().last_error, None);
     let standstill = far.hold();
-    let error = apps[0].request(nodes[1].id(), "stock", PATIENCE);
+    let error = apps[0].request(nodes[1].id(), "stock", TIMEOUT);
     assert!(
         matches!(&error, Err(RequestError::Disconnected { reason, .. }) if reason.contains("idle")),
         "{error:?}"
@@ -188,7 +188,7 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
 fn until(events: &Events, wanted: impl Fn(&EventKind) -> bool) -> Vec<EventKind> {
     let mut seen = Vec::new();
     while !seen.last().is_some_and(&wanted) {
-        let event = events.recv_timeout(PATIENCE);
+        let event = events.recv_timeout(TIMEOUT);
         seen.push(event.unwrap_or_else(|| panic!("{seen:?}")).kind);
     }
     seen
@@ -199,14 +199,14 @@ fn whoever_subscribes_before_the_start_hears_that_the_node_is_ready() {
     let builder = builder();
     let events = builder.events();
     let node = builder.start().unwrap();
-    let patience = Duration::from_secs(20);
-    let first = events.recv_timeout(patience).map(|event| event.kind);
+    let timeout = Duration::from_secs(20);
+    let first = events.recv_timeout(timeout).map(|event| event.kind);
     assert_eq!(first, Some(EventKind::Ready));
-    node.shutdown(patience);
+    node.shutdown(timeout);
 }
 
 fn panic_reactor(node: &Node) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let panic = |_: &mut Reactor, _| panic!("asked to panic");
     node.shared().send_command(deadline, panic).unwrap();
 }
@@ -218,13 +218,13 @@ fn a_panic_during_start_still_answers_ready_with_an_error() {
     let seed = silent.local_addr().unwrap().to_string();
     let node = builder().seed(seed).start().unwrap();
     panic_reactor(&node);
-    let patience = Duration::from_secs(20);
-    let error = node.wait_ready(Ready::Started, patience).unwrap_err();
+    let timeout = Duration::from_secs(20);
+    let error = node.wait_ready(Ready::Started, timeout).unwrap_err();
     assert!(
         matches!(&error, NotReady::Failed(why) if why.contains("panic")),
         "{error}"
     );
-    assert!(node.shutdown(patience).threads_stuck.is_empty());
+    assert!(node.shutdown(timeout).threads_stuck.is_empty());
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_panic_of_the_reactor_closes_every_connection() {
         assert!(reason.contains("internal error"), "{reason}");
     }
     for node in &nodes {
-        assert!(node.shutdown(PATIENCE).threads_stuck.is_empty());
+        assert!(node.shutdown(TIMEOUT).threads_stuck.is_empty());
     }
 }
 
@@ -295,12 +295,12 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
         assert!(lost == peer && found == peer, "{seen:?}");
         assert!(reason.contains("internal error"), "{reason}");
         assert_eq!(node.status().transport.worker_panics, 1);
-        node.ping(peer, PATIENCE).unwrap();
+        node.ping(peer, TIMEOUT).unwrap();
         // The other node may use the broken connection for a moment, so its first pings can fail.
-        while nodes[there].ping(node.id(), PATIENCE / 100).is_err() {}
+        while nodes[there].ping(node.id(), TIMEOUT / 100).is_err() {}
     }
     for node in &nodes {
-        assert!(node.shutdown(PATIENCE).threads_stuck.is_empty());
+        assert!(node.shutdown(TIMEOUT).threads_stuck.is_empty());
     }
 }
 
@@ -319,31 +319,31 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
             outcome.err().map(|error| error.to_string())
         }
         let calls: [&(dyn Fn() -> Option<String> + Sync); 8] = [
-            &|| failure(here.request(to, "x", PATIENCE)),
+            &|| failure(here.request(to, "x", TIMEOUT)),
             &|| {
-                let pending = here.request_async(to, "x", PATIENCE);
+                let pending = here.request_async(to, "x", TIMEOUT);
                 failure(pending.and_then(PendingReply::wait))
             },
             &|| {
                 let (told, outcome) = crossbeam_channel::bounded(1);
                 let then = move |outcome| drop(told.send(outcome));
-                let asked = here.request_then(to, "x", PATIENCE, then);
+                let asked = here.request_then(to, "x", TIMEOUT, then);
                 failure(asked.and_then(|()| outcome.recv().unwrap()))
             },
-            &|| failure(here.send_confirmed(to, "x", PATIENCE)),
-            &|| failure(here.flush(to, PATIENCE)),
+            &|| failure(here.send_confirmed(to, "x", TIMEOUT)),
+            &|| failure(here.flush(to, TIMEOUT)),
             &|| {
-                let pong = nodes[asking].ping(to, PATIENCE);
+                let pong = nodes[asking].ping(to, TIMEOUT);
                 assert!(!matches!(pong, Err(RequestError::Timeout { .. })));
                 None
             },
             // These two calls wait for no answer from the peer, so they must never fail.
             &|| {
-                here.send(to, "x", PATIENCE).unwrap();
+                here.send(to, "x", TIMEOUT).unwrap();
                 None
             },
             &|| {
-                drop(here.open_stream(to, PATIENCE).unwrap());
+                drop(here.open_stream(to, TIMEOUT).unwrap());
                 None
             },
         ];
@@ -359,10 +359,10 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
             let running = running;
             for _ in 0..5 {
                 let (snapshot, peer) = (&nodes[0].shared().snapshot, nodes[1].id());
-                let deadline = || Instant::now() + PATIENCE;
+                let deadline = || Instant::now() + TIMEOUT;
                 let connection = snapshot.await_connection(peer, deadline()).unwrap();
                 // This request may fail, because the nodes may be replacing the connection right now.
-                let _ = here.request(to, "x", PATIENCE);
+                let _ = here.request(to, "x", TIMEOUT);
                 let cut = transport::Command::Close(CloseCode::Internal);
                 assert!(connection.command(cut));
                 assert!(snapshot.await_other(peer, connection.id, deadline()));
@@ -402,7 +402,7 @@ fn more_seeds_than_a_node_takes_are_refused_with_their_number() {
     let node = builder().start().unwrap();
     let many: Vec<String> = seeds(257).collect();
     let refused = CommandError::TooManySeeds(256);
-    assert_eq!(node.join(&many, PATIENCE), Err(refused.clone()));
+    assert_eq!(node.join(&many, TIMEOUT), Err(refused.clone()));
     assert_eq!(node.edit_seeds(many, Vec::new()), Err(refused));
 }
 
@@ -433,7 +433,7 @@ fn an_address_nobody_can_reach_is_never_told() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "time-outs are real")]
+#[expect(clippy::disallowed_methods, reason = "timeouts are real")]
 fn a_name_can_be_advertised_and_others_hear_where_it_leads() {
     let authority = authority();
     let first = builder_of(&authority, "n1").start().unwrap();
@@ -445,7 +445,7 @@ fn a_name_can_be_advertised_and_others_hear_where_it_leads() {
         Some((second.quic_addr, second.gossip_addr))
     };
     let expected = ("127.0.0.1:5".parse().unwrap(), second.gossip_addr());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while told() != Some(expected) {
         assert!(Instant::now() < deadline, "{:?}", told());
         std::thread::yield_now();

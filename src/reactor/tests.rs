@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -37,8 +37,8 @@ fn nodes(count: usize) -> Vec<Node> {
         nodes.push(builder.start().unwrap());
     }
     for node in &nodes {
-        node.wait_ready(Ready::Started, PATIENCE).unwrap();
-        node.wait_ready(Ready::Peers(count - 1), PATIENCE).unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+        node.wait_ready(Ready::Peers(count - 1), TIMEOUT).unwrap();
     }
     nodes
 }
@@ -48,11 +48,11 @@ fn on_reactor<T: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut Reactor, Instant) -> T + Send + 'static,
 ) -> T {
-    node.shared().ask(PATIENCE, look).unwrap()
+    node.shared().ask(TIMEOUT, look).unwrap()
 }
 
 fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         std::thread::park_timeout(Duration::from_millis(5));
@@ -116,7 +116,7 @@ fn what_an_event_says_can_be_read_when_it_arrives_in_a_large_cluster_too() {
         on_reactor(&node, |reactor, now| hear(reactor, now, record));
         // The members do not exist. On a busy host, the node has the time to notice that.
         let newcomer = loop {
-            match events.recv_timeout(PATIENCE).unwrap().kind {
+            match events.recv_timeout(TIMEOUT).unwrap().kind {
                 EventKind::MemberUp { node } => break node,
                 EventKind::MemberSuspect { .. } | EventKind::MemberDead { .. } => {}
                 other => panic!("{other:?}"),
@@ -234,7 +234,7 @@ fn what_a_replaced_connection_lost_is_told_when_it_ends() {
         reactor.handle_notice(later, old.id, down);
     });
     let node = nodes[1].id().clone();
-    let told = events.recv_timeout(PATIENCE).map(|event| event.kind);
+    let told = events.recv_timeout(TIMEOUT).map(|event| event.kind);
     assert_eq!(told, Some(EventKind::Unacknowledged { node, messages: 3 }));
 }
 
@@ -406,7 +406,7 @@ fn an_event_that_overtakes_its_certificate_is_delivered_when_the_certificate_is_
         .seed(first.quic_addr().to_string())
         .start()
         .unwrap();
-    first.wait_ready(Ready::Members(2), PATIENCE).unwrap();
+    first.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
     let renewed = authority.identity("n2");
     let events = first.events();
 
@@ -431,7 +431,7 @@ fn an_event_that_overtakes_its_certificate_is_delivered_when_the_certificate_is_
     });
 
     loop {
-        let event = events.recv_timeout(PATIENCE).unwrap();
+        let event = events.recv_timeout(TIMEOUT).unwrap();
         if matches!(event.kind, EventKind::UserEvent { .. }) {
             break;
         }
@@ -449,9 +449,9 @@ fn a_connection_of_a_removed_ca_gets_no_key_and_is_closed_if_no_handshake_replac
         .seed(first.quic_addr().to_string())
         .start()
         .unwrap();
-    impostor.wait_ready(Ready::Members(2), PATIENCE).unwrap();
-    first.wait_ready(Ready::Members(2), PATIENCE).unwrap();
-    first.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    impostor.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
+    first.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
+    first.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
 
     // The member's record names a certificate of the new CA, which the peer cannot show in a handshake.
     let genuine = new.identity("n2");
@@ -470,7 +470,7 @@ fn a_connection_of_a_removed_ca_gets_no_key_and_is_closed_if_no_handshake_replac
         key
     });
     let peer = impostor.id().clone();
-    first.ping(&peer, PATIENCE).unwrap();
+    first.ping(&peer, TIMEOUT).unwrap();
     on_reactor(&first, |reactor, now| {
         reactor.replace_stale(now + 10 * SECOND)
     });

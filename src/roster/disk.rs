@@ -286,7 +286,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     struct Folder(PathBuf);
 
@@ -326,7 +326,7 @@ mod tests {
     fn saved(writer: &Writer, image: Image) {
         writer.save(image);
         writer.close();
-        assert_eq!(writer.await_end(Instant::now() + PATIENCE), None);
+        assert_eq!(writer.await_end(Instant::now() + TIMEOUT), None);
     }
 
     fn error(result: Result<impl Sized, StartError>) -> String {

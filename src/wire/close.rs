@@ -192,7 +192,7 @@ impl fmt::Display for CloseReason {
         match self {
             Self::Local(code) => write!(f, "closed here: {code}"),
             Self::Peer(code) => write!(f, "closed by the peer: {code}"),
-            Self::Idle => f.write_str("nothing heard for the idle time-out"),
+            Self::Idle => f.write_str("nothing heard for the idle timeout"),
             Self::HandshakeTimeout(after) => write!(f, "no answer within {after:?}"),
             Self::Refused => f.write_str("port refused by the peer's host"),
             Self::Reset => f.write_str("the peer forgot the connection (stateless reset)"),

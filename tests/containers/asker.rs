@@ -10,17 +10,17 @@ use std::{
 
 use nodosum::{Identity, Node, NodeId, Ready};
 
-use crate::support::process::PATIENCE;
+use crate::support::process::TIMEOUT;
 
 pub(crate) const FLAG: &str = "--ask";
 
 const TICK: Duration = Duration::from_millis(10);
 
-/// The time-out of each request.
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of each request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Asks the nodes in `names` until the node `end` is a member. Then prints how many requests were answered and refused,
-/// the longest time in milliseconds that one took, and the longest time that a mere sleep of the time-out took.
+/// the longest time in milliseconds that one took, and the longest time that a mere sleep of the timeout took.
 #[expect(
     clippy::print_stdout,
     reason = "the case reads it in the log of the container"
@@ -31,7 +31,7 @@ pub(crate) fn main(names: impl Iterator<Item = String>) -> ExitCode {
     let builder = Node::builder(identity).bind(([0, 0, 0, 0], 7_946).into());
     let node = builder.seed("nodes:7946").start().expect("a free port");
     let app = node.register("echo").expect("a free name");
-    let joined = node.wait_ready(Ready::Peers(names.len()), PATIENCE);
+    let joined = node.wait_ready(Ready::Peers(names.len()), TIMEOUT);
     joined.expect("all are there");
     println!("asking");
     let [answered, refused, longest, slept] = [const { AtomicU64::new(0) }; 4];
@@ -48,7 +48,7 @@ pub(crate) fn main(names: impl Iterator<Item = String>) -> ExitCode {
                 let (app, answered, refused, longest) = (&app, &answered, &refused, &longest);
                 scope.spawn(move || {
                     let begun = Instant::now();
-                    let count = match app.request(name, "x", TIMEOUT) {
+                    let count = match app.request(name, "x", REQUEST_TIMEOUT) {
                         Ok(_) => answered,
                         Err(_) => refused,
                     };
@@ -59,7 +59,7 @@ pub(crate) fn main(names: impl Iterator<Item = String>) -> ExitCode {
             // On a busy host, every thread is late.
             scope.spawn(|| {
                 let begun = Instant::now();
-                thread::sleep(TIMEOUT);
+                thread::sleep(REQUEST_TIMEOUT);
                 slept.fetch_max(millis(begun), Relaxed);
             });
             ticks += 1;

@@ -10,12 +10,12 @@ use serde_json::Value;
 use crate::{
     Length, asker,
     engine::{Cluster, Image, Outcome, docker, eventually, must, run, user},
-    support::process::{Lab, PATIENCE, free_addr},
+    support::process::{Lab, TIMEOUT, free_addr},
 };
 
 pub(crate) struct Case {
     pub(crate) name: &'static str,
-    /// True if the case needs the processors for itself.
+    /// True if the case needs the CPUs for itself.
     pub(crate) is_busy: bool,
     pub(crate) play: fn(&Image, Length) -> Outcome<String>,
 }
@@ -128,9 +128,9 @@ fn take_addresses(cluster: &Cluster<'_>, image: &Image, count: usize) -> Outcome
 }
 
 /// Waits until `node` knows this address of another one.
-fn knows(cluster: &Cluster<'_>, node: &str, other: &str, patience: Duration) -> Outcome<()> {
+fn knows(cluster: &Cluster<'_>, node: &str, other: &str, timeout: Duration) -> Outcome<()> {
     let addr = format!("{}:7946", cluster.address(other)?);
-    eventually(patience, || {
+    eventually(timeout, || {
         let row = cluster.member(node, other)?;
         let is_right = row["quic_addr"] == addr.as_str() && row["status"] == "alive";
         must(is_right, || {
@@ -284,7 +284,7 @@ fn one_volume(image: &Image, _: Length) -> Outcome<String> {
     cluster.start("n1", &["--volume", &volume])?;
     cluster.start("n2", &[])?;
     let nodes = ["n1", "n2"].map(str::to_owned);
-    cluster.whole(&nodes, PATIENCE)?;
+    cluster.whole(&nodes, TIMEOUT)?;
     cluster.start_as("copy", "n1", &["--volume", &volume])?;
     let code = docker(&["wait", &cluster.of("copy")])?;
     let told = cluster.log("copy")?;
@@ -328,7 +328,7 @@ fn bad_volumes(image: &Image, _: Length) -> Outcome<String> {
     ];
     docker(&[&run_it[..], &[&image.name, "-c", fill]].concat())?;
     let is_full = "! echo x 2>/dev/null >/var/lib/nodosum/more && rm /var/lib/nodosum/more";
-    eventually(PATIENCE, || docker(&["exec", &filler, "sh", "-c", is_full]))?;
+    eventually(TIMEOUT, || docker(&["exec", &filler, "sh", "-c", is_full]))?;
     let read_only = format!("{}-ro:/var/lib/nodosum:ro", cluster.name);
     // Docker gives a new directory of the host to root.
     let foreign = format!("{}:/var/lib/nodosum", cluster.lab.path("of-root").display());
@@ -382,7 +382,7 @@ fn late_names(image: &Image, length: Length) -> Outcome<String> {
 fn logs(image: &Image, _: Length) -> Outcome<String> {
     let cluster = Cluster::new(image, "logs")?;
     cluster.start("n1", &["--log-driver", "json-file"])?;
-    cluster.whole(&["n1".to_owned()], PATIENCE)?;
+    cluster.whole(&["n1".to_owned()], TIMEOUT)?;
     let mut told = vec![format!(
         "json-file: {} events",
         judged(&cluster.log("n1")?, |_| None)?
@@ -399,9 +399,9 @@ fn logs(image: &Image, _: Length) -> Outcome<String> {
         "NODOSUM_GOSSIP_ADVERTISE=192.0.2.1:1",
     ];
     cluster.start("n2", &flags)?;
-    cluster.whole(&["n1", "n2"].map(str::to_owned), PATIENCE)?;
+    cluster.whole(&["n1", "n2"].map(str::to_owned), TIMEOUT)?;
     let filter = format!("CONTAINER_NAME={}", cluster.of("n2"));
-    let text = eventually(PATIENCE, || {
+    let text = eventually(TIMEOUT, || {
         let text = run("journalctl", &["-o", "json", &filter], "")?;
         must(text.contains("WARN"), || {
             format!("no warning in the journal: {text}")
@@ -450,7 +450,7 @@ fn rolling_update(image: &Image, length: Length) -> Outcome<String> {
     for name in &names {
         cluster.start(name, &["--volume", &state(name)])?;
     }
-    cluster.whole(&names, PATIENCE)?;
+    cluster.whole(&names, TIMEOUT)?;
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let (program, tls) = (program.display(), cluster.certificate("asker")?);
     let (program, tls) = (format!("{program}:/asker:ro"), format!("{tls}:/tls:ro"));
@@ -477,7 +477,7 @@ fn rolling_update(image: &Image, length: Length) -> Outcome<String> {
     words.push(asker::FLAG);
     words.extend(names.iter().map(String::as_str));
     docker(&words)?;
-    eventually(PATIENCE, || {
+    eventually(TIMEOUT, || {
         let log = cluster.log("asker")?;
         must(log.contains("asking"), || format!("it does not ask: {log}"))
     })?;
@@ -592,7 +592,7 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
         docker(&[&run_it[..], &locked, &env, &[program, "run"]].concat())?;
     }
     let nodes = ["nodosum-0", "nodosum-1"].map(str::to_owned);
-    cluster.whole(&nodes, PATIENCE)?;
+    cluster.whole(&nodes, TIMEOUT)?;
     for probe in probes {
         let (command, limit) = probe.ok_or("a probe is missing")?;
         let command: Vec<&str> = command.iter().map(String::as_str).collect();

@@ -14,7 +14,7 @@ use std::{
 use rustix::process::geteuid;
 use serde_json::Value;
 
-use crate::support::process::{Lab, PATIENCE, time};
+use crate::support::process::{Lab, TIMEOUT, time};
 
 /// The user in the image.
 const USER: u32 = 10_001;
@@ -199,7 +199,7 @@ impl<'a> Cluster<'a> {
         for name in &names {
             self.start(name, flags)?;
         }
-        self.whole(&names, PATIENCE)?;
+        self.whole(&names, TIMEOUT)?;
         Ok(names)
     }
 
@@ -220,9 +220,9 @@ impl<'a> Cluster<'a> {
     }
 
     /// Waits until every node is connected to all others.
-    pub(crate) fn whole(&self, nodes: &[String], patience: Duration) -> Outcome<()> {
+    pub(crate) fn whole(&self, nodes: &[String], timeout: Duration) -> Outcome<()> {
         let (members, peers) = (nodes.len().to_string(), (nodes.len() - 1).to_string());
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         for node in nodes {
             let left = deadline.saturating_duration_since(Instant::now());
             let left = format!("{}ms", left.as_millis());
@@ -248,9 +248,9 @@ impl<'a> Cluster<'a> {
         from: SystemTime,
         event: &str,
         about: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<Duration> {
-        eventually(patience, || {
+        eventually(timeout, || {
             let text = self.ask(node, &["events", "-o", "jsonl"])?;
             let events = text
                 .lines()
@@ -308,12 +308,9 @@ impl Drop for Cluster<'_> {
     }
 }
 
-/// Tries until `look` succeeds. After `patience`, returns its last error.
-pub(crate) fn eventually<T>(
-    patience: Duration,
-    mut look: impl FnMut() -> Outcome<T>,
-) -> Outcome<T> {
-    let deadline = Instant::now() + patience;
+/// Tries until `look` succeeds. After `timeout`, returns its last error.
+pub(crate) fn eventually<T>(timeout: Duration, mut look: impl FnMut() -> Outcome<T>) -> Outcome<T> {
+    let deadline = Instant::now() + timeout;
     loop {
         match look() {
             Err(why) if Instant::now() >= deadline => return Err(why),

@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         }
     };
     let cases = cases::ALL.iter().filter(|case| case.name.contains(&wanted));
-    // Most cases wait most of the time. Those that load the processors come alone at the end.
+    // Most cases wait most of the time. Those that load the CPUs come alone at the end.
     let (quiet, busy): (Vec<_>, Vec<_>) = cases.partition(|case| !case.is_busy);
     let play = |case: &cases::Case| {
         let begun = Instant::now();

@@ -638,8 +638,8 @@ impl Pair {
         let seed = first.quic_addr().to_string();
         let nodes = [first, builder(1).seed(seed).start().unwrap()];
         for node in &nodes {
-            let patience = Duration::from_secs(60);
-            node.wait_ready(nodosum::Ready::Peers(1), patience).unwrap();
+            let timeout = Duration::from_secs(60);
+            node.wait_ready(nodosum::Ready::Peers(1), timeout).unwrap();
         }
         let apps = [0, 1].map(|index: usize| {
             let app = nodes[index].register("echo").unwrap();
@@ -655,7 +655,7 @@ impl Pair {
 pub fn api(data: &[u8]) {
     static PAIR: LazyLock<Pair> = LazyLock::new(Pair::start);
     const SOON: Duration = Duration::from_millis(50);
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
     let mut input = Input(data);
     let mut streams = Vec::new();
     let mut registered = Vec::new();
@@ -671,10 +671,10 @@ pub fn api(data: &[u8]) {
         let payload = text.as_bytes().repeat(1 + length);
         match input.byte() % 14 {
             0 => {
-                let answer = app.request(peer, payload.clone(), PATIENCE);
+                let answer = app.request(peer, payload.clone(), TIMEOUT);
                 assert_eq!(answer, Ok(payload));
             }
-            1 => app.send(peer, payload, PATIENCE).unwrap(),
+            1 => app.send(peer, payload, TIMEOUT).unwrap(),
             2 => {
                 let _ = app.send_datagram(peer, &payload);
             }
@@ -689,7 +689,7 @@ pub fn api(data: &[u8]) {
                 let _ = node.set_tags([(text.clone(), text)].into());
             }
             6 => registered.extend(node.register(&text)),
-            7 => streams.extend(app.open_stream(peer, PATIENCE)),
+            7 => streams.extend(app.open_stream(peer, TIMEOUT)),
             8 => {
                 use std::io::Write as _;
                 for stream in &mut streams {
@@ -726,6 +726,6 @@ pub fn api(data: &[u8]) {
             while app.streams().try_recv().is_ok() {}
         }
     }
-    let answer = PAIR.apps[0].request(PAIR.nodes[1].id(), "still there", PATIENCE);
+    let answer = PAIR.apps[0].request(PAIR.nodes[1].id(), "still there", TIMEOUT);
     assert_eq!(answer.as_deref(), Ok(&b"still there"[..]));
 }

@@ -22,7 +22,7 @@ use nodosum::{
     RequestError, SendErrorKind, crossbeam_channel::bounded,
 };
 
-use crate::support::cluster::{Lab, PATIENCE, bystanders, eventually, id};
+use crate::support::cluster::{Lab, TIMEOUT, bystanders, eventually, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -56,12 +56,12 @@ fn a_handler_that_is_set_before_the_start_misses_nothing() {
             eventually("n2 is alive", || {
                 first.members().iter().any(|member| member.node == id("n2"))
             });
-            let reply = asks.request(&id("n2"), "first", PATIENCE);
+            let reply = asks.request(&id("n2"), "first", TIMEOUT);
             assert_eq!(reply, Ok(b"first".to_vec()));
-            asks.send(&id("n2"), "second", PATIENCE).unwrap();
+            asks.send(&id("n2"), "second", TIMEOUT).unwrap();
         });
         let second = builder.start().unwrap();
-        let message = late.messages().recv_timeout(PATIENCE).unwrap();
+        let message = late.messages().recv_timeout(TIMEOUT).unwrap();
         assert_eq!(message.payload, b"second");
         shut_down(&[second]);
     });
@@ -88,7 +88,7 @@ fn applications_of_a_node_that_does_not_start_end() {
 fn a_program_waits_for_whom_it_needs_and_learns_who_is_missing() {
     let lab = Lab::new("needs");
     let first = lab.builder("n1").start().unwrap();
-    first.wait_ready(Ready::Started, PATIENCE).unwrap();
+    first.wait_ready(Ready::Started, TIMEOUT).unwrap();
     let is_store = |member: &MemberInfo| member.tags.get("role").is_some_and(|it| it == "store");
     let error = first.wait_for(1, is_store, Duration::ZERO).unwrap_err();
     let NotReady::Timeout { missing, .. } = &error else {
@@ -105,7 +105,7 @@ fn a_program_waits_for_whom_it_needs_and_learns_who_is_missing() {
                     // The condition may ask the node for more.
                     first.status().members.alive > 0 && is_store(member)
                 },
-                PATIENCE,
+                TIMEOUT,
             )
         });
         let store = store.start().unwrap();
@@ -174,7 +174,7 @@ fn a_node_that_restarts_alone_remembers_that_it_is_no_majority() {
     };
     let others = lab.start_as(&["n2", "n3"]);
     let first = start(&[others[0].quic_addr().to_string()]);
-    first.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+    first.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     eventually("the others are saved", || {
         fs::read(dir.join("roster")).is_ok_and(|roster| {
             let names = ["n2", "n3"].map(str::as_bytes);
@@ -187,7 +187,7 @@ fn a_node_that_restarts_alone_remembers_that_it_is_no_majority() {
     others.iter().for_each(Node::abort);
     drop(first);
     let again = start(&[]);
-    again.wait_ready(Ready::Started, PATIENCE).unwrap();
+    again.wait_ready(Ready::Started, TIMEOUT).unwrap();
     assert!(again.members().len() == 1 && !again.majority());
     let _ = fs::remove_dir_all(&dir);
     shut_down(&[again]);
@@ -203,10 +203,10 @@ fn talk(app: &App, to: &NodeId) {
     })
     .unwrap();
     for number in 0..100_u8 {
-        app.send(to, [number], PATIENCE).unwrap();
+        app.send(to, [number], TIMEOUT).unwrap();
     }
-    app.send_confirmed(to, "last", PATIENCE).unwrap();
-    app.flush(to, PATIENCE).unwrap();
+    app.send_confirmed(to, "last", TIMEOUT).unwrap();
+    app.flush(to, TIMEOUT).unwrap();
     let messages = app.messages();
     assert_eq!(messages.len(), 101, "all have arrived");
     let received = messages.try_iter().map(|message| {
@@ -216,25 +216,25 @@ fn talk(app: &App, to: &NodeId) {
     let numbers = (0..100).map(|number| vec![number]);
     assert!(received.eq(numbers.chain([b"last".to_vec()])));
 
-    assert_eq!(app.request(to, "x", PATIENCE), Ok(b"x".to_vec()));
+    assert_eq!(app.request(to, "x", TIMEOUT), Ok(b"x".to_vec()));
     for (payload, text) in [("wrong", "as asked"), ("panic", "the handler panicked")] {
-        let error = app.request(to, payload, PATIENCE).unwrap_err();
+        let error = app.request(to, payload, TIMEOUT).unwrap_err();
         assert!(matches!(&error, RequestError::Remote { message, .. } if message == text));
         assert!(error.may_have_run());
     }
-    let pending = app.request_async(to, "later", PATIENCE).unwrap();
+    let pending = app.request_async(to, "later", TIMEOUT).unwrap();
     assert_eq!(pending.wait(), Ok(b"later".to_vec()));
     let (sender, outcome) = bounded(1);
-    app.request_then(to, "then", PATIENCE, move |outcome| {
+    app.request_then(to, "then", TIMEOUT, move |outcome| {
         sender.send(outcome).unwrap();
     })
     .unwrap();
     assert_eq!(outcome.recv().unwrap(), Ok(b"then".to_vec()));
 
-    let mut stream = app.open_stream(to, PATIENCE).unwrap();
+    let mut stream = app.open_stream(to, TIMEOUT).unwrap();
     stream.write_all(b"hello").unwrap();
     stream.finish();
-    let mut accepted = app.streams().recv_timeout(PATIENCE).unwrap();
+    let mut accepted = app.streams().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(accepted.peer(), to);
     let mut text = String::new();
     accepted.read_to_string(&mut text).unwrap();
@@ -245,16 +245,16 @@ fn talk(app: &App, to: &NodeId) {
     assert_eq!(back, "hello");
 
     app.send_datagram(to, b"light").unwrap();
-    let datagram = app.datagrams().recv_timeout(PATIENCE).unwrap();
+    let datagram = app.datagrams().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(
         (datagram.from, &*datagram.payload),
         (to.clone(), &b"light"[..])
     );
     let max = app.max_datagram_bytes(to).unwrap();
     assert!(max < 1_452 && app.send_datagram(to, &[0; 1_452]).is_err());
-    let sent = app.send_many(from_ref(to), b"all", PATIENCE);
+    let sent = app.send_many(from_ref(to), b"all", TIMEOUT);
     assert_eq!(sent.ok, from_ref(to));
-    assert_eq!(messages.recv_timeout(PATIENCE).unwrap().payload, b"all");
+    assert_eq!(messages.recv_timeout(TIMEOUT).unwrap().payload, b"all");
 }
 
 #[test]
@@ -265,14 +265,14 @@ fn a_node_reaches_itself_as_it_reaches_others() {
     talk(&app, node.id());
     let nobody = app.clone();
     app.close();
-    let error = nobody.send(node.id(), "x", PATIENCE).unwrap_err();
+    let error = nobody.send(node.id(), "x", TIMEOUT).unwrap_err();
     assert!(
         matches!(error.kind, SendErrorKind::NoApplication { .. }),
         "{error}"
     );
-    let error = nobody.request(node.id(), "x", PATIENCE).unwrap_err();
+    let error = nobody.request(node.id(), "x", TIMEOUT).unwrap_err();
     assert!(matches!(error, RequestError::NoHandler { .. }) && !error.may_have_run());
-    let mut refused = nobody.open_stream(node.id(), PATIENCE).unwrap();
+    let mut refused = nobody.open_stream(node.id(), TIMEOUT).unwrap();
     let error = refused.read(&mut [0; 1]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     shut_down(&[node]);
@@ -291,19 +291,19 @@ fn inline_handlers_of_oneself_never_run_on_the_thread_that_sends() {
         log.lock().unwrap().push(number);
         if number < 200 {
             // A message to oneself from a handler does not use up the stack.
-            again.send(&message.from, [number + 1], PATIENCE).unwrap();
+            again.send(&message.from, [number + 1], TIMEOUT).unwrap();
         }
     });
     let again = app.clone();
     app.on_request_inline(move |request| {
-        let error = again.request(&request.from, "x", PATIENCE).unwrap_err();
+        let error = again.request(&request.from, "x", TIMEOUT).unwrap_err();
         Err(error.to_string())
     });
-    app.send(node.id(), [0], PATIENCE).unwrap();
+    app.send(node.id(), [0], TIMEOUT).unwrap();
     eventually("every message is handled", || {
         seen.lock().unwrap().iter().copied().eq(0..=200)
     });
-    let error = app.request(node.id(), "x", PATIENCE).unwrap_err();
+    let error = app.request(node.id(), "x", TIMEOUT).unwrap_err();
     assert!(error.to_string().contains("would deadlock"), "{error}");
     app.close();
     shut_down(&[node]);
@@ -324,12 +324,12 @@ fn a_reply_to_oneself_is_handed_over_without_the_locks_of_the_handler() {
     })
     .unwrap();
     let (sender, done) = bounded(1);
-    app.request_then(node.id(), "x", PATIENCE, move |outcome| {
+    app.request_then(node.id(), "x", TIMEOUT, move |outcome| {
         *state.lock().unwrap() += 1;
         sender.send(outcome).unwrap();
     })
     .unwrap();
-    assert_eq!(done.recv_timeout(PATIENCE).unwrap(), Ok(Vec::new()));
+    assert_eq!(done.recv_timeout(TIMEOUT).unwrap(), Ok(Vec::new()));
     shut_down(&[node]);
 }
 
@@ -349,13 +349,13 @@ fn a_shutdown_waits_for_requests_of_the_node_to_itself() {
         Ok(b"done".to_vec())
     })
     .unwrap();
-    let pending = app.request_async(node.id(), "x", PATIENCE).unwrap();
-    seen.recv_timeout(PATIENCE).unwrap();
+    let pending = app.request_async(node.id(), "x", TIMEOUT).unwrap();
+    seen.recv_timeout(TIMEOUT).unwrap();
     let began = Instant::now();
     shut_down(&[node]);
     assert!(
         began.elapsed() < 5 * SECOND,
-        "it ends with the handler, not at its time-out"
+        "it ends with the handler, not at its timeout"
     );
     assert_eq!(pending.wait(), Ok(b"done".to_vec()));
 }
@@ -373,21 +373,21 @@ fn handlers_that_shut_down_a_node_that_is_shutting_down_are_not_waited_for() {
             .recv()
             .is_some_and(|event| event.kind != EventKind::Leaving)
         {}
-        own.shutdown(PATIENCE);
+        own.shutdown(TIMEOUT);
         Ok(b"done".to_vec())
     })
     .unwrap();
     let own = node.clone();
     app.on_message(1, move |_| {
         begun.send(()).unwrap();
-        let stopped = own.wait_ready(Ready::Peers(1), PATIENCE);
+        let stopped = own.wait_ready(Ready::Peers(1), TIMEOUT);
         assert_eq!(stopped, Err(NotReady::Stopped));
-        own.shutdown(PATIENCE);
+        own.shutdown(TIMEOUT);
     })
     .unwrap();
-    app.send(node.id(), "x", PATIENCE).unwrap();
-    let pending = app.request_async(node.id(), "x", PATIENCE).unwrap();
-    (0..2).for_each(|_| seen.recv_timeout(PATIENCE).unwrap());
+    app.send(node.id(), "x", TIMEOUT).unwrap();
+    let pending = app.request_async(node.id(), "x", TIMEOUT).unwrap();
+    (0..2).for_each(|_| seen.recv_timeout(TIMEOUT).unwrap());
     let began = Instant::now();
     shut_down(&[node]);
     assert!(began.elapsed() < 5 * SECOND, "{:?}", began.elapsed());
@@ -406,7 +406,7 @@ fn a_weak_handle_in_a_handler_does_not_keep_the_node_running() {
         Ok(node.id().as_str().into())
     })
     .unwrap();
-    assert_eq!(app.request(node.id(), "", PATIENCE), Ok(b"n1".to_vec()));
+    assert_eq!(app.request(node.id(), "", TIMEOUT), Ok(b"n1".to_vec()));
     let (addr, events) = (node.quic_addr(), node.events());
     drop(node);
     assert!(weak.upgrade().is_none());
@@ -428,7 +428,7 @@ fn a_request_to_oneself_ends_at_its_time_out_and_with_the_node() {
     let (given_up, was_given_up) = bounded(1);
     app.on_request(1, move |request| {
         entered.send(()).unwrap();
-        gate.recv_timeout(PATIENCE).unwrap();
+        gate.recv_timeout(TIMEOUT).unwrap();
         given_up.send(request.is_given_up()).unwrap();
         Ok(Vec::new())
     })
@@ -443,9 +443,9 @@ fn a_request_to_oneself_ends_at_its_time_out_and_with_the_node() {
     };
 
     // The patient request comes first, because the hasty one could expire before the handler starts.
-    let patient = ask(2 * PATIENCE);
-    has_entered.recv_timeout(PATIENCE).unwrap();
-    let late = ask(SECOND / 100).recv_timeout(PATIENCE).unwrap();
+    let patient = ask(2 * TIMEOUT);
+    has_entered.recv_timeout(TIMEOUT).unwrap();
+    let late = ask(SECOND / 100).recv_timeout(TIMEOUT).unwrap();
     assert!(
         matches!(late, Err(RequestError::Timeout { .. })),
         "{late:?}"
@@ -453,11 +453,11 @@ fn a_request_to_oneself_ends_at_its_time_out_and_with_the_node() {
 
     thread::scope(|scope| {
         scope.spawn(|| node.shutdown(SECOND));
-        let ended = patient.recv_timeout(PATIENCE).unwrap();
+        let ended = patient.recv_timeout(TIMEOUT).unwrap();
         assert!(ended.is_err(), "{ended:?}");
         open.send(()).unwrap();
     });
-    assert_eq!(was_given_up.recv_timeout(PATIENCE), Ok(true));
+    assert_eq!(was_given_up.recv_timeout(TIMEOUT), Ok(true));
 }
 
 #[test]
@@ -483,14 +483,14 @@ fn the_next_candidate_is_asked_only_if_the_last_one_did_nothing() {
         .unwrap();
     }
     let all = ids(&nodes);
-    let ask = |candidates: &[NodeId]| apps[0].request_any(candidates, "x", PATIENCE);
+    let ask = |candidates: &[NodeId]| apps[0].request_any(candidates, "x", TIMEOUT);
     let nobody = [id("nobody"), all[3].clone(), all[0].clone(), all[2].clone()];
     assert_eq!(ask(&nobody), Ok((id("n3"), b"done".to_vec())));
     assert_eq!(calls.load(Relaxed), 1);
     assert!(matches!(ask(&all), Err(RequestError::Remote { peer, .. }) if peer == id("n2")));
     assert_eq!(calls.load(Relaxed), 2, "n3 was not asked");
     assert_eq!(ask(&[]), Err(RequestError::NoCandidate));
-    let reply = apps[0].request_any_idempotent(&all[1..], "x", PATIENCE);
+    let reply = apps[0].request_any_idempotent(&all[1..], "x", TIMEOUT);
     assert_eq!(reply.unwrap().0, id("n3"));
     shut_down(&nodes);
 }
@@ -514,7 +514,7 @@ fn handlers_that_ask_each_other_need_one_thread_each() {
                 // This request gets no reply, but an error at once.
                 99 => drop(responder),
                 _ => {
-                    let next = asks.request_then(&other, [depth - 1], PATIENCE, |outcome| {
+                    let next = asks.request_then(&other, [depth - 1], TIMEOUT, |outcome| {
                         let reply = outcome.map(|reply| vec![reply[0] + 1]);
                         responder.reply(reply.map_err(|error| error.to_string()));
                     });
@@ -528,11 +528,11 @@ fn handlers_that_ask_each_other_need_one_thread_each() {
         for (app, other) in apps.iter().zip([id("n2"), id("n1")]) {
             for _ in 0..4 {
                 let other = other.clone();
-                scope.spawn(move || assert_eq!(app.request(&other, [20], PATIENCE), Ok(vec![20])));
+                scope.spawn(move || assert_eq!(app.request(&other, [20], TIMEOUT), Ok(vec![20])));
             }
         }
     });
-    let error = apps[0].request(&id("n2"), [99], PATIENCE).unwrap_err();
+    let error = apps[0].request(&id("n2"), [99], TIMEOUT).unwrap_err();
     assert!(error.to_string().contains("gave no reply"), "{error}");
     apps.iter().for_each(App::close);
     shut_down(&nodes);
@@ -548,7 +548,7 @@ fn senders_learn_of_a_refusal_once_and_then_reach_the_application() {
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
-                let error = here.send_confirmed(to, "x", PATIENCE).unwrap_err();
+                let error = here.send_confirmed(to, "x", TIMEOUT).unwrap_err();
                 let is_refused = matches!(error.kind, SendErrorKind::NoApplication { .. });
                 assert!(is_refused, "{error}");
             });
@@ -557,24 +557,24 @@ fn senders_learn_of_a_refusal_once_and_then_reach_the_application() {
     eventually("n2 does not run it", || here.members() == [id("n1")]);
     drop(sender);
     let there = nodes[1].register("orders").unwrap();
-    here.send_confirmed(to, "x", PATIENCE).unwrap();
+    here.send_confirmed(to, "x", TIMEOUT).unwrap();
     assert_eq!(there.messages().len(), 1);
     // The refusal of an earlier message is no answer to a later one. `flush` tells it.
     there.close();
     let refused = nodes[1].status().transport.messages_for_nobody;
-    here.send(to, "early", PATIENCE).unwrap();
+    here.send(to, "early", TIMEOUT).unwrap();
     eventually("n2 has refused it", || {
         nodes[1].status().transport.messages_for_nobody > refused
     });
     let there = nodes[1].register("orders").unwrap();
-    here.send_confirmed(to, "y", PATIENCE).unwrap();
+    here.send_confirmed(to, "y", TIMEOUT).unwrap();
     assert_eq!(there.messages().len(), 1);
-    let error = here.flush(to, PATIENCE).unwrap_err();
+    let error = here.flush(to, TIMEOUT).unwrap_err();
     assert!(
         matches!(error, SendErrorKind::NoApplication { .. }),
         "{error}"
     );
-    here.flush(to, PATIENCE).unwrap();
+    here.flush(to, TIMEOUT).unwrap();
     shut_down(&nodes);
 }
 
@@ -584,7 +584,7 @@ fn a_confirmed_message_is_in_the_inbox_or_its_sender_learns_why_not() {
     let [here, there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
     let to = nodes[1].id();
     for number in 1..=50 {
-        here.send_confirmed(to, "x", PATIENCE).unwrap();
+        here.send_confirmed(to, "x", TIMEOUT).unwrap();
         assert_eq!(there.messages().len(), number);
     }
     // Fills the inbox. The next message cannot arrive.
@@ -594,16 +594,16 @@ fn a_confirmed_message_is_in_the_inbox_or_its_sender_learns_why_not() {
     let late = there.messages().iter().find(|it| it.payload == large);
     assert!(late.is_some(), "it has arrived all the same");
     there.close();
-    let error = here.send_confirmed(to, "x", PATIENCE).unwrap_err();
+    let error = here.send_confirmed(to, "x", TIMEOUT).unwrap_err();
     assert!(
         matches!(error.kind, SendErrorKind::NoApplication { .. }),
         "{error}"
     );
     let again = nodes[1].register("orders").unwrap();
-    here.send(to, large, PATIENCE).unwrap();
+    here.send(to, large, TIMEOUT).unwrap();
     eventually("the inbox is full", || again.messages().len() == 1);
     thread::scope(|scope| {
-        let waits = scope.spawn(|| here.send_confirmed(to, "x", PATIENCE).unwrap_err());
+        let waits = scope.spawn(|| here.send_confirmed(to, "x", TIMEOUT).unwrap_err());
         nodes[1].abort();
         let error = waits.join().unwrap();
         let is_lost = matches!(
@@ -629,14 +629,14 @@ fn flush_waits_for_earlier_messages_and_not_for_those_that_others_send_meanwhile
             let here = &here;
             scope.spawn(move || {
                 while sending.strong_count() > 0 {
-                    here.send(to, vec![0; 700_000], PATIENCE).unwrap();
+                    here.send(to, vec![0; 700_000], TIMEOUT).unwrap();
                 }
             });
         }
         let _sending = sending;
         for _ in 0..5 {
-            here.send(to, "x", PATIENCE).unwrap();
-            here.flush(to, PATIENCE / 6).unwrap();
+            here.send(to, "x", TIMEOUT).unwrap();
+            here.flush(to, TIMEOUT / 6).unwrap();
         }
     });
     shut_down(&nodes);
@@ -654,10 +654,10 @@ fn the_next_candidate_is_asked_if_the_last_one_closes_its_application_first() {
     };
     second.on_request(1, hold).unwrap();
     third.on_request(1, |_| Ok(b"done".to_vec())).unwrap();
-    let busy = here.request_async(nodes[1].id(), "x", PATIENCE).unwrap();
-    begun.recv_timeout(PATIENCE).unwrap();
+    let busy = here.request_async(nodes[1].id(), "x", TIMEOUT).unwrap();
+    begun.recv_timeout(TIMEOUT).unwrap();
     thread::scope(|scope| {
-        let asked = scope.spawn(|| here.request_any(&ids(&nodes[1..]), "x", PATIENCE));
+        let asked = scope.spawn(|| here.request_any(&ids(&nodes[1..]), "x", TIMEOUT));
         eventually("the request waits in the inbox of n2", || {
             let inbox = nodes[1].figures().apps["orders"].inbox;
             inbox.is_some_and(|inbox| inbox.requests == 1)
@@ -682,8 +682,8 @@ fn an_inline_handler_of_oneself_answers_what_was_asked_before_the_application_en
     });
     orders.on_request_inline(|request| Ok(request.payload.clone()));
     // The thread that runs inline handlers is busy with this message.
-    slow.send(node.id(), "x", PATIENCE).unwrap();
-    let reply = orders.request_async(node.id(), "x", PATIENCE).unwrap();
+    slow.send(node.id(), "x", TIMEOUT).unwrap();
+    let reply = orders.request_async(node.id(), "x", TIMEOUT).unwrap();
     drop((orders, open));
     assert_eq!(reply.wait(), Ok(b"x".to_vec()));
     shut_down(&[node]);

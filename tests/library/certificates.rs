@@ -21,7 +21,7 @@ use nodosum::{
     unversioned::{record::Record, roster::Image},
 };
 
-use crate::support::cluster::{Chatter, Lab, PATIENCE, await_event, eventually, full_mesh, id};
+use crate::support::cluster::{Chatter, Lab, TIMEOUT, await_event, eventually, full_mesh, id};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -70,7 +70,7 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
         builder.seed(&seed)
     };
     nodes.push(builder(&stolen).start().unwrap());
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let thief = nodes.pop().unwrap();
     let (name, print) = (id("n4"), Fingerprint(stolen.fingerprint()));
     let events: Vec<Events> = nodes.iter().chain([&thief]).map(Node::events).collect();
@@ -113,12 +113,12 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
     }
 
     // The denied node cannot connect, not even after a restart. Both ends learn the reason.
-    let refused = thief.join(&[&seed], PATIENCE).unwrap_err().to_string();
+    let refused = thief.join(&[&seed], TIMEOUT).unwrap_err().to_string();
     assert!(
         refused.contains("closed by the peer: certificate denied"),
         "{refused}"
     );
-    let refused = nodes[1].join(&[thief.quic_addr().to_string()], PATIENCE);
+    let refused = nodes[1].join(&[thief.quic_addr().to_string()], TIMEOUT);
     let refused = refused.unwrap_err().to_string();
     assert!(
         refused.contains("closed here: certificate denied"),
@@ -130,7 +130,7 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
     });
     thief.abort();
     let thief = builder(&stolen).start().unwrap();
-    thief.wait_ready(Ready::Started, PATIENCE).unwrap();
+    thief.wait_ready(Ready::Started, TIMEOUT).unwrap();
     assert!(thief.peers().is_empty() && endings(&thief).contains(&there));
     assert!(nodes.iter().all(|node| !is_known(node, &name)));
     assert_eq!(nodes[0].status().members.alive, 3);
@@ -139,7 +139,7 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
     // A node with the same name and a new certificate may join, although the old certificate is still denied.
     let honest = lab.builder("n4").seed(&seed).denied([print]);
     nodes.push(honest.start().unwrap());
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     chatter.end();
 }
 
@@ -151,7 +151,7 @@ fn a_node_that_one_node_alone_denies_stays_for_the_others_and_does_not_come_back
     let third = Node::builder(stolen.clone()).profile(nodosum::Profile::Local);
     let third = third.seed(nodes[0].quic_addr().to_string());
     nodes.push(third.start().unwrap());
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let chatter = Chatter::begin(&nodes[..2]);
     let refused = nodes[0].status().refused.records;
     nodes[0]
@@ -167,7 +167,7 @@ fn a_node_that_one_node_alone_denies_stays_for_the_others_and_does_not_come_back
     });
     assert!(!is_known(&nodes[0], &denied) && is_known(&nodes[1], &denied));
     nodes[0].set_denied([]).unwrap();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     chatter.end();
 }
 
@@ -254,7 +254,7 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
     let issued = (issued.certificate_pem, issued.key_pem);
     let joiner = Node::builder(identity(issued, &[&new])).profile(nodosum::Profile::Local);
     nodes.push(joiner.seed(&seed).start().unwrap());
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     chatter.end();
 }
 
@@ -270,7 +270,7 @@ fn a_certificate_that_ends_keeps_its_connections_and_gets_no_new_ones() {
     let ends = short.not_after();
     let n2 = Node::builder(short).profile(nodosum::Profile::Local);
     let nodes = [n1, n2.seed(seed).start().unwrap()];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let chatter = Chatter::begin(&nodes);
     // TLS reads a coarser clock, which can be some milliseconds behind `SystemTime::now`. So the test waits a little
     // longer.
@@ -294,7 +294,7 @@ fn a_certificate_that_ends_keeps_its_connections_and_gets_no_new_ones() {
     assert!(nodes[0].status().certificate_ends > SystemTime::now());
 
     nodes[1].renew_identity(lab.identity("n2")).unwrap();
-    n3.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+    n3.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     chatter.end();
 }
 
@@ -331,7 +331,7 @@ fn the_certificates_that_the_manual_makes_with_openssl_serve_a_cluster() {
         let seeds = nodes.first().map(|node| node.quic_addr().to_string());
         nodes.push(builder.seeds(seeds).start().unwrap());
     }
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     fs::remove_dir_all(dir).unwrap();
 }
 
@@ -351,8 +351,8 @@ fn start_limited(lab: &Lab, count: usize, max_connections: usize) -> Vec<Node> {
         nodes.push(builder.seeds(seed).start().unwrap());
     }
     for node in &nodes {
-        node.wait_ready(Ready::Members(count), PATIENCE).unwrap();
-        node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+        node.wait_ready(Ready::Members(count), TIMEOUT).unwrap();
+        node.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
     }
     nodes
 }
@@ -440,7 +440,7 @@ fn members_find_each_other_after_they_change_their_ca_in_one_step() {
     nodes[1]
         .renew_identity(issued_by(&new, "n2", &[&new]))
         .unwrap();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
 }
 
 #[test]
@@ -465,9 +465,9 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
         .start()
         .unwrap();
     let nodes = [n1, n2, n3];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let [n1, n2, n3] = nodes;
-    n1.shutdown(PATIENCE);
+    n1.shutdown(TIMEOUT);
     let known = newest_key(&n3);
     n3.abort();
 
@@ -475,7 +475,7 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
         .state_dir(&dir)
         .start()
         .unwrap();
-    n1.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    n1.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     eventually("the key is rotated", || {
         n2.keys().unwrap().keys[0].id != known
     });
@@ -487,7 +487,7 @@ fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
         "{rows:?}"
     );
 
-    n1.shutdown(PATIENCE);
+    n1.shutdown(TIMEOUT);
     let image = Image::decode(&fs::read(dir.join("roster")).unwrap()).unwrap();
     let saved: Vec<_> = image
         .entries

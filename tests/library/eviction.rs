@@ -15,7 +15,7 @@ use nodosum::{
     crossbeam_channel::bounded, transport::Config,
 };
 
-use crate::support::cluster::{Lab, PATIENCE, await_event, eventually, raise_descriptor_limit};
+use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, raise_descriptor_limit};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -54,16 +54,16 @@ fn start(name: &str, count: usize, max_connections: usize) -> Vec<Member> {
         echo.on_request_inline(|request| Ok(request.payload.clone()));
         let work = builder.register("work").unwrap();
         let node = builder.start().unwrap();
-        node.wait_ready(Ready::Started, PATIENCE).unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
         members.push(Member { node, echo, work });
     }
 
     for member in &members {
         member
             .node
-            .wait_ready(Ready::Members(count), PATIENCE)
+            .wait_ready(Ready::Members(count), TIMEOUT)
             .unwrap();
-        member.node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+        member.node.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
     }
     members
 }
@@ -80,9 +80,9 @@ fn is_connected(from: &Member, to: &Member) -> bool {
 }
 
 fn open_stream(from: &Member, to: &Member) -> (Stream, Stream) {
-    let opened = from.work.open_stream(to.id(), PATIENCE).unwrap();
-    let accepted = to.work.streams().recv_timeout(PATIENCE).unwrap();
-    accepted.set_read_timeout(Some(PATIENCE));
+    let opened = from.work.open_stream(to.id(), TIMEOUT).unwrap();
+    let accepted = to.work.streams().recv_timeout(TIMEOUT).unwrap();
+    accepted.set_read_timeout(Some(TIMEOUT));
     (opened, accepted)
 }
 
@@ -97,7 +97,7 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
     let busy = [consumer, server, subscriber, client];
 
     let mut sent = 0;
-    here.echo.request(consumer.id(), "", PATIENCE).unwrap();
+    here.echo.request(consumer.id(), "", TIMEOUT).unwrap();
     while here
         .work
         .send(consumer.id(), vec![0; 10_000], SECOND / 2)
@@ -112,15 +112,15 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
         let hold = move |_, responder| held.send(responder).unwrap();
         member.work.on_request_later(1, hold).unwrap();
     }
-    let outgoing = here.work.request_async(server.id(), "", PATIENCE).unwrap();
-    let incoming = client.work.request_async(here.id(), "", PATIENCE).unwrap();
-    let responders = [0; 2].map(|_| responders.recv_timeout(PATIENCE).unwrap());
+    let outgoing = here.work.request_async(server.id(), "", TIMEOUT).unwrap();
+    let incoming = client.work.request_async(here.id(), "", TIMEOUT).unwrap();
+    let responders = [0; 2].map(|_| responders.recv_timeout(TIMEOUT).unwrap());
 
     let (mut opened, mut accepted) = open_stream(here, subscriber);
 
     let events = here.node.events();
     for other in idle.iter().cycle().take(20) {
-        here.echo.request(other.id(), "", PATIENCE).unwrap();
+        here.echo.request(other.id(), "", TIMEOUT).unwrap();
         eventually("an idle connection is evicted", || {
             !is_connected(here, other)
         });
@@ -144,7 +144,7 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
     }
 
     for _ in 0..sent {
-        consumer.work.messages().recv_timeout(PATIENCE).unwrap();
+        consumer.work.messages().recv_timeout(TIMEOUT).unwrap();
     }
     for responder in responders {
         responder.reply(Ok(b"late".to_vec()));
@@ -205,8 +205,8 @@ fn beyond_the_hard_limit_the_caller_learns_the_limit() {
     assert_eq!(here.node.peers().len(), 64);
 
     streams.truncate(60);
-    here.echo.request(beyond[0].id(), "", PATIENCE).unwrap();
-    beyond[1].echo.request(here.id(), "", PATIENCE).unwrap();
+    here.echo.request(beyond[0].id(), "", TIMEOUT).unwrap();
+    beyond[1].echo.request(here.id(), "", TIMEOUT).unwrap();
     members.iter().for_each(|member| member.node.abort());
 }
 
@@ -220,17 +220,17 @@ fn a_flush_after_an_eviction_needs_no_connection_and_still_reports_a_refusal() {
     };
     unwilling.work.close();
     for to in [willing, unwilling] {
-        here.work.send(to.id(), "x", PATIENCE).unwrap();
+        here.work.send(to.id(), "x", TIMEOUT).unwrap();
     }
     eventually("both connections are evicted", || {
         for other in [first, second] {
-            here.echo.request(other.id(), "", PATIENCE).unwrap();
+            here.echo.request(other.id(), "", TIMEOUT).unwrap();
         }
         !is_connected(here, willing) && !is_connected(here, unwilling)
     });
 
     assert_eq!(here.work.flush(willing.id(), Duration::ZERO), Ok(()));
-    let error = here.work.flush(unwilling.id(), PATIENCE).unwrap_err();
+    let error = here.work.flush(unwilling.id(), TIMEOUT).unwrap_err();
     assert!(
         matches!(error, SendErrorKind::NoApplication { .. }),
         "{error}"
@@ -243,7 +243,7 @@ fn the_smallest_limits_work() {
         let members = start("smallest", 5, max_connections);
         for from in &members {
             for to in &members {
-                assert_eq!(from.echo.request(to.id(), "x", PATIENCE).unwrap(), b"x");
+                assert_eq!(from.echo.request(to.id(), "x", TIMEOUT).unwrap(), b"x");
             }
         }
     }
@@ -254,7 +254,7 @@ fn a_ping_reaches_members_without_a_connection_and_a_wait_for_all_says_why_it_fa
     let members = start("pings", 8, 3);
     let here = &members[0].node;
     for other in &members[1..] {
-        here.ping(other.id(), PATIENCE).unwrap();
+        here.ping(other.id(), TIMEOUT).unwrap();
     }
 
     eventually("the node returns to its limit", || here.peers().len() <= 3);
@@ -270,10 +270,10 @@ fn a_shutdown_sends_the_requests_that_wait_for_a_connection() {
     let here = &members[0];
     let events = members[1].node.events();
     let others = members[1..].iter();
-    let pending = others.map(|to| here.echo.request_async(to.id(), "x", PATIENCE).unwrap());
+    let pending = others.map(|to| here.echo.request_async(to.id(), "x", TIMEOUT).unwrap());
     let pending: Vec<_> = pending.collect();
 
-    here.node.shutdown(PATIENCE);
+    here.node.shutdown(TIMEOUT);
     for reply in pending {
         assert_eq!(reply.wait().unwrap(), b"x");
     }

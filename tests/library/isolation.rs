@@ -21,7 +21,7 @@ use nodosum::{
     SendErrorKind,
 };
 
-use crate::support::cluster::{Lab, PATIENCE, await_event, eventually, id};
+use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -98,7 +98,7 @@ fn a_handler_that_panics_is_contained_counted_and_goes_on() {
         assert_eq!(asker.request(to, "calm", 10 * SECOND).unwrap(), b"calm");
         asker.send(to, "panic", 10 * SECOND).unwrap();
         asker.send(to, format!("{round}"), 10 * SECOND).unwrap();
-        let payload = seen.recv_timeout(PATIENCE).unwrap();
+        let payload = seen.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(payload, format!("{round}").as_bytes());
         assert_eq!(fragile.handler_panics(), 2 * round);
     }
@@ -163,7 +163,7 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
     const CAPACITY: usize = 1_024;
     let lab = Lab::new("lagged");
     let stayer = lab.builder("n1").start().unwrap();
-    stayer.wait_ready(Ready::Started, PATIENCE).unwrap();
+    stayer.wait_ready(Ready::Started, TIMEOUT).unwrap();
     let silent = stayer.events();
     let reader = stayer.events();
     let seed = stayer.quic_addr().to_string();
@@ -208,7 +208,7 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
     seen.push(first);
     assert_eq!(silent.try_recv(), None, "more than 1,024 events were kept");
     come_and_go(&mut all);
-    let missed = match silent.recv_timeout(PATIENCE) {
+    let missed = match silent.recv_timeout(TIMEOUT) {
         Some(event) => {
             let EventKind::Lagged { missed } = event.kind else {
                 panic!("{event:?}");
@@ -219,7 +219,7 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
         None => panic!("not told"),
     };
     let next = silent
-        .recv_timeout(PATIENCE)
+        .recv_timeout(TIMEOUT)
         .expect("an event after the gap");
     assert_eq!(next.kind, all[CAPACITY + 1 + missed]);
     seen.push(next);
@@ -295,18 +295,18 @@ fn an_application_that_never_reads_stops_only_its_own_senders_and_loses_nothing(
     while received != accepted {
         let message = stalled[1]
             .messages()
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .unwrap_or_else(|_| panic!("{received:?} of {accepted:?} arrived"));
         let index = usize::from(message.from == id("n3"));
         assert_eq!(message.payload, payload(received[index]));
         received[index] += 1;
     }
-    stalled[0].flush(to, PATIENCE).unwrap();
-    stalled[2].flush(to, PATIENCE).unwrap();
+    stalled[0].flush(to, TIMEOUT).unwrap();
+    stalled[2].flush(to, TIMEOUT).unwrap();
     assert!(stalled[1].messages().try_recv().is_err());
     assert_eq!(stalled[1].inbox_bytes(), 0);
     stalled[0].send(to, "again", 10 * SECOND).unwrap();
-    let message = stalled[1].messages().recv_timeout(PATIENCE).unwrap();
+    let message = stalled[1].messages().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(message.payload, b"again");
 }
 
@@ -375,7 +375,7 @@ fn handlers_may_call_whatever_they_like_even_the_end_of_their_own_node() {
     .unwrap();
     for i in 0..20 {
         let payload = format!("request {i}");
-        let answer = asker.request(nodes[1].id(), &payload, PATIENCE).unwrap();
+        let answer = asker.request(nodes[1].id(), &payload, TIMEOUT).unwrap();
         assert_eq!(answer, payload.as_bytes());
     }
 
@@ -398,7 +398,7 @@ fn handlers_may_call_whatever_they_like_even_the_end_of_their_own_node() {
                 Ok(Vec::new())
             })
             .unwrap();
-            let error = sender.request(to, "", PATIENCE).unwrap_err();
+            let error = sender.request(to, "", TIMEOUT).unwrap_err();
             assert!(
                 matches!(error, RequestError::Disconnected { .. }),
                 "{error:?}"
@@ -407,7 +407,7 @@ fn handlers_may_call_whatever_they_like_even_the_end_of_their_own_node() {
             last.on_message(1, move |_| end()).unwrap();
             sender.send(to, "", 10 * SECOND).unwrap();
         }
-        let (report, took) = report.recv_timeout(PATIENCE).unwrap();
+        let (report, took) = report.recv_timeout(TIMEOUT).unwrap();
         assert!(took < 10 * SECOND, "{took:?}");
         assert_eq!(report.threads_stuck, Vec::<String>::new());
         assert_eq!(
@@ -430,7 +430,7 @@ fn what_is_sent_to_an_application_that_is_not_there_comes_back_as_an_error() {
     // Each refused message uses a stream. A connection cannot have 300 open streams at the same
     // time. So the loop works only if each refusal frees its stream.
     for round in 0..300 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match sender.send(to, "anybody?", 10 * SECOND) {
                 Ok(()) => assert!(Instant::now() < deadline, "round {round}: never told"),
@@ -458,7 +458,7 @@ fn what_is_sent_to_an_application_that_is_not_there_comes_back_as_an_error() {
         assert_eq!(error.kind, nobody);
         sender.send(to, "hello", 10 * SECOND).unwrap();
     }
-    let message = late.messages().recv_timeout(PATIENCE).unwrap();
+    let message = late.messages().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(message.payload, b"hello");
     let stranger = id("n9");
     assert_eq!(
@@ -479,11 +479,11 @@ fn sixteen_mebibytes_pass_and_one_byte_more_does_not() {
     let other = echo(&nodes);
     let (app, to) = (&other[0], nodes[1].id());
     let payload: Vec<u8> = (0..MAX).map(|i| (i / 251) as u8).collect();
-    app.send(to, payload.clone(), PATIENCE).unwrap();
-    let message = other[1].messages().recv_timeout(PATIENCE).unwrap();
+    app.send(to, payload.clone(), TIMEOUT).unwrap();
+    let message = other[1].messages().recv_timeout(TIMEOUT).unwrap();
     assert!(message.payload == payload, "damaged on the way");
     drop(message);
-    let answer = app.request(to, &payload, PATIENCE).unwrap();
+    let answer = app.request(to, &payload, TIMEOUT).unwrap();
     assert!(answer == payload, "damaged on the way");
 
     let larger = vec![1; MAX + 1];
@@ -491,22 +491,22 @@ fn sixteen_mebibytes_pass_and_one_byte_more_does_not() {
         bytes: MAX + 1,
         max: MAX,
     };
-    let error = app.send(to, larger.clone(), PATIENCE).unwrap_err();
+    let error = app.send(to, larger.clone(), TIMEOUT).unwrap_err();
     assert_eq!(error.kind, too_large);
     assert!(error.payload == larger, "not the payload");
     assert!(matches!(
-        app.request(to, &larger, PATIENCE),
+        app.request(to, &larger, TIMEOUT),
         Err(RequestError::TooLarge { .. })
     ));
-    let delivery = app.broadcast(&larger, PATIENCE);
+    let delivery = app.broadcast(&larger, TIMEOUT);
     assert_eq!(delivery.failed, [(to.clone(), too_large)]);
     // If a reply is too large, the caller gets an error. If an error is too long, the caller gets its beginning.
     let [wordy, asker] = [1, 0].map(|i| nodes[i].register("wordy").unwrap());
     wordy.on_request(1, |_| Ok(vec![0; MAX + 1])).unwrap();
-    let error = asker.request(to, "", PATIENCE).unwrap_err();
+    let error = asker.request(to, "", TIMEOUT).unwrap_err();
     assert!(matches!(error, RequestError::Remote { .. }), "{error:?}");
     wordy.on_request_inline(|_| Err("no".repeat(MAX)));
-    let error = asker.request(to, "", PATIENCE).unwrap_err();
+    let error = asker.request(to, "", TIMEOUT).unwrap_err();
     let is_cut = matches!(&error, RequestError::Remote { message, .. } if message.len() == MAX);
     assert!(is_cut, "{:.200}", error.to_string());
     the_rest_works(&nodes, &other);
@@ -529,7 +529,7 @@ fn a_request_whose_time_is_over_before_its_turn_is_not_carried_out() {
     .unwrap();
     let to = nodes[1].id();
     thread::scope(|scope| {
-        let first = scope.spawn(|| asker.request(to, "first", PATIENCE));
+        let first = scope.spawn(|| asker.request(to, "first", TIMEOUT));
         eventually("the first is at work", || {
             carried_out.lock().unwrap().len() == 1
         });
@@ -540,14 +540,14 @@ fn a_request_whose_time_is_over_before_its_turn_is_not_carried_out() {
             timeout,
         };
         assert_eq!(error, expected);
-        // The receiver measures the time-out from the arrival of the request. So the time-out ends
+        // The receiver measures the timeout from the arrival of the request. So the timeout ends
         // a little later there than at the sender.
         let until = Instant::now() + SECOND;
         eventually("its time is over there, too", || Instant::now() > until);
         gate.open();
         assert_eq!(first.join().unwrap().unwrap(), b"first");
     });
-    assert_eq!(asker.request(to, "third", PATIENCE).unwrap(), b"third");
+    assert_eq!(asker.request(to, "third", TIMEOUT).unwrap(), b"third");
     let carried_out = carried_out.lock().unwrap().clone();
     assert_eq!(carried_out, [b"first".to_vec(), b"third".to_vec()]);
 }
@@ -577,7 +577,7 @@ fn of_1025_requests_in_flight_the_last_is_told_busy_and_all_others_are_answered(
                         // At the same time, the test sends the request `one more` (see below). It
                         // also counts towards the limit of 1,024 requests. So a request here can
                         // fail with `Busy`. The loop then sends it again.
-                        match asker.request(to, &payload, PATIENCE) {
+                        match asker.request(to, &payload, TIMEOUT) {
                             Err(RequestError::Busy(_)) => thread::yield_now(),
                             outcome => return outcome.map(|answer| answer == payload),
                         }
@@ -600,7 +600,7 @@ fn of_1025_requests_in_flight_the_last_is_told_busy_and_all_others_are_answered(
             assert_eq!(ask.join().unwrap(), Ok(true));
         }
     });
-    assert_eq!(asker.request(to, "calm", PATIENCE).unwrap(), b"calm");
+    assert_eq!(asker.request(to, "calm", TIMEOUT).unwrap(), b"calm");
 }
 
 #[test]
@@ -617,31 +617,31 @@ fn after_shutdown_every_call_answers_at_once_that_the_node_is_stopped() {
     );
 
     let started = Instant::now();
-    let error = app.send(peer, "late", PATIENCE).unwrap_err();
+    let error = app.send(peer, "late", TIMEOUT).unwrap_err();
     assert_eq!(
         (error.kind, error.payload),
         (SendErrorKind::Stopped, b"late".to_vec())
     );
-    assert_eq!(app.request(peer, "", PATIENCE), Err(RequestError::Stopped));
-    assert_eq!(app.flush(peer, PATIENCE), Err(SendErrorKind::Stopped));
-    let delivery = app.send_many(std::slice::from_ref(peer), b"", PATIENCE);
+    assert_eq!(app.request(peer, "", TIMEOUT), Err(RequestError::Stopped));
+    assert_eq!(app.flush(peer, TIMEOUT), Err(SendErrorKind::Stopped));
+    let delivery = app.send_many(std::slice::from_ref(peer), b"", TIMEOUT);
     assert_eq!(delivery.failed, [(peer.clone(), SendErrorKind::Stopped)]);
-    assert_eq!(app.broadcast(b"", PATIENCE), delivery);
+    assert_eq!(app.broadcast(b"", TIMEOUT), delivery);
     assert_eq!(
         app.on_request(1, |_| Ok(Vec::new())),
         Err(RegisterError::Stopped)
     );
     assert_eq!(app.on_message(1, drop), Err(RegisterError::Stopped));
     assert_eq!(node.register("new").err(), Some(RegisterError::Stopped));
-    assert_eq!(node.ping(peer, PATIENCE), Err(RequestError::Stopped));
+    assert_eq!(node.ping(peer, TIMEOUT), Err(RequestError::Stopped));
     assert_eq!(
-        node.join(&["127.0.0.1:1"], PATIENCE),
+        node.join(&["127.0.0.1:1"], TIMEOUT),
         Err(CommandError::Stopped)
     );
-    assert_eq!(node.leave(PATIENCE), Err(CommandError::Stopped));
+    assert_eq!(node.leave(TIMEOUT), Err(CommandError::Stopped));
     assert_eq!(node.force_leave(peer), Err(CommandError::Stopped));
     assert_eq!(
-        node.wait_ready(Ready::Started, PATIENCE),
+        node.wait_ready(Ready::Started, TIMEOUT),
         Err(NotReady::Stopped)
     );
     assert!(node.peers().is_empty());
@@ -649,7 +649,7 @@ fn after_shutdown_every_call_answers_at_once_that_the_node_is_stopped() {
     // Events from before the shutdown can still be read.
     assert!(events.count() > 0);
     assert_eq!(node.events().recv(), None);
-    assert_eq!(node.shutdown(PATIENCE).threads_stuck, Vec::<String>::new());
+    assert_eq!(node.shutdown(TIMEOUT).threads_stuck, Vec::<String>::new());
     node.abort();
     let took = started.elapsed();
     assert!(took < 2 * SECOND, "{took:?}");
@@ -665,7 +665,7 @@ fn the_drop_of_the_last_handle_is_a_leave_for_the_others() {
     let clone = nodes[1].clone();
     nodes.truncate(1);
     // One handle is left, so the node must still run.
-    clone.ping(nodes[0].id(), PATIENCE).unwrap();
+    clone.ping(nodes[0].id(), TIMEOUT).unwrap();
     let started = Instant::now();
     drop(clone);
     let took = started.elapsed();
@@ -678,7 +678,7 @@ fn the_drop_of_the_last_handle_is_a_leave_for_the_others() {
     eventually("n2 is disconnected", || nodes[0].peers().is_empty());
     // A handle of an application still exists after its node has stopped. Its calls fail with a
     // clear error.
-    let error = app.send(nodes[0].id(), "late", PATIENCE).unwrap_err();
+    let error = app.send(nodes[0].id(), "late", TIMEOUT).unwrap_err();
     assert_eq!(error.kind, SendErrorKind::Stopped);
 }
 

@@ -11,7 +11,7 @@ use std::thread;
 
 use nodosum::{CommandError, KeyId, MemberStatus, Node, Profile, Ready};
 
-use crate::support::cluster::{Chatter, Lab, PATIENCE, eventually, full_mesh};
+use crate::support::cluster::{Chatter, Lab, TIMEOUT, eventually, full_mesh};
 
 fn keys_of(node: &Node) -> Vec<KeyId> {
     let keys = node.keys().unwrap().keys;
@@ -69,7 +69,7 @@ fn what_cannot_be_removed_is_refused_with_the_reason() {
         keys.is_settled() && !keys.fixed
     });
     for node in &nodes {
-        node.shutdown(PATIENCE);
+        node.shutdown(TIMEOUT);
         assert_eq!(node.rotate_key(), Err(CommandError::Stopped));
         assert_eq!(node.keys(), Err(CommandError::Stopped));
     }
@@ -110,7 +110,7 @@ fn a_node_that_was_killed_before_a_rotation_recovers_when_it_returns() {
     nodes[1].remove_key(old).unwrap();
     let seed = nodes[0].quic_addr().to_string();
     nodes.push(lab.builder("n3").seed(seed).start().unwrap());
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     settled_on(&nodes, new);
     assert!(!keys_of(&nodes[2]).contains(&old));
 }
@@ -127,7 +127,7 @@ fn members_without_a_connection_confirm_a_rotation_and_a_removal_or_are_named() 
         nodes.push(builder.max_connections(6).seeds(seed).start().unwrap());
     }
     let asker = nodes.pop().unwrap();
-    asker.wait_ready(Ready::Members(MEMBERS), PATIENCE).unwrap();
+    asker.wait_ready(Ready::Members(MEMBERS), TIMEOUT).unwrap();
 
     let old = sealing(&asker).unwrap();
     let new = asker.rotate_key().unwrap();

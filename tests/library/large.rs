@@ -19,7 +19,7 @@ use std::{
 
 use nodosum::{App, Builder, MemberStatus, Node, NodeId, Profile, Ready, RequestError};
 
-use crate::support::cluster::{Lab, PATIENCE, eventually, id};
+use crate::support::cluster::{Lab, TIMEOUT, eventually, id};
 
 const MEMBERS: usize = 10;
 
@@ -40,8 +40,8 @@ fn start_with(lab: &Lab, members: usize, change: impl Fn(Builder) -> Builder) ->
         nodes.push((builder.seeds(seed).start().unwrap(), app));
     }
     for (node, _) in &nodes {
-        node.wait_ready(Ready::Members(members), PATIENCE).unwrap();
-        node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+        node.wait_ready(Ready::Members(members), TIMEOUT).unwrap();
+        node.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
     }
     nodes
 }
@@ -66,27 +66,27 @@ fn every_member_is_reached_although_most_are_not_connected() {
     let (node, app) = &nodes[3];
     let others = others(node);
     for other in &others {
-        assert_eq!(app.request(other, "hi", PATIENCE).unwrap(), b"hi");
+        assert_eq!(app.request(other, "hi", TIMEOUT).unwrap(), b"hi");
     }
     let pending = others
         .iter()
-        .map(|other| app.request_async(other, "later", PATIENCE));
+        .map(|other| app.request_async(other, "later", TIMEOUT));
     let pending: Vec<_> = pending.map(Result::unwrap).collect();
     for reply in pending {
         assert_eq!(reply.wait().unwrap(), b"later");
     }
-    let delivery = app.broadcast(b"news", PATIENCE);
+    let delivery = app.broadcast(b"news", TIMEOUT);
     assert_eq!(delivery.failed, []);
     let told: BTreeSet<_> = delivery.ok.into_iter().collect();
     assert_eq!(told, others.iter().cloned().collect());
     for (other, its) in nodes.iter().filter(|(other, _)| other.id() != node.id()) {
-        let message = its.messages().recv_timeout(PATIENCE).unwrap();
+        let message = its.messages().recv_timeout(TIMEOUT).unwrap();
         assert_eq!(&message.payload[..], b"news");
-        let mut stream = app.open_stream(other.id(), PATIENCE).unwrap();
+        let mut stream = app.open_stream(other.id(), TIMEOUT).unwrap();
         stream.write_all(b"bytes").unwrap();
         stream.finish();
         let mut got = Vec::new();
-        let mut incoming = its.streams().recv_timeout(PATIENCE).unwrap();
+        let mut incoming = its.streams().recv_timeout(TIMEOUT).unwrap();
         incoming.read_to_end(&mut got).unwrap();
         assert_eq!(got, b"bytes");
         eventually(
@@ -111,7 +111,7 @@ fn a_broadcast_reaches_the_members_whose_connections_give_way_meanwhile() {
         for (_, app) in &nodes {
             scope.spawn(move || {
                 for _ in 0..ROUNDS {
-                    let delivery = app.broadcast(b"news", PATIENCE);
+                    let delivery = app.broadcast(b"news", TIMEOUT);
                     assert_eq!((delivery.ok.len(), delivery.failed), (MEMBERS - 1, vec![]));
                 }
             });
@@ -145,7 +145,7 @@ fn a_steady_load_loses_nothing_while_connections_give_way() {
                 if stop.load(Relaxed) {
                     return answered;
                 }
-                assert_eq!(app.request(other, "x", PATIENCE).unwrap(), b"x", "{other}");
+                assert_eq!(app.request(other, "x", TIMEOUT).unwrap(), b"x", "{other}");
                 answered += 1;
             }
             answered
@@ -173,15 +173,15 @@ fn an_inline_handler_does_not_wait_for_a_member_without_a_connection() {
     let asks = |other: &&(Node, App)| other.0.id() != node.id() && *other.0.id() != far;
     let asking = nodes.iter().find(asks).unwrap();
     slow.1.on_request_inline(move |_| {
-        let _ = is_released.recv_timeout(PATIENCE);
+        let _ = is_released.recv_timeout(TIMEOUT);
         Ok(Vec::new())
     });
-    let pending = Mutex::new(app.request_async(&far, "x", PATIENCE).ok());
+    let pending = Mutex::new(app.request_async(&far, "x", TIMEOUT).ok());
     app.on_request_inline(move |_| {
         let reply = pending.lock().unwrap().take().unwrap();
         Ok(format!("{:?}", reply.wait()).into_bytes())
     });
-    let outcome = asking.1.request(node.id(), "go", PATIENCE).unwrap();
+    let outcome = asking.1.request(node.id(), "go", TIMEOUT).unwrap();
     let outcome = String::from_utf8(outcome).unwrap();
     drop(release);
     assert!(outcome.starts_with("Err(WouldDeadlock"), "{outcome}");
@@ -201,7 +201,7 @@ fn a_member_that_is_gone_fails_at_its_time_out_and_not_later() {
         .request(last.0.id(), "x", Duration::from_millis(300))
         .unwrap_err();
     assert!(matches!(error, RequestError::NotConnected(_)), "{error}");
-    assert!(began.elapsed() < PATIENCE / 2);
+    assert!(began.elapsed() < TIMEOUT / 2);
     eventually("all others know", || {
         let members = node.members();
         let gone = members.iter().find(|member| member.node == *last.0.id());
@@ -222,7 +222,7 @@ fn choices_and_leases_count_members_without_a_connection() {
     });
     let owners = |node: &Node| node.owners("key", MEMBERS, |_| true);
     for (node, _) in &nodes {
-        let all = node.wait_for(MEMBERS, |_| true, PATIENCE).unwrap();
+        let all = node.wait_for(MEMBERS, |_| true, TIMEOUT).unwrap();
         assert_eq!(all.len(), MEMBERS);
         assert_eq!(owners(node).len(), MEMBERS);
         assert_eq!(owners(node), owners(&nodes[0].0));
@@ -230,7 +230,7 @@ fn choices_and_leases_count_members_without_a_connection() {
     }
     let mut last = 0;
     for (node, _) in &nodes {
-        let lease = node.lease("job", PATIENCE).unwrap();
+        let lease = node.lease("job", TIMEOUT).unwrap();
         assert!(lease.fence() > last);
         last = lease.fence();
     }
@@ -248,17 +248,17 @@ fn thousands_of_first_requests_wait_together_and_each_is_answered_once() {
     for (number, to) in all.iter().cycle().take(2_000).enumerate() {
         let sender = sender.clone();
         let then = move |reply| sender.send((number, reply)).unwrap();
-        app.request_then(to, number.to_string(), PATIENCE, then)
+        app.request_then(to, number.to_string(), TIMEOUT, then)
             .unwrap();
     }
     drop(sender);
     let mut answered = BTreeSet::new();
-    while let Ok((number, reply)) = replies.recv_timeout(PATIENCE) {
+    while let Ok((number, reply)) = replies.recv_timeout(TIMEOUT) {
         assert_eq!(reply.unwrap(), number.to_string().as_bytes());
         assert!(answered.insert(number));
     }
     assert_eq!(answered.len(), 2_000);
-    let delivery = app.broadcast(b"news", PATIENCE);
+    let delivery = app.broadcast(b"news", TIMEOUT);
     assert_eq!((delivery.ok.len(), delivery.failed), (79, Vec::new()));
     assert_eq!(node.status().members.alive, 80);
     nodes.into_iter().for_each(|(node, _)| node.abort());
@@ -278,7 +278,7 @@ fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
     }
     let (mut refused, mut answered) = (Vec::new(), Vec::new());
     for (node, app) in &nodes {
-        // The first time-outs end before the handshake, and the last ones after it.
+        // The first timeouts end before the handshake, and the last ones after it.
         for (to, micros) in others(node)
             .iter()
             .flat_map(|to| [0, 300, 1_500, 6_000].map(|it| (to, it)))
@@ -291,7 +291,7 @@ fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
                     .request_async(to, &payload, timeout)
                     .and_then(|it| it.wait()),
             };
-            assert!(began.elapsed() < PATIENCE / 4);
+            assert!(began.elapsed() < TIMEOUT / 4);
             match outcome {
                 Ok(_) => answered.push(payload),
                 Err(error) if !error.may_have_run() => refused.push(payload),
@@ -301,7 +301,7 @@ fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
         // A request that had only been late would arrive before this one.
         for to in others(node) {
             let payload = format!("{} {to}", node.id()).into_bytes();
-            app.request(&to, &payload, PATIENCE).unwrap();
+            app.request(&to, &payload, TIMEOUT).unwrap();
             answered.push(payload);
         }
     }

@@ -14,7 +14,7 @@ use nodosum::{
 };
 
 use crate::support::{
-    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh, id},
+    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, full_mesh, id},
     path::Path,
 };
 
@@ -58,7 +58,7 @@ fn start_hosts(lab: &Lab, count: usize) -> Vec<Host> {
     }
 
     let nodes: Vec<Node> = hosts.iter().map(|host| host.node.clone()).collect();
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     eventually("no connection is left over", || {
         nodes.iter().all(|it| it.connections().len() == count - 1)
     });
@@ -92,7 +92,7 @@ fn a_broadcast_accounts_for_members_without_a_connection() {
         .seed(hosts[0].quic.addr.to_string())
         .start()
         .unwrap();
-    node.wait_ready(Ready::Members(3), PATIENCE).unwrap();
+    node.wait_ready(Ready::Members(3), TIMEOUT).unwrap();
 
     let delivery = app.broadcast(b"x", SECOND);
     assert_eq!(delivery.ok, [id("n1")]);
@@ -105,9 +105,9 @@ fn a_broadcast_right_after_joining_reaches_every_member() {
     let lab = Lab::new("joiner");
     let hosts = start_hosts(&lab, 3);
     let late = start_host(&lab, "n4", hosts.first());
-    late.node.wait_ready(Ready::Members(4), PATIENCE).unwrap();
+    late.node.wait_ready(Ready::Members(4), TIMEOUT).unwrap();
 
-    let delivery = late.app.broadcast(b"x", PATIENCE);
+    let delivery = late.app.broadcast(b"x", TIMEOUT);
     assert_eq!((delivery.ok.len(), delivery.failed), (3, Vec::new()));
 }
 
@@ -124,14 +124,14 @@ fn a_full_inbox_delays_a_broadcast_to_nobody_else() {
         while host
             .app
             .messages()
-            .recv_timeout(PATIENCE / 2)
+            .recv_timeout(TIMEOUT / 2)
             .unwrap()
             .payload
             != news
         {}
     };
     thread::scope(|scope| {
-        let broadcast = scope.spawn(|| sender.broadcast(&news, PATIENCE));
+        let broadcast = scope.spawn(|| sender.broadcast(&news, TIMEOUT));
         // Each node reads only after those behind it in the list have the message.
         hosts[1..].iter().rev().for_each(await_news);
         assert_eq!(broadcast.join().unwrap().ok, ["n2", "n3", "n4"].map(id));
@@ -155,7 +155,7 @@ fn an_asker_that_freezes_silences_a_query_for_nobody_else() {
 
     let only_n1 = || QueryFilter::all().node(id("n1"));
     let _first = hosts[1].node.query("q", "first", only_n1(), 30 * SECOND);
-    is_asked.recv_timeout(PATIENCE).unwrap();
+    is_asked.recv_timeout(TIMEOUT).unwrap();
     hosts.iter().for_each(|host| host.quic.set_cut(true));
     drop(release);
 
@@ -208,13 +208,13 @@ fn a_receiver_learns_of_a_broken_connection_and_gets_nothing_out_of_order() {
         let reader = scope.spawn(|| {
             let mut numbers = Vec::new();
             while numbers.last() != Some(&last) {
-                let message = receiver.app.messages().recv_timeout(PATIENCE).unwrap();
+                let message = receiver.app.messages().recv_timeout(TIMEOUT).unwrap();
                 numbers.push(u32::from_be_bytes(message.payload[..4].try_into().unwrap()));
             }
             numbers
         });
         for number in number + 1..=last {
-            sender.app.send(to, numbered(number), PATIENCE).unwrap();
+            sender.app.send(to, numbered(number), TIMEOUT).unwrap();
         }
         reader.join().unwrap()
     });
@@ -232,7 +232,7 @@ fn a_shutdown_is_a_gap_only_if_it_leaves_messages_behind() {
     let events = hosts[0].node.events();
     hosts[1]
         .app
-        .send_confirmed(&id("n1"), "x", PATIENCE)
+        .send_confirmed(&id("n1"), "x", TIMEOUT)
         .unwrap();
     hosts[1].node.shutdown(10 * SECOND);
     fill(&hosts[2].app, &id("n1"));

@@ -15,7 +15,7 @@ use std::{
 use nodosum::{App, Builder, DatagramError, EventKind, Node, transport::Config};
 
 use crate::support::{
-    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, full_mesh},
+    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, full_mesh},
     path::Path,
 };
 
@@ -55,7 +55,7 @@ impl Narrow {
         let far = with_datagrams_of(far, bytes);
         let near = lab.builder("n1").seed(path.addr.to_string());
         let nodes = [with_datagrams_of(near, bytes), far];
-        full_mesh(&nodes, PATIENCE);
+        full_mesh(&nodes, TIMEOUT);
         let apps = nodes.each_ref().map(|node| {
             let app = node.register("bytes").unwrap();
             app.on_request_inline(|request| Ok(request.payload.clone()));
@@ -68,15 +68,15 @@ impl Narrow {
     fn transfer(&self, bytes: usize) {
         for (from, to) in [(0, 1), (1, 0)] {
             let to_node = self.nodes[to].id();
-            let mut opened = self.apps[from].open_stream(to_node, PATIENCE).unwrap();
-            opened.set_write_timeout(Some(PATIENCE));
+            let mut opened = self.apps[from].open_stream(to_node, TIMEOUT).unwrap();
+            opened.set_write_timeout(Some(TIMEOUT));
             thread::scope(|scope| {
                 scope.spawn(move || {
                     opened.write_all(&vec![from as u8; bytes]).unwrap();
                     opened.finish();
                 });
-                let mut accepted = self.apps[to].streams().recv_timeout(PATIENCE).unwrap();
-                accepted.set_read_timeout(Some(PATIENCE));
+                let mut accepted = self.apps[to].streams().recv_timeout(TIMEOUT).unwrap();
+                accepted.set_read_timeout(Some(TIMEOUT));
                 let mut all = Vec::new();
                 accepted.read_to_end(&mut all).unwrap();
                 assert!(all.len() == bytes && all.iter().all(|byte| *byte == from as u8));
@@ -125,7 +125,7 @@ fn losses_until_a_request_passes_chatter() -> u64 {
     let reply = thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Relaxed) {
-                let _ = chatter[0].request(to, "x", PATIENCE);
+                let _ = chatter[0].request(to, "x", TIMEOUT);
                 thread::sleep(Duration::from_millis(8));
             }
         });
@@ -156,20 +156,20 @@ fn a_black_hole_in_mid_transfer_is_survived_and_the_next_connection_notices_its_
     let began = Instant::now();
     narrow.transfer(2 << 20);
     assert!(narrow.path.lost() > 0, "some were lost");
-    assert!(began.elapsed() < PATIENCE / 2, "{:?}", began.elapsed());
+    assert!(began.elapsed() < TIMEOUT / 2, "{:?}", began.elapsed());
     // The limit of `send_datagram` shrinks when QUIC has found the new size. That search can outlast the transfer.
     let to = narrow.nodes[1].id();
     eventually("the limit for datagrams has shrunk", || {
-        narrow.apps[0].request(to, [1], PATIENCE).unwrap();
+        narrow.apps[0].request(to, [1], TIMEOUT).unwrap();
         narrow.apps[0].max_datagram_bytes(to).unwrap() < HOLE
     });
     let error = narrow.apps[0].send_datagram(to, &[0; 2_000]).unwrap_err();
     assert!(matches!(error, DatagramError::TooLarge { .. }), "{error}");
     narrow.apps[0].send_datagram(to, &[7; 1_000]).unwrap();
-    let got = narrow.apps[1].datagrams().recv_timeout(PATIENCE).unwrap();
+    let got = narrow.apps[1].datagrams().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(got.payload, [7; 1_000]);
     // Normal requests must still work.
-    let answer = narrow.apps[0].request(to, vec![1; 100_000], PATIENCE);
+    let answer = narrow.apps[0].request(to, vec![1; 100_000], TIMEOUT);
     assert!(answer == Ok(vec![1; 100_000]));
     narrow.path.set_max_bytes(usize::MAX);
     narrow.await_large();
@@ -189,11 +189,7 @@ fn a_black_hole_stops_no_large_request_while_small_ones_get_through() {
     let narrow = Narrow::new("mixed", 9_000, false);
     narrow.await_large();
     let (to, is_over) = (narrow.nodes[1].id(), AtomicBool::new(false));
-    let request = |bytes| {
-        narrow.apps[0]
-            .request(to, vec![1; bytes], PATIENCE)
-            .unwrap()
-    };
+    let request = |bytes| narrow.apps[0].request(to, vec![1; bytes], TIMEOUT).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Relaxed) {

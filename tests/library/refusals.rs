@@ -36,7 +36,7 @@ use nodosum::{
 
 use crate::support::{
     certificates::names,
-    cluster::{Lab, PATIENCE, await_event, eventually, free_addr, id},
+    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, id},
     raw_quic::{
         ALPN, CONTROL, Certificate, End, Raw, RawServer, config, control, hello, preamble, request,
         unit,
@@ -152,7 +152,7 @@ impl Witness {
     /// Checks that only `honest` has connected. No message or request of another node may have
     /// reached the application.
     fn assert_heard_nobody_but(&self, honest: &Node) {
-        honest.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+        honest.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
         let seen = await_event(
             &self.events,
             "connected of the honest node",
@@ -177,7 +177,7 @@ impl Witness {
 
         let app = honest.register("inbox").unwrap();
         app.send(self.node.id(), "honest", 10 * SECOND).unwrap();
-        let first = self.app.messages().recv_timeout(PATIENCE).unwrap();
+        let first = self.app.messages().recv_timeout(TIMEOUT).unwrap();
         assert_eq!(
             (first.from.as_str(), &*first.payload),
             (honest.id().as_str(), &b"honest"[..])
@@ -342,7 +342,7 @@ fn an_acceptor_without_an_acceptable_certificate_is_refused() {
         let mut server = RawServer::bind(config(Some(&certificate), &[ALPN]));
         let (node, seed) = (witness.node.clone(), server.addr().to_string());
         let join = std::thread::scope(|scope| {
-            let join = scope.spawn(move || node.join(&[seed], PATIENCE));
+            let join = scope.spawn(move || node.join(&[seed], TIMEOUT));
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             let end = raw.end();
@@ -369,7 +369,7 @@ fn an_acceptor_without_a_certificate_is_no_node() {
     let seed = server.addr().to_string();
     let other = &node;
     let join = std::thread::scope(|scope| {
-        let join = scope.spawn(move || other.join(&[seed], PATIENCE));
+        let join = scope.spawn(move || other.join(&[seed], TIMEOUT));
         let mut raw = server.accept();
         while !join.is_finished() {
             raw.turn();
@@ -397,12 +397,12 @@ fn nodes_of_two_authorities_refuse_each_other() {
     for stranger in [&twin, &foreign] {
         let stranger = stranger.builder("n2").start().unwrap();
         let events = stranger.events();
-        let error = stranger.join(&[&seed], PATIENCE).unwrap_err().to_string();
+        let error = stranger.join(&[&seed], TIMEOUT).unwrap_err().to_string();
         assert!(error.contains("unknown certificate authority"), "{error}");
         let other = stranger.quic_addr().to_string();
         let error = witness
             .node
-            .join(&[other], PATIENCE)
+            .join(&[other], TIMEOUT)
             .unwrap_err()
             .to_string();
         assert!(error.contains("unknown certificate authority"), "{error}");
@@ -440,7 +440,7 @@ fn an_authority_of_several_clusters_does_not_mix_them() {
         (&witness.node, &neighbour, "there"),
     ] {
         let seed = to.quic_addr().to_string();
-        let error = from.join(&[seed], PATIENCE).unwrap_err().to_string();
+        let error = from.join(&[seed], TIMEOUT).unwrap_err().to_string();
         let expected = format!("certificate is for cluster {certified}");
         assert!(error.contains(&expected), "{error}");
         assert_eq!(from.peers(), []);
@@ -477,7 +477,7 @@ fn whoever_answers_in_place_of_the_node_that_was_dialled_is_refused() {
     let hub = lab.builder("n9").start().unwrap();
     let seed = hub.quic_addr().to_string();
     let first = lab.builder("n1").seed(&seed).start().unwrap();
-    first.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    first.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     let events = first.events();
     let second = lab
         .builder("n2")
@@ -503,7 +503,7 @@ fn whoever_answers_in_place_of_the_node_that_was_dialled_is_refused() {
     let peer = peers.iter().find(|peer| peer.node == id("n2")).unwrap();
     assert_eq!(peer.side, nodosum::Side::Accepted, "n2 dialled by itself");
     assert_ne!(peer.addr, stranger.node.quic_addr());
-    second.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+    second.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     while let Some(event) = stranger.events.try_recv() {
         assert_eq!(event.kind, EventKind::Ready, "n8 reported somebody");
     }
@@ -535,7 +535,7 @@ fn a_client_whose_retry_token_is_invalid_is_told_so() {
 fn a_list_of_versions_is_not_answered() {
     let node = Lab::new("versions").builder("n1").start().unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     // Version 0 marks a list of versions. The node must answer only the second datagram, whose version is unknown.
     for (version, sender) in [(0, *b"listing."), (0x0a0a_0a0a_u32, *b"asking..")] {
         let head = [
@@ -578,7 +578,7 @@ fn another_protocol_is_refused() {
         let mut server = RawServer::bind(config(Some(&certificate), alpn));
         let (node, seed) = (witness.node.clone(), server.addr().to_string());
         let join = std::thread::scope(|scope| {
-            let join = scope.spawn(move || node.join(&[seed], PATIENCE));
+            let join = scope.spawn(move || node.join(&[seed], TIMEOUT));
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             while !join.is_finished() {
@@ -731,7 +731,7 @@ fn an_acceptor_that_lies_in_its_hello_is_refused() {
         let mut server = RawServer::bind(config(Some(&certificate), &[ALPN]));
         let (node, seed) = (witness.node.clone(), server.addr().to_string());
         let join = std::thread::scope(|scope| {
-            let join = scope.spawn(move || node.join(&[seed], PATIENCE));
+            let join = scope.spawn(move || node.join(&[seed], TIMEOUT));
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             raw.until("the node's HELLO", |raw| !raw.control_frames().is_empty());
@@ -767,7 +767,7 @@ fn two_processes_of_one_identity_refuse_each_other() {
     let (witness, twin) = (Witness::new(start()), Witness::new(start()));
     for (from, to) in [(&witness, &twin), (&twin, &witness)] {
         let seed = to.node.quic_addr().to_string();
-        let error = from.node.join(&[seed], PATIENCE).unwrap_err().to_string();
+        let error = from.node.join(&[seed], TIMEOUT).unwrap_err().to_string();
         assert!(error.contains("closed by the peer: identity"), "{error}");
     }
     let seed = witness.node.quic_addr().to_string();
@@ -814,7 +814,7 @@ fn nothing_of_an_application_is_read_before_hello_and_use() {
 
     raw.push(CONTROL, control(Control::Use(true)));
     raw.until("the message", |_| !witness.app.messages().is_empty());
-    let message = witness.app.messages().recv_timeout(PATIENCE).unwrap();
+    let message = witness.app.messages().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(
         (message.from.as_str(), &*message.payload),
         ("a0", &b"evil"[..])
@@ -875,10 +875,10 @@ fn a_node_that_dials_itself_learns_it_and_stops() {
         .start()
         .unwrap();
     let witness = Witness::new(node);
-    witness.node.wait_ready(Ready::Started, PATIENCE).unwrap();
+    witness.node.wait_ready(Ready::Started, TIMEOUT).unwrap();
     // If a node dials itself, `join` returns no error. It returns 0, because no other node has
     // answered.
-    assert_eq!(witness.node.join(&[addr.to_string()], PATIENCE), Ok(0));
+    assert_eq!(witness.node.join(&[addr.to_string()], TIMEOUT), Ok(0));
     eventually("no connection to itself", || {
         witness.node.connections().is_empty()
     });

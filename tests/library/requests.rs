@@ -22,7 +22,7 @@ use nodosum::{
 };
 
 use crate::support::{
-    cluster::{Chatter, Lab, PATIENCE, eventually, free_addr, full_mesh},
+    cluster::{Chatter, Lab, TIMEOUT, eventually, free_addr, full_mesh},
     path::Path,
 };
 
@@ -60,7 +60,7 @@ fn ask_from_many_threads(app: &App, to: &NodeId, threads: u64, each: u64) {
             scope.spawn(move || {
                 for round in 0..each {
                     let number = thread * 1_000_000 + round;
-                    check(number, app.request(to, number.to_be_bytes(), PATIENCE));
+                    check(number, app.request(to, number.to_be_bytes(), TIMEOUT));
                 }
             });
         }
@@ -110,13 +110,13 @@ fn handlers_that_block_hold_up_no_other_request_or_reply() {
     let mut blocked = Vec::new();
     for _ in 0..THREADS {
         ask_from_many_threads(&here, peer, 1, 100);
-        let before = here.request_async(peer, 7_u64.to_be_bytes(), PATIENCE);
-        blocked.push(here.request_async(peer, "block", 10 * PATIENCE).unwrap());
+        let before = here.request_async(peer, 7_u64.to_be_bytes(), TIMEOUT);
+        blocked.push(here.request_async(peer, "block", 10 * TIMEOUT).unwrap());
         check(7, before.unwrap().wait());
     }
 
     // All threads are busy or about to be, and the connection is still read.
-    here.send_confirmed(peer, "hello", PATIENCE).unwrap();
+    here.send_confirmed(peer, "hello", TIMEOUT).unwrap();
     assert!(blocked.iter().all(|reply| !reply.is_ready()));
     gate.open();
     for reply in blocked {
@@ -139,14 +139,14 @@ fn applications_come_and_go_without_end_on_one_connection() {
         let name = format!("job-{number}");
         let [asks, answers] = [0, 1].map(|i| nodes[i].register(&name).unwrap());
         answers.on_request_inline(|request| square(&request.payload));
-        check(number, asks.request(peer, number.to_be_bytes(), PATIENCE));
-        asks.send(peer, "done", PATIENCE).unwrap();
-        asks.flush(peer, PATIENCE).unwrap();
+        check(number, asks.request(peer, number.to_be_bytes(), TIMEOUT));
+        asks.send(peer, "done", TIMEOUT).unwrap();
+        asks.flush(peer, TIMEOUT).unwrap();
         assert_eq!(answers.messages().recv().unwrap().payload, b"done");
         drop(answers);
-        let refused = asks.request(peer, "anybody?", PATIENCE);
+        let refused = asks.request(peer, "anybody?", TIMEOUT);
         assert!(refused.is_err(), "nobody answers for {name}: {refused:?}");
-        check(number, here.request(peer, number.to_be_bytes(), PATIENCE));
+        check(number, here.request(peer, number.to_be_bytes(), TIMEOUT));
     }
     assert_eq!(ends(), before);
     shut_down(&nodes);
@@ -162,7 +162,7 @@ fn a_handler_has_as_much_stack_as_any_thread() {
             Ok(vec![std::hint::black_box(&deep)[request.payload.len()]])
         })
         .unwrap();
-    assert_eq!(here.request(nodes[1].id(), "", PATIENCE), Ok(vec![7]));
+    assert_eq!(here.request(nodes[1].id(), "", TIMEOUT), Ok(vec![7]));
     shut_down(&nodes);
 }
 
@@ -192,7 +192,7 @@ fn replies_of_any_size_come_whole_among_small_ones() {
             scope.spawn(move || {
                 for length in [0, 1, 4_000, 4_096, 5_000, 65_536, 70_000, 1 << 20] {
                     let payload: Vec<u8> = (0..length).map(|at| (at * 7 + thread) as u8).collect();
-                    let mut answer = here.request(to, &payload, PATIENCE).unwrap();
+                    let mut answer = here.request(to, &payload, TIMEOUT).unwrap();
                     answer.reverse();
                     assert!(answer == payload, "of {length} bytes");
                 }
@@ -210,7 +210,7 @@ fn functions_are_called_once_each_and_may_ask_again() {
     /// Sends a request with `number`. Its reply triggers the next request, up to number 2,000.
     fn ask(app: &App, to: &NodeId, number: u64, done: &std::sync::mpsc::Sender<u64>) {
         let (next_app, next_to, next_done) = (app.clone(), to.clone(), done.clone());
-        app.request_then(to, number.to_be_bytes(), PATIENCE, move |answer| {
+        app.request_then(to, number.to_be_bytes(), TIMEOUT, move |answer| {
             check(number, answer);
             next_done.send(number).unwrap();
             if number + 64 < 2_000 {
@@ -223,7 +223,7 @@ fn functions_are_called_once_each_and_may_ask_again() {
         ask(&here, nodes[1].id(), number, &done);
     }
     let mut seen: Vec<u64> = (0..2_000)
-        .map(|_| all.recv_timeout(PATIENCE).unwrap())
+        .map(|_| all.recv_timeout(TIMEOUT).unwrap())
         .collect();
     seen.sort_unstable();
     assert_eq!(seen, (0..2_000).collect::<Vec<_>>());
@@ -244,7 +244,7 @@ fn a_function_is_called_with_the_time_out_and_with_the_end_of_the_connection() {
         .unwrap();
     let (told, outcomes) = std::sync::mpsc::channel();
     let to = nodes[1].id();
-    for timeout in [SECOND / 2, PATIENCE] {
+    for timeout in [SECOND / 2, TIMEOUT] {
         let told = told.clone();
         let begun = Instant::now();
         here.request_then(to, "?", timeout, move |outcome| {
@@ -252,12 +252,12 @@ fn a_function_is_called_with_the_time_out_and_with_the_end_of_the_connection() {
         })
         .unwrap();
     }
-    let (outcome, after) = outcomes.recv_timeout(PATIENCE).unwrap();
+    let (outcome, after) = outcomes.recv_timeout(TIMEOUT).unwrap();
     let (peer, timeout) = (to.clone(), SECOND / 2);
     assert_eq!(outcome, Err(RequestError::Timeout { peer, timeout }));
     assert!(after >= timeout, "{after:?}");
     nodes[1].abort();
-    let (outcome, _) = outcomes.recv_timeout(PATIENCE).unwrap();
+    let (outcome, _) = outcomes.recv_timeout(TIMEOUT).unwrap();
     assert!(
         matches!(outcome, Err(RequestError::Disconnected { .. })),
         "{outcome:?}"
@@ -277,7 +277,7 @@ fn replies_can_be_waited_for_later_in_any_order_or_not_at_all() {
         .unwrap();
     let to = nodes[1].id();
     let ask = |number: u64| {
-        here.request_async(to, number.to_be_bytes(), PATIENCE)
+        here.request_async(to, number.to_be_bytes(), TIMEOUT)
             .unwrap()
     };
     let mut pending: Vec<_> = (0..200_u64).map(|number| (number, ask(number))).collect();
@@ -301,15 +301,15 @@ fn to_wait_where_replies_are_read_is_refused_at_once() {
     there.on_request_inline(move |_| {
         let begun = Instant::now();
         let error = asking
-            .request(&asker, "back", PATIENCE)
+            .request(&asker, "back", TIMEOUT)
             .map_err(|error| error.to_string());
-        assert!(begun.elapsed() < PATIENCE / 2);
+        assert!(begun.elapsed() < TIMEOUT / 2);
         match error {
             Ok(_) => Ok(b"answered".to_vec()),
             Err(why) => Ok(why.into_bytes()),
         }
     });
-    let answer = here.request(nodes[1].id(), "?", PATIENCE).unwrap();
+    let answer = here.request(nodes[1].id(), "?", TIMEOUT).unwrap();
     let answer = String::from_utf8(answer).unwrap();
     assert!(answer.contains("would deadlock"), "{answer}");
     shut_down(&nodes);
@@ -321,25 +321,25 @@ fn a_wait_for_acknowledgements_or_for_a_pong_is_refused_there_too() {
     let (asking, asker) = (there.clone(), nodes[0].id().clone());
     let node = nodes[1].clone();
     there.on_request_inline(move |_| {
-        asking.send(&asker, "first", PATIENCE).unwrap();
+        asking.send(&asker, "first", TIMEOUT).unwrap();
         let errors = [
-            asking.flush(&asker, PATIENCE).unwrap_err().to_string(),
+            asking.flush(&asker, TIMEOUT).unwrap_err().to_string(),
             asking
-                .send_confirmed(&asker, "second", PATIENCE)
+                .send_confirmed(&asker, "second", TIMEOUT)
                 .unwrap_err()
                 .to_string(),
-            node.ping(&asker, PATIENCE).unwrap_err().to_string(),
+            node.ping(&asker, TIMEOUT).unwrap_err().to_string(),
         ];
         Err(errors.join("\n"))
     });
-    let error = here.request(nodes[1].id(), "?", PATIENCE).unwrap_err();
+    let error = here.request(nodes[1].id(), "?", TIMEOUT).unwrap_err();
     let refusals = error.to_string().matches("would deadlock").count();
     assert_eq!(refusals, 3, "{error}");
     for payload in ["first", "second"] {
-        let message = here.messages().recv_timeout(PATIENCE).unwrap();
+        let message = here.messages().recv_timeout(TIMEOUT).unwrap();
         assert_eq!(message.payload, payload.as_bytes());
     }
-    let to_itself = nodes[0].ping(nodes[0].id(), PATIENCE);
+    let to_itself = nodes[0].ping(nodes[0].id(), TIMEOUT);
     assert_eq!(
         to_itself,
         Err(RequestError::ToItself(nodes[0].id().clone()))
@@ -361,25 +361,25 @@ fn inline_handlers_that_panic_are_contained_and_messages_keep_their_order() {
             .unwrap();
     });
     let to = nodes[1].id();
-    let error = here.request(to, "panic", PATIENCE).unwrap_err();
+    let error = here.request(to, "panic", TIMEOUT).unwrap_err();
     assert!(matches!(error, RequestError::Remote { .. }), "{error:?}");
-    assert_eq!(here.request(to, "fine", PATIENCE), Ok(b"fine".to_vec()));
-    here.send(to, "panic", PATIENCE).unwrap();
+    assert_eq!(here.request(to, "fine", TIMEOUT), Ok(b"fine".to_vec()));
+    here.send(to, "panic", TIMEOUT).unwrap();
     // One thread sends requests while another one sends messages. The messages must still arrive in order.
     thread::scope(|scope| {
         let asking = scope.spawn(|| {
             for _ in 0..500 {
-                assert_eq!(here.request(to, "fine", PATIENCE), Ok(b"fine".to_vec()));
+                assert_eq!(here.request(to, "fine", TIMEOUT), Ok(b"fine".to_vec()));
             }
         });
         for number in 0..5_000_u64 {
-            here.send(to, number.to_be_bytes(), PATIENCE).unwrap();
+            here.send(to, number.to_be_bytes(), TIMEOUT).unwrap();
         }
         asking.join().unwrap();
     });
-    here.flush(to, PATIENCE).unwrap();
+    here.flush(to, TIMEOUT).unwrap();
     let got: Vec<u64> = (0..5_000)
-        .map(|_| numbers.recv_timeout(PATIENCE).unwrap())
+        .map(|_| numbers.recv_timeout(TIMEOUT).unwrap())
         .collect();
     assert_eq!(got, (0..5_000).collect::<Vec<_>>());
     assert_eq!(there.handler_panics(), 2);
@@ -401,7 +401,7 @@ fn callers_that_spin_get_the_same_answers() {
         .start()
         .unwrap();
     let nodes = [first, second];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let here = nodes[0].register("orders").unwrap();
     let there = nodes[1].register("orders").unwrap();
     there.on_request_inline(|request| square(&request.payload));
@@ -417,7 +417,7 @@ impl Gate {
     fn pass(&self) {
         let (is_open, changed) = &*self.0;
         let guard = is_open.lock().unwrap();
-        let wait = changed.wait_timeout_while(guard, PATIENCE, |open| !*open);
+        let wait = changed.wait_timeout_while(guard, TIMEOUT, |open| !*open);
         drop(wait.unwrap());
     }
 
@@ -451,8 +451,8 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
     let (nodes, here, there) = pair("given-up");
     let (gate, asked) = held_up(&there);
     let to = nodes[1].id();
-    let first = here.request_async(to, "first", PATIENCE).unwrap();
-    assert_eq!(asked.recv_timeout(PATIENCE).unwrap(), b"first");
+    let first = here.request_async(to, "first", TIMEOUT).unwrap();
+    assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"first");
     // Sends requests until all buffers are full: the receiver's inbox, the network buffers and the sender's outbox.
     let mut waiting = Vec::new();
     let error = loop {
@@ -475,13 +475,13 @@ fn requests_that_are_given_up_are_not_sent_or_not_handled() {
     assert_eq!(here_now.requests_unsent + here_now.requests_given_up, sent);
     // The peer must skip the requests that were given up and handle the next one. The ping arrives after the
     // cancellations of these requests. So when the peer answers the ping, it knows which requests were given up.
-    nodes[0].ping(to, PATIENCE).unwrap();
+    nodes[0].ping(to, TIMEOUT).unwrap();
     gate.open();
     assert_eq!(first.wait(), Ok(vec![7]));
-    assert_eq!(here.request(to, "next", PATIENCE), Ok(vec![7]));
-    assert_eq!(asked.recv_timeout(PATIENCE).unwrap(), b"next");
+    assert_eq!(here.request(to, "next", TIMEOUT), Ok(vec![7]));
+    assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"next");
     let given_up = here_now.requests_given_up;
-    // The peer drops a request if it knows the cancellation, or if the time-out of the request has passed. Each of
+    // The peer drops a request if it knows the cancellation, or if the timeout of the request has passed. Each of
     // these cases has its own counter.
     eventually("all that were sent are dropped", || {
         let there_now = counts(&nodes[1]);
@@ -501,15 +501,15 @@ fn a_request_that_is_being_handled_when_it_is_given_up_is_not_answered() {
     let (nodes, here, there) = pair("handled");
     let (gate, asked) = held_up(&there);
     let to = nodes[1].id();
-    let dropped = here.request_async(to, "dropped", PATIENCE).unwrap();
-    asked.recv_timeout(PATIENCE).unwrap();
+    let dropped = here.request_async(to, "dropped", TIMEOUT).unwrap();
+    asked.recv_timeout(TIMEOUT).unwrap();
     drop(dropped);
     eventually("the responder is told", || {
         counts(&nodes[1]).requests_withdrawn == 1
     });
     // An empty inbox accepts one request of any size. The second large request must wait until there is room for all of
     // it.
-    let large = here.request_async(to, vec![2; 2 << 20], PATIENCE).unwrap();
+    let large = here.request_async(to, vec![2; 2 << 20], TIMEOUT).unwrap();
     let second = here.request(to, vec![3; 3 << 20], SECOND / 2).unwrap_err();
     assert!(matches!(second, RequestError::Timeout { .. }), "{second:?}");
     eventually("the responder is told of the second", || {
@@ -517,9 +517,9 @@ fn a_request_that_is_being_handled_when_it_is_given_up_is_not_answered() {
     });
     gate.open();
     assert_eq!(large.wait(), Ok(vec![7]));
-    assert_eq!(asked.recv_timeout(PATIENCE).unwrap().len(), 2 << 20);
-    assert_eq!(here.request(to, "next", PATIENCE), Ok(vec![7]));
-    assert_eq!(asked.recv_timeout(PATIENCE).unwrap(), b"next");
+    assert_eq!(asked.recv_timeout(TIMEOUT).unwrap().len(), 2 << 20);
+    assert_eq!(here.request(to, "next", TIMEOUT), Ok(vec![7]));
+    assert_eq!(asked.recv_timeout(TIMEOUT).unwrap(), b"next");
     assert_eq!(counts(&nodes[0]).replies_late, 0);
     shut_down(&nodes);
 }
@@ -538,7 +538,7 @@ fn a_reply_that_nobody_waits_for_any_more_is_dropped_and_counted() {
     assert!(matches!(late, RequestError::Timeout { .. }), "{late:?}");
     gate.open();
     eventually("the reply has come", || counts(&nodes[0]).replies_late == 1);
-    assert_eq!(here.request(nodes[1].id(), "?", PATIENCE), Ok(Vec::new()));
+    assert_eq!(here.request(nodes[1].id(), "?", TIMEOUT), Ok(Vec::new()));
     assert_eq!(counts(&nodes[0]).requests_given_up, 1);
     shut_down(&nodes);
 }
@@ -555,7 +555,7 @@ fn a_replaced_connection_finishes_a_request_that_takes_long() {
     let seed = first.quic_addr().to_string();
     let second = lab.builder("n2").transport(config()).seed(seed);
     let nodes = [first, second.start().unwrap()];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let [here, there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
     let (finish, finished) = crossbeam_channel::bounded::<()>(1);
     let answer = move |_: &Request| match finished.recv() {
@@ -563,12 +563,11 @@ fn a_replaced_connection_finishes_a_request_that_takes_long() {
         Err(error) => Err(error.to_string()),
     };
     there.on_request(1, answer).unwrap();
-    let asked = here.request_async(nodes[1].id(), b"stock", PATIENCE);
+    let asked = here.request_async(nodes[1].id(), b"stock", TIMEOUT);
     let asked = asked.unwrap();
     // A node replaces only connections that are older than 3 s. So the test waits.
     thread::sleep(4 * SECOND);
-    here.send(nodes[1].id(), vec![7; 200_000], PATIENCE)
-        .unwrap();
+    here.send(nodes[1].id(), vec![7; 200_000], TIMEOUT).unwrap();
     let has = |state| nodes[1].connections().iter().any(|row| row.state == state);
     eventually("the connection is replaced", || {
         has(ConnectionState::Draining) && has(ConnectionState::Established)
@@ -602,7 +601,7 @@ fn slow_pair(cluster: &str) -> (Path, Vec<Node>) {
     let near = lab.builder("n1").seed(path.addr.to_string());
     let near = near.transport(config()).start().unwrap();
     let nodes = vec![near, far];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     (path, nodes)
 }
 
@@ -618,30 +617,30 @@ fn small_requests_and_replies_pass_large_ones_of_their_own_application() {
     });
     let to = nodes[1].id();
     let bytes = 8_usize << 20;
-    let long_request = here.request_async(to, vec![1; bytes], PATIENCE).unwrap();
+    let long_request = here.request_async(to, vec![1; bytes], TIMEOUT).unwrap();
     let long_reply = here
-        .request_async(to, (bytes as u64).to_be_bytes(), PATIENCE)
+        .request_async(to, (bytes as u64).to_be_bytes(), TIMEOUT)
         .unwrap();
     for size in 0..20_u64 {
-        let answer = here.request(to, size.to_be_bytes(), PATIENCE).unwrap();
+        let answer = here.request(to, size.to_be_bytes(), TIMEOUT).unwrap();
         assert_eq!(answer.len() as u64, size);
     }
     assert!(!long_request.is_ready() && !long_reply.is_ready());
     // The large message must arrive before the small one. Requests may overtake both.
-    here.send(to, vec![4; bytes], PATIENCE).unwrap();
-    here.send(to, "after", PATIENCE).unwrap();
+    here.send(to, vec![4; bytes], TIMEOUT).unwrap();
+    here.send(to, "after", TIMEOUT).unwrap();
     for _ in 0..5 {
         assert_eq!(
-            here.request(to, 3_u64.to_be_bytes(), PATIENCE),
+            here.request(to, 3_u64.to_be_bytes(), TIMEOUT),
             Ok(vec![9; 3])
         );
     }
     assert!(there.messages().is_empty(), "a message in 25 round trips");
-    let first = there.messages().recv_timeout(PATIENCE).unwrap();
+    let first = there.messages().recv_timeout(TIMEOUT).unwrap();
     assert!(first.payload.len() == bytes && first.payload.iter().all(|byte| *byte == 4));
     drop(first);
     assert_eq!(
-        there.messages().recv_timeout(PATIENCE).unwrap().payload,
+        there.messages().recv_timeout(TIMEOUT).unwrap().payload,
         b"after"
     );
     assert_eq!(long_request.wait(), Ok(bytes.to_be_bytes().to_vec()));
@@ -670,8 +669,8 @@ fn a_large_request_that_is_given_up_half_way_is_broken_off() {
     eventually("what had a stream of its own is dropped", || {
         counts(&nodes[1]).requests_withdrawn >= 1
     });
-    assert_eq!(here.request(to, [6], PATIENCE), Ok(vec![6]));
-    assert_eq!(here.request(to, vec![7; 1 << 20], PATIENCE), Ok(vec![7]));
+    assert_eq!(here.request(to, [6], TIMEOUT), Ok(vec![6]));
+    assert_eq!(here.request(to, vec![7; 1 << 20], TIMEOUT), Ok(vec![7]));
     shut_down(&nodes);
     drop(path);
 }
@@ -692,16 +691,16 @@ fn a_node_that_shuts_down_answers_what_it_was_asked_before_and_is_asked_nothing_
     let [new, old] = [0, 1].map(|i| nodes[i].register("echo").unwrap());
     old.on_request_inline(|request| Ok(request.payload.clone()));
     let to = nodes[1].id();
-    let asked = here.request_async(to, vec![5; 1 << 20], PATIENCE).unwrap();
+    let asked = here.request_async(to, vec![5; 1 << 20], TIMEOUT).unwrap();
     thread::scope(|scope| {
-        let shutdown = scope.spawn(|| nodes[1].shutdown(PATIENCE));
+        let shutdown = scope.spawn(|| nodes[1].shutdown(TIMEOUT));
         eventually("nothing more is asked", || {
-            let answer = new.request(to, "?", PATIENCE);
+            let answer = new.request(to, "?", TIMEOUT);
             answer == Err(RequestError::NotConnected(to.clone()))
         });
         let early = nodes[1].shutdown(SECOND / 10);
         assert!(!early.threads_stuck.is_empty(), "it is not over: {early:?}");
-        let second = scope.spawn(|| nodes[1].shutdown(PATIENCE));
+        let second = scope.spawn(|| nodes[1].shutdown(TIMEOUT));
         finish.send(()).unwrap();
         assert!(
             asked.wait() == Ok(vec![9; 1 << 20]),
@@ -712,11 +711,11 @@ fn a_node_that_shuts_down_answers_what_it_was_asked_before_and_is_asked_nothing_
         assert!(report.left && report.threads_stuck.is_empty(), "{report:?}");
         assert_eq!(second.join().unwrap(), report);
         assert!(
-            started.elapsed() < PATIENCE / 2,
+            started.elapsed() < TIMEOUT / 2,
             "there was nothing left to wait for"
         );
     });
-    nodes[0].shutdown(PATIENCE);
+    nodes[0].shutdown(TIMEOUT);
     drop(path);
 }
 
@@ -733,18 +732,18 @@ fn a_connection_whose_key_wears_out_is_replaced_and_nobody_notices() {
     let seed = first.quic_addr().to_string();
     let second = lab.builder("n2").transport(config()).seed(seed);
     let nodes = [first, second.start().unwrap()];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let apps = [0, 1].map(|i| nodes[i].register("long").unwrap());
     // Opens one stream after the other, because streams that are opened together can arrive in any order.
     let mut far_ends = Vec::new();
     let [idle, busy] = [(); 2].map(|()| {
-        let stream = apps[0].open_stream(nodes[1].id(), PATIENCE).unwrap();
+        let stream = apps[0].open_stream(nodes[1].id(), TIMEOUT).unwrap();
         (&stream).write_all(b"begun, ").unwrap();
-        far_ends.push(apps[1].streams().recv_timeout(PATIENCE).unwrap());
-        stream.set_write_timeout(Some(PATIENCE));
+        far_ends.push(apps[1].streams().recv_timeout(TIMEOUT).unwrap());
+        stream.set_write_timeout(Some(TIMEOUT));
         stream
     });
-    far_ends[1].set_read_timeout(Some(PATIENCE));
+    far_ends[1].set_read_timeout(Some(TIMEOUT));
     // A node replaces only connections that are older than 3 s. So the test waits.
     thread::sleep(4 * SECOND);
     let chatter = Chatter::begin(&nodes);
@@ -793,7 +792,7 @@ fn an_application_has_one_handler_of_a_kind_and_can_be_closed_by_whoever_holds_i
     here.on_message_inline(drop);
     assert_eq!(here.on_message(1, drop), taken);
     let ask = |expected: &[u8]| {
-        let answer = here.request(nodes[1].id(), "who?", PATIENCE);
+        let answer = here.request(nodes[1].id(), "who?", TIMEOUT);
         assert_eq!(answer.as_deref(), Ok(expected));
     };
     ask(b"orders");
@@ -810,7 +809,7 @@ fn an_application_has_one_handler_of_a_kind_and_can_be_closed_by_whoever_holds_i
     let answer = move |_: &Request| finished.recv().map(|()| vec![1]).map_err(|e| e.to_string());
     slow.on_request(1, answer).unwrap();
     let [first, second] =
-        [(); 2].map(|()| asker.request_async(nodes[1].id(), "", PATIENCE).unwrap());
+        [(); 2].map(|()| asker.request_async(nodes[1].id(), "", TIMEOUT).unwrap());
     eventually("one is with the handler and one waits", || {
         let figures = nodes[1].figures();
         let inbox = figures.apps["slow"].inbox.as_ref().unwrap();
@@ -831,9 +830,9 @@ fn every_caller_gets_an_error_in_time_when_the_peer_is_gone_in_mid_flight() {
     thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
-                // Sends requests until one fails. The error must not be a time-out.
+                // Sends requests until one fails. The error must not be a timeout.
                 loop {
-                    match here.request(nodes[1].id(), "?", PATIENCE) {
+                    match here.request(nodes[1].id(), "?", TIMEOUT) {
                         Ok(_) => answered.fetch_add(1, Relaxed),
                         Err(RequestError::Timeout { .. }) => panic!("nobody told"),
                         Err(_) => break,

@@ -15,7 +15,7 @@ use std::{
 
 use nodosum::{Builder, EventKind, MemberStatus, Node, StartError};
 
-use crate::support::cluster::{Lab, PATIENCE, await_event, eventually, full_mesh, id};
+use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, full_mesh, id};
 
 /// The state directories of all nodes, which are removed at the end.
 struct States(PathBuf);
@@ -48,7 +48,7 @@ impl States {
         for name in ["n2", "n3"] {
             nodes.push(self.builder(lab, name).seed(&seed).start().unwrap());
         }
-        full_mesh(&nodes, PATIENCE);
+        full_mesh(&nodes, TIMEOUT);
         nodes
     }
 
@@ -74,7 +74,7 @@ impl Drop for States {
 
 fn stop(nodes: &[Node]) {
     for node in nodes {
-        let report = node.shutdown(PATIENCE);
+        let report = node.shutdown(TIMEOUT);
         assert_eq!(report.threads_stuck, [""; 0]);
     }
 }
@@ -142,7 +142,7 @@ fn a_whole_cluster_that_was_shut_down_forms_again_without_seeds() {
             builder.start().unwrap()
         })
         .collect();
-    full_mesh(&again, PATIENCE);
+    full_mesh(&again, TIMEOUT);
     for node in &again {
         let members = node.members();
         assert!(

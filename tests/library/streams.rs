@@ -18,7 +18,7 @@ use nodosum::{
 };
 
 use crate::support::{
-    cluster::{Lab, PATIENCE, eventually, free_addr, full_mesh},
+    cluster::{Lab, TIMEOUT, eventually, free_addr, full_mesh},
     path::Path,
 };
 
@@ -49,12 +49,12 @@ impl Pair {
     /// Opens a stream from `n1`, sends `hello`, and returns both ends.
     fn open(&self) -> (Stream, Stream) {
         let mut opened = self.here.open_stream(self.to(), 10 * SECOND).unwrap();
-        opened.set_read_timeout(Some(PATIENCE));
-        opened.set_write_timeout(Some(PATIENCE));
+        opened.set_read_timeout(Some(TIMEOUT));
+        opened.set_write_timeout(Some(TIMEOUT));
         opened.write_all(b"hello").unwrap();
-        let mut accepted = self.there.streams().recv_timeout(PATIENCE).unwrap();
-        accepted.set_read_timeout(Some(PATIENCE));
-        accepted.set_write_timeout(Some(PATIENCE));
+        let mut accepted = self.there.streams().recv_timeout(TIMEOUT).unwrap();
+        accepted.set_read_timeout(Some(TIMEOUT));
+        accepted.set_write_timeout(Some(TIMEOUT));
         assert_eq!(accepted.peer(), self.nodes[0].id());
         let mut hello = [0; 5];
         accepted.read_exact(&mut hello).unwrap();
@@ -65,14 +65,14 @@ impl Pair {
     /// Opens a stream after a test has opened and dropped many other streams. The peer may refuse
     /// the first attempts, because too many of the old streams still wait to be accepted.
     fn open_after_others(&self) -> (Stream, Stream) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             let mut opened = self.here.open_stream(self.to(), 10 * SECOND).unwrap();
-            opened.set_read_timeout(Some(PATIENCE));
+            opened.set_read_timeout(Some(TIMEOUT));
             // The peer may refuse the stream before or after this write.
             let _ = opened.write_all(b"hello");
             while let Ok(mut accepted) = self.there.streams().recv_timeout(SECOND) {
-                accepted.set_read_timeout(Some(PATIENCE));
+                accepted.set_read_timeout(Some(TIMEOUT));
                 let mut hello = [0; 5];
                 if accepted.read_exact(&mut hello).is_ok() && &hello == b"hello" {
                     return (opened, accepted);
@@ -170,13 +170,13 @@ fn much_passes_through_small_windows_whole_although_the_reader_pauses() {
         .start()
         .unwrap();
     let nodes = vec![first, second];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let pair = Pair::of(nodes);
     let opened = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
     let bytes = 64 << 20;
     thread::scope(|scope| {
         scope.spawn(|| write_pattern(&opened, bytes));
-        let accepted = pair.there.streams().recv_timeout(PATIENCE).unwrap();
+        let accepted = pair.there.streams().recv_timeout(TIMEOUT).unwrap();
         assert_eq!(read_pattern(&accepted, 1 << 20), bytes);
     });
     pair.shut_down();
@@ -201,7 +201,7 @@ fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody
     let far = far.transport(config()).start().unwrap();
     let near = lab.builder("n1").seed(path.addr.to_string());
     let nodes = vec![near.transport(config()).start().unwrap(), far];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let pair = Pair::of(nodes);
     pair.there
         .on_request_inline(|request| Ok(request.payload.clone()));
@@ -217,7 +217,7 @@ fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody
             .unwrap();
         stalled.push((opened, accepted));
     }
-    let answer = pair.here.request(pair.to(), "still there?", PATIENCE);
+    let answer = pair.here.request(pair.to(), "still there?", TIMEOUT);
     assert_eq!(answer.as_deref(), Ok("still there?".as_bytes()));
 
     // Windows of a fixed size would have let this much pass, with a tenth for the headers of packets.
@@ -268,7 +268,7 @@ fn a_stream_that_nobody_reads_stops_its_writer_and_nobody_else() {
     }
     let accepted: Vec<Stream> = stalled
         .iter()
-        .map(|_| pair.there.streams().recv_timeout(PATIENCE).unwrap())
+        .map(|_| pair.there.streams().recv_timeout(TIMEOUT).unwrap())
         .collect();
     let writer = &stalled[0];
     writer.set_write_timeout(Some(SECOND / 4));
@@ -291,7 +291,7 @@ fn a_stream_that_nobody_reads_stops_its_writer_and_nobody_else() {
     // The other node may open streams too, because each side has its own limit.
     let back = pair.there.open_stream(pair.nodes[0].id(), SECOND).unwrap();
     (&back).write_all(b"x").unwrap();
-    let back_here = pair.here.streams().recv_timeout(PATIENCE).unwrap();
+    let back_here = pair.here.streams().recv_timeout(TIMEOUT).unwrap();
     drop((back, back_here));
     // Reading from a stream must still work.
     let mut rest = accepted.into_iter();
@@ -323,7 +323,7 @@ fn a_reader_that_reads_little_at_a_time_keeps_its_writer_going() {
     });
     // The receiver must tell the sender at once that there is room again. If it waited for other
     // traffic, this would take half a minute.
-    assert!(begun.elapsed() < PATIENCE / 4, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < TIMEOUT / 4, "{:?}", begun.elapsed());
     pair.shut_down();
 }
 
@@ -345,11 +345,11 @@ fn who_stops_in_the_middle_of_a_loop_holds_nobody_up() {
             }
             // This thread now sends requests and does not read the stream. So the buffers become
             // full, and the writer has to wait.
-            let ask = |app: &App, to: &Node| app.request(to.id(), [round], PATIENCE).unwrap();
+            let ask = |app: &App, to: &Node| app.request(to.id(), [round], TIMEOUT).unwrap();
             assert_eq!(ask(&pair.here, &pair.nodes[1]), [round]);
             assert_eq!(ask(&pair.there, &pair.nodes[0]), [round]);
-            pair.here.send(pair.to(), [round], PATIENCE).unwrap();
-            let message = pair.there.messages().recv_timeout(PATIENCE).unwrap();
+            pair.here.send(pair.to(), [round], TIMEOUT).unwrap();
+            let message = pair.there.messages().recv_timeout(TIMEOUT).unwrap();
             assert_eq!(message.payload, [round]);
         }
         // The waiting writer must get an error.
@@ -426,7 +426,7 @@ fn an_application_that_is_dropped_refuses_the_streams_that_wait_for_it() {
     let waiting: Vec<Stream> = (0..8)
         .map(|_| {
             let mut stream = here.open_stream(pair.to(), 10 * SECOND).unwrap();
-            stream.set_read_timeout(Some(PATIENCE));
+            stream.set_read_timeout(Some(TIMEOUT));
             stream.write_all(b"hello").unwrap();
             stream
         })
@@ -493,7 +493,7 @@ fn a_read_that_takes_too_long_fails_and_has_done_nothing() {
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
     assert!(begun.elapsed() >= Duration::from_millis(50));
     accepted.write_all(b"now").unwrap();
-    opened.set_read_timeout(Some(PATIENCE));
+    opened.set_read_timeout(Some(TIMEOUT));
     let mut now = [0; 3];
     opened.read_exact(&mut now).unwrap();
     assert_eq!(&now, b"now");
@@ -555,7 +555,7 @@ fn a_stream_to_an_application_that_is_not_there_is_reset() {
     let pair = Pair::new("nobody");
     let lonely = pair.nodes[0].register("lonely").unwrap();
     let mut stream = lonely.open_stream(pair.to(), 10 * SECOND).unwrap();
-    stream.set_read_timeout(Some(PATIENCE));
+    stream.set_read_timeout(Some(TIMEOUT));
     // The peer refuses the stream as soon as it opens, so this write can already fail.
     if let Err(error) = stream.write_all(b"anybody?") {
         assert_eq!(error.kind(), ErrorKind::BrokenPipe, "{error}");
@@ -584,7 +584,7 @@ fn many_streams_one_after_the_other_leave_nothing_behind() {
     // loop works only if the earlier streams end.
     for round in 0..1_500_u32 {
         let mut stream = pair.here.open_stream(pair.to(), 10 * SECOND).unwrap();
-        stream.set_read_timeout(Some(PATIENCE));
+        stream.set_read_timeout(Some(TIMEOUT));
         stream.write_all(&round.to_be_bytes()).unwrap();
         stream.finish();
         let mut answer = Vec::new();
@@ -637,7 +637,7 @@ fn a_shutdown_cuts_no_finished_stream_and_what_has_arrived_can_be_read_later() {
     drop(opened);
     thread::scope(|scope| {
         let reader = scope.spawn(|| read_slowly(&accepted));
-        pair.nodes[0].shutdown(PATIENCE);
+        pair.nodes[0].shutdown(TIMEOUT);
         assert_eq!(reader.join().unwrap(), 1 << 20);
     });
     assert_eq!((&accepted).read(&mut [0; 1]).unwrap(), 0);
@@ -650,7 +650,7 @@ fn a_shutdown_cuts_no_finished_stream_and_what_has_arrived_can_be_read_later() {
     ended.write_all(&[7; 1_000]).unwrap();
     ended.finish();
     // The answer to a ping comes after everything that was sent before it.
-    pair.nodes[0].ping(pair.to(), PATIENCE).unwrap();
+    pair.nodes[0].ping(pair.to(), TIMEOUT).unwrap();
     for node in &pair.nodes {
         node.abort();
     }
@@ -670,8 +670,8 @@ fn what_an_application_still_holds_keeps_no_port() {
     let (keep, kept) = std::sync::mpsc::channel();
     let answer = move |request, responder| keep.send((request, responder)).unwrap();
     pair.there.on_request_later(1, answer).unwrap();
-    let reply = pair.here.request_async(pair.to(), "x", PATIENCE).unwrap();
-    let asked = kept.recv_timeout(PATIENCE).unwrap();
+    let reply = pair.here.request_async(pair.to(), "x", TIMEOUT).unwrap();
+    let asked = kept.recv_timeout(TIMEOUT).unwrap();
     let ports = pair.nodes.iter().map(Node::quic_addr).collect::<Vec<_>>();
     for node in &pair.nodes {
         node.abort();
@@ -694,7 +694,7 @@ fn datagrams_arrive_or_are_counted_and_too_large_ones_are_refused() {
     assert!((1_000..1_200).contains(&max), "{max}");
     let whole = vec![3; max];
     pair.here.send_datagram(pair.to(), &whole).unwrap();
-    let got = pair.there.datagrams().recv_timeout(PATIENCE).unwrap();
+    let got = pair.there.datagrams().recv_timeout(TIMEOUT).unwrap();
     assert_eq!(&got.from, pair.nodes[0].id());
     assert_eq!(got.payload, whole);
     // The limit may have grown in the meantime, but not above the size of a packet.

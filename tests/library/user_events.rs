@@ -15,7 +15,7 @@ use nodosum::{
     CommandError, EventError, EventKind, Events, MAX_EVENT_BYTES, Node, QueryFilter, RegisterError,
 };
 
-use crate::support::cluster::{Lab, PATIENCE, await_event, eventually, id};
+use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, id};
 
 /// Returns the user events up to and including the event `until`.
 fn heard(events: &Events, until: &str) -> Vec<(String, String, Vec<u8>, u64)> {
@@ -87,7 +87,7 @@ fn a_burst_of_large_events_arrives_without_gossip_and_breaks_no_connection() {
     const BURST: usize = 900;
     let lab = Lab::new("burst");
     let (nodes, _sinks) = without_gossip(&lab, 3);
-    crate::support::cluster::full_mesh(&nodes, PATIENCE);
+    crate::support::cluster::full_mesh(&nodes, TIMEOUT);
     let events: Vec<_> = nodes.iter().map(Node::events).collect();
 
     for number in 0..BURST {
@@ -99,9 +99,7 @@ fn a_burst_of_large_events_arrives_without_gossip_and_breaks_no_connection() {
     for events in &events {
         let mut names = BTreeSet::new();
         while names.len() < BURST {
-            let event = events
-                .recv_timeout(PATIENCE)
-                .expect("the rest of the burst");
+            let event = events.recv_timeout(TIMEOUT).expect("the rest of the burst");
             match event.kind {
                 EventKind::UserEvent { name, .. } => assert!(names.insert(name), "a duplicate"),
                 EventKind::Disconnected { reason, .. } => panic!("disconnected: {reason}"),
@@ -125,13 +123,13 @@ fn events_outside_their_limits_are_refused_to_the_caller() {
     }
     node.emit_event("a", vec![0; MAX_EVENT_BYTES - 1]).unwrap();
     let wide = QueryFilter::all().tag("k", "v".repeat(300));
-    let error = node.query("q", "", wide, PATIENCE).unwrap_err();
+    let error = node.query("q", "", wide, TIMEOUT).unwrap_err();
     assert!(matches!(error, EventError::FilterTooLarge { .. }));
     let error = node
         .query("q", "", QueryFilter::all(), Duration::ZERO)
         .unwrap_err();
     assert!(matches!(error, EventError::InvalidTimeout(_)));
-    node.shutdown(PATIENCE);
+    node.shutdown(TIMEOUT);
     assert_eq!(node.emit_event("a", ""), Err(EventError::Stopped));
 }
 
@@ -145,7 +143,7 @@ fn a_query_brings_the_answers_of_those_it_asks() {
         builder.start().unwrap()
     };
     let nodes = [first, start("n2", "web"), start("n3", "db")];
-    crate::support::cluster::full_mesh(&nodes, PATIENCE);
+    crate::support::cluster::full_mesh(&nodes, TIMEOUT);
     for node in &nodes {
         let me = node.id().to_string();
         node.on_query("load", move |query| {
@@ -155,7 +153,7 @@ fn a_query_brings_the_answers_of_those_it_asks() {
         .unwrap();
     }
     let ask = |filter| {
-        let mut answers = nodes[0].query("load", "1m", filter, PATIENCE).unwrap();
+        let mut answers = nodes[0].query("load", "1m", filter, TIMEOUT).unwrap();
         let mut all: Vec<_> = answers
             .by_ref()
             .map(|(node, answer)| (node.to_string(), String::from_utf8(answer).unwrap()))
@@ -182,7 +180,7 @@ fn a_query_brings_the_answers_of_those_it_asks() {
     let taken = nodes[0].register("nodosum.query").map(|_| ());
     assert_eq!(taken, Err(RegisterError::Taken("nodosum.query".into())));
     for node in &nodes {
-        let report = node.shutdown(PATIENCE);
+        let report = node.shutdown(TIMEOUT);
         assert!(report.threads_stuck.is_empty(), "{report:?}");
     }
 }
@@ -213,7 +211,7 @@ fn a_query_tells_who_refused_and_who_did_not_answer_in_time() {
     // The handler of `q` on n2 still hangs. Other queries must work in the meantime.
     nodes[2].on_query("other", |_| Some(vec![])).unwrap();
     let mut answers = nodes[1]
-        .query("other", "", QueryFilter::all(), PATIENCE)
+        .query("other", "", QueryFilter::all(), TIMEOUT)
         .unwrap();
     assert_eq!(answers.next(), Some((id("n3"), vec![])));
     assert_eq!(answers.next(), None);
@@ -233,7 +231,7 @@ fn a_waiting_query_ends_with_its_node() {
         })
         .unwrap();
     let filter = QueryFilter::all().node(id("n2"));
-    let mut answers = nodes[0].query("q", "", filter, 5 * PATIENCE).unwrap();
+    let mut answers = nodes[0].query("q", "", filter, 5 * TIMEOUT).unwrap();
     nodes[0].abort();
     assert_eq!(answers.next(), None);
     assert_eq!(answers.report().missing, [id("n2")]);
@@ -288,7 +286,7 @@ fn a_restarted_node_does_not_hear_the_events_of_its_earlier_life_again() {
     // The previous process of n3 has already reported the event `before`. The other nodes also send
     // this event to the new process, which must not report it. The loop waits for the event
     // `after`, so that `before` has time to arrive.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         assert!(Instant::now() < deadline, "n3 hears nothing");
         nodes[0].emit_event("after", "").unwrap();
@@ -324,7 +322,7 @@ fn whoever_hears_that_a_peer_is_back_reads_of_its_present_life() {
         let found = members.iter().find(|member| member.node == id("n2"));
         let found = found.map(|member| (member.boot, member.connected, &member.tags["life"]));
         assert_eq!(found, Some((second.boot_id(), true, &life)));
-        second.shutdown(PATIENCE);
+        second.shutdown(TIMEOUT);
         let is_gone = |kind: &EventKind| matches!(kind, EventKind::Disconnected { .. });
         await_event(&events, "n2 is gone", is_gone);
     }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::{
     cluster::{SMALLEST_LIMIT, bystanders_between},
-    process::{Lab, Node, PATIENCE, eventually, first_line},
+    process::{Lab, Node, TIMEOUT, eventually, first_line},
 };
 
 /// The timeout of commands that must succeed.
@@ -229,7 +229,7 @@ fn try_every_command(nodes: &mut [Node<'_>]) {
 fn the_commands_are_right_in_a_full_mesh() {
     let lab = Lab::new("commands-small");
     let mut nodes = start(&lab, 256);
-    crate::support::process::meshed(&nodes, PATIENCE);
+    crate::support::process::meshed(&nodes, TIMEOUT);
     try_every_command(&mut nodes);
 }
 

@@ -38,7 +38,7 @@ use rustix::process::Signal;
 
 use crate::support::{
     path::Path,
-    process::{Lab, Node, PATIENCE, eventually, for_a_while, free_addr, meshed, within},
+    process::{Lab, Node, TIMEOUT, eventually, for_a_while, free_addr, meshed, within},
     raw_quic::{self, CONTROL, Certificate, End, Raw},
     web,
 };
@@ -133,7 +133,7 @@ fn start_all(nodes: &mut [Node<'_>]) {
     for node in nodes.iter_mut() {
         node.start();
     }
-    meshed(nodes, PATIENCE);
+    meshed(nodes, TIMEOUT);
 }
 
 fn count(node: &Node<'_>, key: &str) -> u64 {
@@ -142,7 +142,7 @@ fn count(node: &Node<'_>, key: &str) -> u64 {
 
 /// Waits for a condition that takes seconds, with few processes.
 fn soon(what: &str, mut holds: impl FnMut() -> bool) {
-    within(2 * PATIENCE, what, || {
+    within(2 * TIMEOUT, what, || {
         let is_true = holds();
         if !is_true {
             for_a_while(Duration::from_millis(300));
@@ -448,7 +448,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
     let is_admitted = |secret: &str| {
         let identity = Identity::from_secret(&secret.parse().unwrap(), &id("visitor")).unwrap();
         let visitor = nodosum::Node::builder(identity).start().unwrap();
-        visitor.join(&[&seed], PATIENCE).is_ok()
+        visitor.join(&[&seed], TIMEOUT).is_ok()
     };
 
     under_load(&lab, 3, |_| {
@@ -587,7 +587,7 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
         metric(&nodes[2], "nodosum_certificate_renewal_failing"),
         0.0
     );
-    meshed(&nodes[1..], PATIENCE);
+    meshed(&nodes[1..], TIMEOUT);
 }
 
 #[test]
@@ -618,7 +618,7 @@ fn a_cluster_that_was_off_for_three_lifetimes_comes_back_by_itself() {
     });
     drop(reserved);
     nodes[0].spawn();
-    meshed(&nodes, PATIENCE);
+    meshed(&nodes, TIMEOUT);
     assert!(nodes[2].asks("n1"));
 }
 
@@ -654,7 +654,7 @@ fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
         .seed(&nodes[0].quic)
         .start()
         .unwrap();
-    member.wait_ready(Ready::Peers(2), PATIENCE).unwrap();
+    member.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
     for node in &nodes {
         eventually("the thief is a member", || {
             node.status_of("by-last") == "alive"
@@ -899,7 +899,7 @@ fn an_issuer_of_the_old_ca_passes_a_token_of_the_new_one_on() {
     let token = both.join_token(&TokenScope::Node(id("n3")), HOUR).unwrap();
     let enrollment = Enrollment::new(token).seeds([seed]);
     soon("the token is accepted", || {
-        enrollment.identity(PATIENCE).is_ok()
+        enrollment.identity(TIMEOUT).is_ok()
     });
 }
 
@@ -943,12 +943,12 @@ fn a_program_renews_under_an_intermediate_ca_and_keeps_that_in_its_state_directo
         node.is_some()
     });
     let node = node.unwrap();
-    node.wait_ready(Ready::Peers(1), PATIENCE).unwrap();
+    node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
     let expires = node.status().certificate_expires();
     node.renew_identity(from_files()).unwrap();
     assert_eq!(node.status().certificate_expires(), expires);
-    node.shutdown(PATIENCE);
-    issuer.shutdown(PATIENCE);
+    node.shutdown(TIMEOUT);
+    issuer.shutdown(TIMEOUT);
 
     assert_eq!(read(&lab, "node.pem"), original);
     // A process that another test is starting can hold the directory's lock for a moment.
@@ -998,7 +998,7 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
     issuer.start();
     let mut seed = lab.node("n1").flags(&["--seed", &issuer.quic]);
     seed.start();
-    seed.wait(2, 1, PATIENCE);
+    seed.wait(2, 1, TIMEOUT);
 
     let flags = [
         "--token-file",
@@ -1016,7 +1016,7 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
         node.spawn();
     }
     for node in &nodes {
-        node.wait(size + 2, size + 1, 3 * PATIENCE);
+        node.wait(size + 2, size + 1, 3 * TIMEOUT);
     }
     eprintln!(
         "{size} nodes with one token were one cluster after {:?}",
@@ -1036,7 +1036,7 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
     issuer.kill();
     nodes[0].kill();
     nodes[0].spawn();
-    nodes[0].wait(size + 1, size, PATIENCE);
+    nodes[0].wait(size + 1, size, TIMEOUT);
     assert_eq!(name_of(&nodes[0]), name);
 }
 
@@ -1053,7 +1053,7 @@ fn a_token_works_over_a_bad_path_and_beyond_max_connections() {
         path.set_delay(Duration::from_millis(20));
         path.set_loss(10);
         let enrollment = Enrollment::new(token.clone()).seeds([path.addr.to_string()]);
-        let builder = nodosum::Node::builder(enrollment.identity(PATIENCE).unwrap());
+        let builder = nodosum::Node::builder(enrollment.identity(TIMEOUT).unwrap());
         nodes.push(
             builder
                 .max_connections(3)
@@ -1172,9 +1172,9 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
     let enrollment = Enrollment::new(token.clone()).seeds([&issuer.quic]);
     let begun = Instant::now();
     for _ in 0..100 {
-        enrollment.identity(PATIENCE).unwrap();
+        enrollment.identity(TIMEOUT).unwrap();
     }
-    let joined = enrollment.identity(PATIENCE).unwrap();
+    let joined = enrollment.identity(TIMEOUT).unwrap();
     assert!(begun.elapsed() >= Duration::from_secs(10));
     assert!(requests("issued") >= 101.0);
 
@@ -1197,7 +1197,7 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
         .unwrap();
     let named = Enrollment::new(of_name)
         .seeds([&issuer.quic])
-        .identity(PATIENCE);
+        .identity(TIMEOUT);
     assert_eq!(named.unwrap().node(), &id("n4"));
 
     let foreign = new_authority(HOUR)
@@ -1205,7 +1205,7 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
         .unwrap();
     let error = Enrollment::new(foreign)
         .seeds([&issuer.quic])
-        .identity(PATIENCE)
+        .identity(TIMEOUT)
         .unwrap_err();
     assert!(matches!(error, EnrollError::OtherCluster { .. }), "{error}");
 }

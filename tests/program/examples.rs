@@ -16,7 +16,7 @@ use std::{
 use nodosum::crossbeam_channel::{Receiver, bounded};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::process::{Lab, PATIENCE, eventually, free_addr};
+use crate::support::process::{Lab, TIMEOUT, eventually, free_addr};
 
 struct Program {
     child: Child,
@@ -65,12 +65,12 @@ impl Program {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).unwrap()
+        self.lines.recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Skips lines until one begins with `prefix`, and returns it.
     fn await_line(&self, prefix: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let line = self.lines.recv_deadline(deadline).expect(prefix);
             if line.starts_with(prefix) {

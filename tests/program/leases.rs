@@ -12,7 +12,7 @@ use nodosum::{LeaseError, Node};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{
-    cluster::{PATIENCE, full_mesh, id},
+    cluster::{TIMEOUT, full_mesh, id},
     process::meshed,
 };
 
@@ -26,7 +26,7 @@ fn four(lab: &crate::support::cluster::Lab) -> Vec<Node> {
         let builder = lab.builder(name).seeds(seeds).voters(VOTERS);
         nodes.push(builder.start().unwrap());
     }
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     nodes
 }
 
@@ -34,7 +34,7 @@ fn four(lab: &crate::support::cluster::Lab) -> Vec<Node> {
 fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
     let lab = crate::support::cluster::Lab::new("leases");
     let mut nodes = four(&lab);
-    let first = nodes[3].lease("job", PATIENCE).unwrap();
+    let first = nodes[3].lease("job", TIMEOUT).unwrap();
     assert!(first.is_held());
     let taken = Some(LeaseError::Taken(id("n4")));
     assert_eq!(nodes[0].lease("job", Duration::ZERO).err(), taken);
@@ -44,7 +44,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
 
     let fence = first.fence();
     let second = thread::scope(|scope| {
-        let waiting = scope.spawn(|| nodes[0].lease("job", PATIENCE).unwrap());
+        let waiting = scope.spawn(|| nodes[0].lease("job", TIMEOUT).unwrap());
         thread::sleep(Duration::from_millis(100));
         assert!(first.is_held() && !waiting.is_finished());
         drop(first);
@@ -58,7 +58,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
     assert!(
         !second
             .lost()
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .unwrap_err()
             .is_timeout()
     );
@@ -72,7 +72,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
     let why = why.unwrap();
     assert!(why.contains("n2: ") && !why.contains("n1: "), "{why}");
     nodes[0].abort();
-    let stopped = nodes[0].lease("job", PATIENCE).err();
+    let stopped = nodes[0].lease("job", TIMEOUT).err();
     assert_eq!(stopped, Some(LeaseError::Stopped));
 }
 
@@ -80,19 +80,19 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
 fn nodes_without_the_right_settings_say_what_is_missing() {
     let lab = crate::support::cluster::Lab::new("no-leases");
     let old = lab.builder("n1").start().unwrap();
-    let missing = old.lease("job", PATIENCE).err();
+    let missing = old.lease("job", TIMEOUT).err();
     assert_eq!(missing, Some(LeaseError::NoVoters));
     let seeds = [old.quic_addr().to_string()];
     let builder = lab.builder("n2").seeds(seeds).voters(["n1"]);
     let nodes = [old, builder.start().unwrap()];
-    full_mesh(&nodes, PATIENCE);
+    full_mesh(&nodes, TIMEOUT);
     let new = &nodes[1];
     let Err(LeaseError::NoMajority(why)) = new.lease("job", Duration::ZERO) else {
         panic!("n1 has no voters");
     };
     assert_eq!(why, "n1: it has no voters, or is old");
     for name in [String::new(), "x".repeat(129)] {
-        let invalid = new.lease(&name, PATIENCE).err();
+        let invalid = new.lease(&name, TIMEOUT).err();
         assert_eq!(invalid, Some(LeaseError::InvalidName));
     }
     assert!(new.register("nodosum.lease").is_err());
@@ -152,6 +152,6 @@ fn no_process_of_a_command_outlives_its_lease() {
             "hung lock, dead node" => nodes[2].start(),
             _ => {}
         }
-        meshed(&nodes, PATIENCE);
+        meshed(&nodes, TIMEOUT);
     }
 }

@@ -22,7 +22,7 @@ use rustix::{
 };
 use serde_json::{Value, json};
 
-use crate::support::process::{Lab, Node, PATIENCE, eventually, for_a_while, meshed};
+use crate::support::process::{Lab, Node, TIMEOUT, eventually, for_a_while, meshed};
 
 /// Prints its process id, and runs until its standard input closes.
 const WAITS: &str = "echo $$; exec cat";
@@ -67,7 +67,7 @@ impl Running {
 
     #[track_caller]
     fn line(&self) -> String {
-        match self.stdout.recv_timeout(PATIENCE) {
+        match self.stdout.recv_timeout(TIMEOUT) {
             Ok(line) => line,
             Err(error) => panic!("{error}: {:?}", Vec::from_iter(self.stderr.try_iter())),
         }
@@ -443,7 +443,7 @@ fn a_job_that_cannot_be_signalled_is_reported() {
     let job = running.pid_in_line();
 
     node.kill();
-    let warning = running.stderr.recv_timeout(PATIENCE).unwrap();
+    let warning = running.stderr.recv_timeout(TIMEOUT).unwrap();
     let expected = format!("warning: cannot signal process {job} ");
     assert!(warning.starts_with(&expected), "{warning}");
 
@@ -577,7 +577,7 @@ fn accept(listener: &UnixListener) -> (UnixStream, Value) {
         client.is_some()
     });
     let (stream, _) = client.unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = read_json(&mut BufReader::new(&stream));
     (stream, request)
 }
@@ -608,7 +608,7 @@ fn a_lock_of_an_earlier_version_works_with_the_node() {
     let mut node = lone_voter(&lab);
     node.start();
     let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
     stream.write_all(format!("{request}\n").as_bytes()).unwrap();
 
@@ -667,7 +667,7 @@ fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
 
     // `nodosum lock` would end its job and release the lease before that expires. This client keeps it.
     let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
     stream.write_all(format!("{request}\n").as_bytes()).unwrap();
     read_json(&mut BufReader::new(&stream));
@@ -735,7 +735,7 @@ fn doctor_warns_of_two_voters_and_of_lists_that_differ() {
     ];
     let second = voting(lab.node("n2").flags(&flags));
     let nodes = [first, second];
-    meshed(&nodes, PATIENCE);
+    meshed(&nodes, TIMEOUT);
 
     for (node, expected) in nodes.iter().zip(["n2", "two voters"]) {
         eventually(expected, || {

@@ -22,7 +22,7 @@ use serde_json::Value;
 use crate::support::{
     namespaces::{has, ip, name_of, remove_stale, system},
     process::{
-        Lab, Node, PATIENCE, eventually, for_a_while, meshed, nothing_alarming,
+        Lab, Node, TIMEOUT, eventually, for_a_while, meshed, nothing_alarming,
         one_connection_per_pair, since, time, within,
     },
 };
@@ -196,7 +196,7 @@ impl Network {
         for node in &mut nodes {
             node.start();
         }
-        meshed(&nodes, PATIENCE);
+        meshed(&nodes, TIMEOUT);
         nodes
     }
 }
@@ -225,7 +225,7 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
     let seed = format!("{second}:{PORT}");
     let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
     n2.start();
-    n2.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, TIMEOUT);
     let seeds = &n2.json(&["status"])["seeds"];
     assert_eq!(seeds[0]["failures"], 0, "{seeds}");
 
@@ -271,7 +271,7 @@ fn a_node_tells_the_address_that_leads_to_the_others_also_after_a_change() {
     let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
     n2.bind(&format!("0.0.0.0:{PORT}"));
     n2.start();
-    n2.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, TIMEOUT);
     let told = || n1.member("n2");
     eventually("the address is known", || told()["quic_addr"] == quic(2));
     network.remove_address("n2", &address(2));
@@ -326,7 +326,7 @@ fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
         .within(&["ip", "netns", "exec", &container]);
     boxed.bind(&format!("0.0.0.0:{PORT}"));
     boxed.start();
-    n1.wait(2, 1, PATIENCE);
+    n1.wait(2, 1, TIMEOUT);
 
     let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
     n2.start();
@@ -529,7 +529,7 @@ fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
     for node in &mut nodes {
         node.start();
     }
-    meshed(&nodes, PATIENCE);
+    meshed(&nodes, TIMEOUT);
     let remembers = |node: &str, other: &str| {
         let path = lab.path(&format!("{node}.state/roster"));
         let image = fs::read(path).ok().and_then(|b| Image::decode(&b).ok());
@@ -589,7 +589,7 @@ fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
     for node in &mut nodes[..2] {
         node.start();
     }
-    meshed(&nodes[..2], PATIENCE);
+    meshed(&nodes[..2], TIMEOUT);
     network.cut(&[1], &[3]);
     let started = Instant::now();
     nodes[2].start();
@@ -661,7 +661,7 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
     node.start();
     let asked = Instant::now();
     node.signal(Signal::TERM);
-    let status = node.ended(PATIENCE);
+    let status = node.ended(TIMEOUT);
     let took = asked.elapsed();
     assert_eq!(status.code(), Some(0), "{status}");
     assert!(took < DIAL / 2, "the hole delayed its end: {took:?}");

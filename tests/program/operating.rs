@@ -20,7 +20,7 @@ use nodosum::ca::Authority;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
-use crate::support::process::{Lab, Node, PATIENCE, eventually};
+use crate::support::process::{Lab, Node, TIMEOUT, eventually};
 
 /// Returns the last line of the log with this message.
 fn line(node: &Node<'_>, msg: &str) -> Option<Value> {
@@ -51,7 +51,7 @@ fn a_file_configures_a_node_and_hup_takes_over_what_changed_in_it() {
     n1.start();
     let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
-    n2.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, TIMEOUT);
     assert_eq!(tags_seen(&n2, "n1"), json!({"zone": "a", "rack": "7"}));
     // The reload must keep a tag that a command has set.
     n1.text(&["tags", "--set", "canary=yes"]);
@@ -145,7 +145,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     n1.start();
     let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
-    n2.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, TIMEOUT);
     let before = n1.json(&["status"]);
     assert!(before["certificate_remaining_seconds"].as_f64().unwrap() <= 20.0);
     assert!(line(&n1, "the certificate expires soon").is_some());
@@ -170,7 +170,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     });
     let mut n3 = lab.node("n3").flags(&["--seed", &n1.quic]);
     n3.start();
-    n3.wait(3, 2, PATIENCE);
+    n3.wait(3, 2, TIMEOUT);
     // A day is the whole life of the new certificate, so nobody has to renew it yet.
     let log = n1.log();
     let told = |msg: &str| log.iter().rposition(|line| line["msg"] == msg);
@@ -195,9 +195,9 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     let errors = log.iter().filter(|line| line["level"] == "ERROR");
     assert_eq!(errors.count(), 1, "one line says why");
     n3.signal(Signal::TERM);
-    assert!(n3.ended(PATIENCE).success());
+    assert!(n3.ended(TIMEOUT).success());
     n3.start();
-    n3.wait(3, 2, PATIENCE);
+    n3.wait(3, 2, TIMEOUT);
     assert!(n3.asks("n1"));
 }
 
@@ -232,7 +232,7 @@ fn a_changed_deny_list_applies_without_a_signal() {
     n1.start();
     let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
-    n1.wait(2, 1, PATIENCE);
+    n1.wait(2, 1, TIMEOUT);
 
     let print = n1.member("n2")["fingerprint_sha256"].clone();
     fs::write(lab.path("denied"), print.as_str().unwrap()).unwrap();
@@ -343,7 +343,7 @@ fn a_file_with_seeds_is_watched() {
     assert_eq!(n2.json(&["status"])["members"]["alive"], 1);
     fs::write(lab.path("seeds.new"), format!("{} # n1\n", n1.quic)).unwrap();
     fs::rename(lab.path("seeds.new"), lab.path("seeds")).unwrap();
-    n2.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, TIMEOUT);
     eventually("it is told", || line(&n2, "seeds changed").is_some());
     let told = line(&n2, "seeds changed").unwrap();
     assert_eq!(
@@ -414,7 +414,7 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
     let flags = ["--state-dir", "full", "--gossip-advertise", &silent];
     let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]).flags(&flags);
     n2.start();
-    n2.wait(2, 1, PATIENCE);
+    n2.wait(2, 1, TIMEOUT);
     let view = examined();
     assert_eq!(level(&view, "seeds"), ["warn"], "n2 makes up for the seed");
     // Queries also travel over connections, so n2 reports its time although it gets no gossip.
@@ -660,7 +660,7 @@ fn connections_share_the_threads_that_the_configuration_says() {
     for node in &mut others {
         node.start();
     }
-    n1.wait(4, 3, PATIENCE);
+    n1.wait(4, 3, TIMEOUT);
     let threads: Vec<String> = fs::read_dir(format!("/proc/{}/task", n1.pid()))
         .unwrap()
         // The thread may have ended since the directory was read.

@@ -23,12 +23,12 @@ use std::{
 use nodosum::Node;
 
 use crate::support::{
-    cluster::{Lab, PATIENCE, eventually, full_mesh},
+    cluster::{Lab, TIMEOUT, eventually, full_mesh},
     web::get,
 };
 
 /// How long a browser may take on a busy machine.
-const BROWSER_PATIENCE: Duration = Duration::from_secs(120);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the name of an installed browser, or `None`.
 fn browser() -> Option<&'static str> {
@@ -104,7 +104,7 @@ fn browse(browser: &str, args: &[String]) -> (String, String) {
         let _ = stderr.read_to_end(&mut text);
         String::from_utf8_lossy(&text).into_owned()
     });
-    let deadline = Instant::now() + BROWSER_PATIENCE;
+    let deadline = Instant::now() + BROWSER_TIMEOUT;
     while child.try_wait().unwrap().is_none() {
         if Instant::now() >= deadline {
             let _ = child.kill();
@@ -232,7 +232,7 @@ fn cluster(lab: &Lab, peers: usize, tag: (&str, &str)) -> (Vec<Node>, SocketAddr
         };
         nodes.push(node.start().unwrap());
     }
-    full_mesh(&nodes, 3 * PATIENCE);
+    full_mesh(&nodes, 3 * TIMEOUT);
     (nodes, http)
 }
 
@@ -241,7 +241,7 @@ fn stop(nodes: Vec<Node>) {
         .into_iter()
         .map(|node| {
             thread::Builder::new()
-                .spawn(move || node.shutdown(PATIENCE))
+                .spawn(move || node.shutdown(TIMEOUT))
                 .unwrap()
         })
         .collect();

@@ -22,8 +22,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::process::{
-    Lab, Node, PATIENCE, eventually, for_a_while, meshed, nothing_alarming,
-    one_connection_per_pair, since, within,
+    Lab, Node, TIMEOUT, eventually, for_a_while, meshed, nothing_alarming, one_connection_per_pair,
+    since, within,
 };
 
 /// If one of three members dies, the two others must know it within this time. A probe of the dead
@@ -217,7 +217,7 @@ fn events_queries_and_tags_reach_every_process() {
         node.start();
     }
     for node in &nodes {
-        node.wait(3, 2, PATIENCE);
+        node.wait(3, 2, TIMEOUT);
     }
     let [n1, n2, n3] = &nodes;
 
@@ -299,7 +299,7 @@ fn a_node_joins_leaves_and_follows_events_on_command() {
     assert_eq!(n2.text(&["join", &n1.quic]), "1 of 1 seeds answered\n");
     assert_eq!(n3.text(&["join", &n2.quic]), "1 of 1 seeds answered\n");
     for node in [&n1, &n2, &n3] {
-        node.wait(3, 2, PATIENCE);
+        node.wait(3, 2, TIMEOUT);
     }
 
     // The command first prints the earlier events and then the new ones.
@@ -370,7 +370,7 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
         .flags(&["--profile", "local", "--seed", &n1.quic]);
     n2.start();
     n2.keep_ports();
-    n1.wait(2, 1, PATIENCE);
+    n1.wait(2, 1, TIMEOUT);
 
     let follow = || n1.follow(&["events", "-f", "-o", "jsonl"]);
     let mut following = follow();
@@ -397,7 +397,7 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
         .enumerate()
     {
         n2.signal(signal);
-        n2.ended(PATIENCE);
+        n2.ended(TIMEOUT);
         eventually("n2 is missed", || {
             ["dead", "left"].contains(&n1.status_of("n2").as_str())
         });
@@ -481,7 +481,7 @@ fn a_command_from_another_container_is_answered() {
 fn ask_until_it_fails(app: &App, to: &NodeId, begun: &AtomicUsize) -> (usize, RequestError) {
     let payload = vec![7; 16 << 10];
     for answered in 0.. {
-        match app.request(to, &payload, PATIENCE) {
+        match app.request(to, &payload, TIMEOUT) {
             Ok(reply) => {
                 assert_eq!(reply, payload);
                 begun.fetch_add(usize::from(answered == 0), Relaxed);
@@ -504,7 +504,7 @@ fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outco
         .seed(&n1.quic)
         .start()
         .unwrap();
-    n4.wait_ready(Ready::Peers(3), PATIENCE).unwrap();
+    n4.wait_ready(Ready::Peers(3), TIMEOUT).unwrap();
     let app = n4.register("echo").unwrap();
     let to: NodeId = "n2".parse().unwrap();
     let begun = AtomicUsize::new(0);
@@ -519,7 +519,7 @@ fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outco
         for_a_while(Duration::from_millis(300));
         let asked = Instant::now();
         n2.signal(Signal::TERM);
-        assert_eq!(n2.ended(PATIENCE).code(), Some(0));
+        assert_eq!(n2.ended(TIMEOUT).code(), Some(0));
         let took = asked.elapsed();
         let outcomes = asking.into_iter().map(|asking| asking.join().unwrap());
         let outcomes: Vec<_> = outcomes.collect();
@@ -540,7 +540,7 @@ fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outco
         assert_eq!(node.await_event("member_left", "n2", 1)["reason"], "left");
         assert!(node.events_about("member_dead", "n2").is_empty());
     }
-    n4.shutdown(PATIENCE);
+    n4.shutdown(TIMEOUT);
     nothing_alarming(&[n1, n2, n3]);
 }
 
@@ -633,7 +633,7 @@ fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
     for (node, signal) in [(&mut n3, Signal::TERM), (&mut n2, Signal::INT)] {
         let asked = Instant::now();
         node.signal(signal);
-        let status = node.ended(PATIENCE);
+        let status = node.ended(TIMEOUT);
         let took = asked.elapsed();
         assert_eq!(status.code(), Some(0), "{status}");
         assert!(took < LEAVE, "{took:?}");
@@ -651,7 +651,7 @@ fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
     // once.
     for (node, signal, code) in [(&mut n2, Signal::TERM, 143), (&mut n3, Signal::INT, 130)] {
         node.start();
-        node.wait(2, 1, PATIENCE);
+        node.wait(2, 1, TIMEOUT);
         n1.signal(Signal::STOP);
         node.signal(signal);
         let leaving = |node: &Node<'_>| {
@@ -665,7 +665,7 @@ fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
         eventually("the leave begins", || leaving(node));
         let asked = Instant::now();
         node.signal(signal);
-        let status = node.ended(PATIENCE);
+        let status = node.ended(TIMEOUT);
         let took = asked.elapsed();
         assert_eq!(status.code(), Some(code), "{status}");
         assert!(took < Duration::from_secs(1), "{took:?}");
@@ -906,7 +906,7 @@ fn keys_rotate_while_the_nodes_talk_and_a_node_that_stood_still_meanwhile_recove
     for _ in 0..4 {
         let before = key_names(&nodes[0]).remove(0);
         newest = rotate(&nodes[0]);
-        within(PATIENCE, "n2 seals with it too", || {
+        within(TIMEOUT, "n2 seals with it too", || {
             nodes[1].json(&["keys", "list"])["keys"][0]["seals"] == true
         });
         nodes[1].text(&["keys", "remove", &before]);

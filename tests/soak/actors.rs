@@ -11,7 +11,7 @@ use nodosum::{App, Builder, Events, Node, NodeId, Stream, unversioned::Rng};
 
 use crate::{
     ledger::{Accepted, Ledger, ReadEnd, WriteEnd},
-    support::cluster::PATIENCE,
+    support::cluster::TIMEOUT,
 };
 
 /// The longest time for which a reader or a handler pauses.
@@ -54,7 +54,7 @@ fn draw_length(rng: &mut Rng) -> usize {
 fn draw_timeout(rng: &mut Rng) -> Duration {
     match rng.index(2) {
         0 => rng.between(Duration::ZERO, Duration::from_millis(40)),
-        _ => PATIENCE,
+        _ => TIMEOUT,
     }
 }
 
@@ -188,7 +188,7 @@ impl Member {
             pending.and_then(nodosum::PendingReply::wait)
         };
         assert!(
-            began.elapsed() < timeout + PATIENCE / 4,
+            began.elapsed() < timeout + TIMEOUT / 4,
             "it overran its timeout"
         );
 
@@ -200,11 +200,11 @@ impl Member {
     }
 
     fn write_stream(&self, to: &NodeId, rng: &mut Rng) {
-        let mut stream = match self.app.open_stream(to, PATIENCE) {
+        let mut stream = match self.app.open_stream(to, TIMEOUT) {
             Ok(stream) => stream,
-            Err(error) => return self.ledger.call_failed(PATIENCE, &error),
+            Err(error) => return self.ledger.call_failed(TIMEOUT, &error),
         };
-        stream.set_write_timeout(Some(PATIENCE));
+        stream.set_write_timeout(Some(TIMEOUT));
         let number = self.ledger.next_number();
         let bytes = payload(number, 2 * draw_length(rng));
 
@@ -222,7 +222,7 @@ impl Member {
     }
 
     pub(crate) fn shut_down(self) {
-        let report = self.node.shutdown(PATIENCE);
+        let report = self.node.shutdown(TIMEOUT);
         assert!(report.threads_stuck.is_empty(), "{report:?}");
         self.acceptor.join().unwrap();
     }
@@ -230,7 +230,7 @@ impl Member {
 
 fn read_stream(mut stream: Stream, ledger: &Ledger) {
     let reading = ledger.begin_reading();
-    stream.set_read_timeout(Some(PATIENCE / 2));
+    stream.set_read_timeout(Some(TIMEOUT / 2));
 
     let mut bytes = vec![0; HEAD_BYTES];
     if let Err(error) = stream.read_exact(&mut bytes) {

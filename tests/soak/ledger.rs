@@ -17,7 +17,7 @@ use std::{
 use nodosum::{EventKind, NodeId, RequestError};
 use parking_lot::Mutex;
 
-use crate::{actors::Member, support::cluster::PATIENCE};
+use crate::{actors::Member, support::cluster::TIMEOUT};
 
 /// What the sender of a message was told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl Ledger {
     }
 
     pub(crate) fn call_failed(&self, timeout: Duration, error: &impl Debug) {
-        if timeout == PATIENCE {
+        if timeout == TIMEOUT {
             self.round.lock().failed_calls.push(format!("{error:?}"));
         }
     }
@@ -161,7 +161,7 @@ impl Ledger {
 
     /// Waits until everything that must arrive has arrived, checks the round, and begins the next one.
     pub(crate) fn close_round(&self, members: &[Member], has_broken: bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut missing;
         loop {
             let is_quiet = Arc::strong_count(&self.readers) == 1

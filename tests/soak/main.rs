@@ -33,7 +33,7 @@ use ledger::Ledger;
 use nodosum::{ConnectionState, Profile, Ready, transport::Config, unversioned::Rng};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use support::{
-    cluster::{Lab, PATIENCE, eventually, free_addr, raise_descriptor_limit},
+    cluster::{Lab, TIMEOUT, eventually, free_addr, raise_descriptor_limit},
     path::Path,
 };
 
@@ -92,9 +92,9 @@ fn start(lab: &Lab, ledger: &Arc<Ledger>, rng: &mut Rng) -> (Vec<Member>, Vec<Pa
     for member in &members {
         member
             .node
-            .wait_ready(Ready::Members(NODES), PATIENCE)
+            .wait_ready(Ready::Members(NODES), TIMEOUT)
             .unwrap();
-        member.node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+        member.node.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
     }
     (members, paths)
 }
@@ -134,7 +134,7 @@ fn await_repair(members: &[Member]) {
     eventually("all connections work", || {
         members.iter().all(|member| {
             let peers = member.node.peers();
-            let mut pings = peers.iter().map(|it| member.node.ping(&it.node, PATIENCE));
+            let mut pings = peers.iter().map(|it| member.node.ping(&it.node, TIMEOUT));
             pings.all(|ping| ping.is_ok()) && is_at_rest(member)
         })
     });

@@ -19,8 +19,8 @@ use nodosum::{
 
 pub use super::ports::free_addr;
 
-/// The limit for every wait. It is long enough for a busy machine with two processors.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The limit for every wait. It is long enough for a busy machine with two CPUs.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The lowest `max_connections`. It allows two permanent connections and one on demand.
 pub const SMALLEST_LIMIT: usize = 3;
@@ -130,9 +130,9 @@ impl Lab {
             nodes.push(builder.seeds(seed).start().unwrap());
         }
         for node in &nodes {
-            node.wait_ready(Ready::Members(nodes.len()), PATIENCE)
+            node.wait_ready(Ready::Members(nodes.len()), TIMEOUT)
                 .unwrap();
-            node.wait_ready(Ready::FullMesh, PATIENCE).unwrap();
+            node.wait_ready(Ready::FullMesh, TIMEOUT).unwrap();
         }
 
         let named = nodes.split_off(bystanders.len());
@@ -148,7 +148,7 @@ impl Lab {
             let builder = self.builder(name.as_ref()).seeds(seeds);
             nodes.push(builder.start().unwrap());
         }
-        full_mesh(&nodes, PATIENCE);
+        full_mesh(&nodes, TIMEOUT);
         nodes
     }
 }
@@ -171,8 +171,8 @@ pub fn id(node: &str) -> NodeId {
 }
 
 /// Waits until all nodes are connected to each other.
-pub fn full_mesh(nodes: &[Node], patience: Duration) {
-    let deadline = Instant::now() + patience;
+pub fn full_mesh(nodes: &[Node], timeout: Duration) {
+    let deadline = Instant::now() + timeout;
     for node in nodes {
         let left = deadline.saturating_duration_since(Instant::now());
         node.wait_ready(Ready::Members(nodes.len()), left)
@@ -189,7 +189,7 @@ pub fn await_event(
     what: &str,
     mut wanted: impl FnMut(&EventKind) -> bool,
 ) -> Vec<Event> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut seen = Vec::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -206,7 +206,7 @@ pub fn await_event(
 
 /// Waits until `holds` returns `true`. This is for conditions without an event.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         thread::park_timeout(Duration::from_millis(5));
@@ -273,16 +273,16 @@ impl Chatter {
 
 /// Sends messages and requests until `stop` is set. Returns the number of messages.
 fn talk(app: App, to: NodeId, stop: Arc<AtomicBool>) -> JoinHandle<usize> {
-    let patience = Duration::from_secs(10);
+    let timeout = Duration::from_secs(10);
     thread::spawn(move || {
         let mut sent = 0;
         while !stop.load(Relaxed) {
-            app.send(&to, "a message", patience).unwrap();
-            let answer = app.request(&to, "a question", patience).unwrap();
+            app.send(&to, "a message", timeout).unwrap();
+            let answer = app.request(&to, "a question", timeout).unwrap();
             assert_eq!(answer, b"a question");
             sent += 1;
         }
-        app.flush(&to, PATIENCE).unwrap();
+        app.flush(&to, TIMEOUT).unwrap();
         sent
     })
 }

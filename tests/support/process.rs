@@ -20,8 +20,8 @@ use serde_json::Value;
 
 pub use super::ports::free_addr;
 
-/// The limit for every wait. It is long enough for a busy machine with two processors.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The limit for every wait. It is long enough for a busy machine with two CPUs.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause between two checks of a condition.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -144,7 +144,7 @@ impl Lab {
         });
         let [second, third] = others;
         let nodes = [first, second, third];
-        meshed(&nodes, PATIENCE);
+        meshed(&nodes, TIMEOUT);
         nodes
     }
 }
@@ -235,7 +235,7 @@ impl Node<'_> {
         self.spawn();
         let ports = self.lab.path(&self.file("ports"));
         let name = self.name.clone();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !ports.exists() {
             let ended = self.child.as_mut().unwrap().try_wait().unwrap();
             assert_eq!(ended, None, "{name} ended: {}", self.log_text());
@@ -287,8 +287,8 @@ impl Node<'_> {
     }
 
     /// Waits until the process ends by itself.
-    pub fn ended(&mut self, patience: Duration) -> ExitStatus {
-        let deadline = Instant::now() + patience;
+    pub fn ended(&mut self, timeout: Duration) -> ExitStatus {
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(status) = self.child.as_mut().unwrap().try_wait().unwrap() {
                 self.child = None;
@@ -389,7 +389,7 @@ impl Node<'_> {
     }
 
     /// Waits until at least `members` members are alive and `connected` peers are connected. After
-    /// the time-out, panics with the node's members, connections and log.
+    /// the timeout, panics with the node's members, connections and log.
     pub fn wait(&self, members: usize, connected: usize, timeout: Duration) {
         let (members, connected) = (members.to_string(), connected.to_string());
         let timeout = format!("{}ms", timeout.as_millis());
@@ -461,8 +461,8 @@ pub fn first_line(child: &mut Child) -> String {
 }
 
 /// Waits until all nodes are connected to each other.
-pub fn meshed(nodes: &[Node<'_>], patience: Duration) {
-    let deadline = Instant::now() + patience;
+pub fn meshed(nodes: &[Node<'_>], timeout: Duration) {
+    let deadline = Instant::now() + timeout;
     for node in nodes {
         let left = deadline.saturating_duration_since(Instant::now());
         node.wait(nodes.len(), nodes.len() - 1, left);
@@ -505,9 +505,9 @@ pub fn nothing_alarming(nodes: &[Node<'_>]) {
     }
 }
 
-/// Waits until `holds` returns `true`, but at most for the time [`PATIENCE`].
+/// Waits until `holds` returns `true`, but at most for the time [`TIMEOUT`].
 pub fn eventually(what: &str, holds: impl FnMut() -> bool) {
-    within(PATIENCE, what, holds);
+    within(TIMEOUT, what, holds);
 }
 
 /// Waits until `holds` returns `true`, but at most for the time `limit`.

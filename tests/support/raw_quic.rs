@@ -25,7 +25,7 @@ pub const ALPN: &[u8] = b"nodosum/1";
 /// The id of the control stream, which the dialling node opens first.
 pub const CONTROL: u64 = 0;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A certificate and its key, both in PEM format.
 #[derive(Debug, Clone)]
@@ -262,7 +262,7 @@ impl Raw {
 
     /// Sends and receives until `holds` returns `true`.
     pub fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !holds(self) {
             assert!(
                 Instant::now() < deadline,
@@ -330,7 +330,7 @@ impl RawServer {
 
     /// Waits for the next connection and reads its first datagram.
     pub fn accept(&mut self) -> Raw {
-        self.socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut datagram = [0; 2_048];
         loop {
             let (length, from) = self

@@ -13,17 +13,17 @@ use std::{
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::{
-    job::{Job, PATIENCE},
+    job::{Job, TIMEOUT},
     measure::{Control, Meter, Outcome, Tally, Window, tell},
 };
 
 /// Tries an operation on a socket until it succeeds. It repeats the attempt for the time `spin`,
-/// then sleeps until the socket is ready or `patience` is over. Without `spin` the socket blocks,
+/// then sleeps until the socket is ready or `timeout` is over. Without `spin` the socket blocks,
 /// so one attempt is enough.
 pub(crate) fn retry<T>(
     socket: &impl AsFd,
     spin: Option<Duration>,
-    patience: Duration,
+    timeout: Duration,
     flags: PollFlags,
     mut attempt: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
@@ -41,8 +41,8 @@ pub(crate) fn retry<T>(
             continue;
         }
         let mut fds = [PollFd::new(socket.as_fd(), flags)];
-        let patience = PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX);
-        if poll(&mut fds, patience)? == 0 {
+        let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
+        if poll(&mut fds, timeout)? == 0 {
             return Err(io::ErrorKind::TimedOut.into());
         }
         until = Instant::now();
@@ -66,15 +66,15 @@ impl Tcp {
 
     /// Limits how long a read may take. Only clients need this, because a server waits as long as
     /// its client lives.
-    pub(crate) fn with_patience(self) -> io::Result<Self> {
-        self.stream.set_read_timeout(Some(PATIENCE))?;
+    pub(crate) fn with_timeout(self) -> io::Result<Self> {
+        self.stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(self)
     }
 }
 
 impl Read for Tcp {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        retry(&self.stream, self.spin, PATIENCE, PollFlags::POLLIN, || {
+        retry(&self.stream, self.spin, TIMEOUT, PollFlags::POLLIN, || {
             (&self.stream).read(buffer)
         })
     }
@@ -82,13 +82,9 @@ impl Read for Tcp {
 
 impl Write for Tcp {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        retry(
-            &self.stream,
-            self.spin,
-            PATIENCE,
-            PollFlags::POLLOUT,
-            || (&self.stream).write(bytes),
-        )
+        retry(&self.stream, self.spin, TIMEOUT, PollFlags::POLLOUT, || {
+            (&self.stream).write(bytes)
+        })
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -158,7 +154,7 @@ pub(crate) fn measure_messages(
             sent += BATCH;
         }
 
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while control.ask("received")?.parse() != Ok(sent) {
             if Instant::now() > deadline {
                 return Err(io::Error::other("the server did not receive what was sent"));

@@ -30,7 +30,7 @@ pub(crate) const SPIN: Duration = Duration::from_micros(100);
 pub(crate) const OUTSTANDING: usize = 64;
 
 /// If a single request or handshake takes longer than this time, the run has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// If a request or handshake takes longer than this time, it counts as stalled. A lost datagram can be the reason.
 pub(crate) const STALL: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ pub(crate) const STALL: Duration = Duration::from_millis(500);
 pub(crate) enum Work {
     /// Sends one stream as fast as possible.
     Bulk { datagram_bytes: usize },
-    /// Sends one request at a time. Each process has its own processor core.
+    /// Sends one request at a time. Each process has its own CPU core.
     PingPong { spin: bool },
     /// Several threads send requests to the same peer. Each waits for its reply.
     Callers { threads: usize },
@@ -88,7 +88,7 @@ pub(crate) struct Workload {
     pub(crate) work: Work,
     /// The unit of the measured figure.
     pub(crate) unit: &'static str,
-    /// The unit of work for which processor time and context switches are reported.
+    /// The unit of work for which CPU time and context switches are reported.
     pub(crate) per: &'static str,
     /// `true` for times and sizes, `false` for rates.
     pub(crate) lower_is_better: bool,

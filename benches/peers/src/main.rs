@@ -65,7 +65,7 @@ example: ./run bench peers --workload bulk_1350 --workload pingpong_64 --svg /tm
 
 /// How long a run may take in addition to its warm-up and measurement. Before the warm-up, a run may have to
 /// create many certificates and open a thousand connections.
-const RUN_PATIENCE: Duration = Duration::from_secs(120);
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
@@ -206,7 +206,7 @@ fn ended(result: io::Result<()>) -> ExitCode {
 
 // ---- the two processes of a run --------------------------------------------------------------
 
-/// Raises the limit for open files and chooses the processor core. Threads that start later inherit the core.
+/// Raises the limit for open files and chooses the CPU core. Threads that start later inherit the core.
 fn settle(job: &Job) -> io::Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
@@ -433,7 +433,7 @@ fn play(job: &Job) -> Result<Outcome, String> {
 /// empty if nothing observes the run.
 fn play_under(watchers: [&[String]; 2], job: &Job) -> Result<Outcome, String> {
     let words = |error: io::Error| error.to_string();
-    let deadline = Instant::now() + RUN_PATIENCE + job.warm_up() + job.measured();
+    let deadline = Instant::now() + RUN_TIMEOUT + job.warm_up() + job.measured();
     let (server_core, client_core) = cores(job.work());
     let on = |core| Job {
         core,
@@ -473,7 +473,7 @@ fn play_under(watchers: [&[String]; 2], job: &Job) -> Result<Outcome, String> {
     Ok(outcome)
 }
 
-/// Returns the processor cores for the server and for the client. Both are `None` if the processes may run on any core,
+/// Returns the CPU cores for the server and for the client. Both are `None` if the processes may run on any core,
 /// or if there is only one core.
 fn cores(work: Work) -> (Option<usize>, Option<usize>) {
     if !work.is_pinned() {

@@ -39,7 +39,7 @@ pub(crate) fn tell(phase: &str) {
     }
 }
 
-/// The resources of a process: processor time and context switches since it started, and its
+/// The resources of a process: CPU time and context switches since it started, and its
 /// current memory and threads.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Usage {
@@ -90,7 +90,7 @@ impl Usage {
     }
 }
 
-/// Binds this thread, and all threads that it starts later, to one processor core.
+/// Binds this thread, and all threads that it starts later, to one CPU core.
 pub(crate) fn pin(core: usize) -> io::Result<()> {
     let mut set = CpuSet::new();
     set.set(core)?;

@@ -18,7 +18,7 @@ use tokio::{
 
 use crate::{
     frames::{Received, Requests},
-    job::{CHUNK_BYTES, Job, OUTSTANDING, PATIENCE, Work},
+    job::{CHUNK_BYTES, Job, OUTSTANDING, TIMEOUT, Work},
     measure::{Control, Meter, Outcome, Tally, Window, tell},
 };
 
@@ -120,19 +120,19 @@ async fn bulk<D: Dialer>(dialer: D, job: &Job, mut control: Control) -> io::Resu
     let mut sent = 0_u64;
     let until = Instant::now() + job.warm_up();
     while Instant::now() < until {
-        timeout(PATIENCE, out.put(chunk.clone())).await??;
+        timeout(TIMEOUT, out.put(chunk.clone())).await??;
         sent += CHUNK_BYTES as u64;
     }
     tell("measuring");
     let (begin, before) = (control.snapshot()?, sent);
     let from = Instant::now();
     while from.elapsed() < job.measured() {
-        timeout(PATIENCE, out.put(chunk.clone())).await??;
+        timeout(TIMEOUT, out.put(chunk.clone())).await??;
         sent += CHUNK_BYTES as u64;
     }
     out.end()?;
     let mut confirmed = [0; 8];
-    timeout(PATIENCE, input.read_exact(&mut confirmed)).await??;
+    timeout(TIMEOUT, input.read_exact(&mut confirmed)).await??;
     let seconds = from.elapsed().as_secs_f64();
     let end = control.snapshot()?;
     if u64::from_be_bytes(confirmed) != sent {
@@ -155,7 +155,7 @@ async fn dial_all<D: Dialer>(dialer: &Arc<D>, count: usize) -> io::Result<Vec<D:
         dials.spawn(async move {
             let mut links = Vec::new();
             for _ in (part..count).step_by(DIALS_AT_ONCE) {
-                links.push(timeout(PATIENCE, dialer.dial()).await??);
+                links.push(timeout(TIMEOUT, dialer.dial()).await??);
             }
             io::Result::Ok(links)
         });
@@ -287,7 +287,7 @@ async fn handshakes<D: Dialer>(
             let mut tally = Tally::new(at_once);
             while !meter.is_over() {
                 let from = Instant::now();
-                timeout(PATIENCE, visit(&*dialer)).await??;
+                timeout(TIMEOUT, visit(&*dialer)).await??;
                 tally.note(&meter, from.elapsed());
             }
             io::Result::Ok(tally)

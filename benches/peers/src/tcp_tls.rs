@@ -80,7 +80,7 @@ fn answer(stream: TcpStream, config: Arc<ServerConfig>, work: Work) -> io::Resul
 }
 
 fn dial(addr: SocketAddr, config: &Arc<ClientConfig>, work: Work) -> io::Result<Client> {
-    let tcp = Tcp::new(TcpStream::connect(addr)?, work.spin())?.with_patience()?;
+    let tcp = Tcp::new(TcpStream::connect(addr)?, work.spin())?.with_timeout()?;
     let connection =
         ClientConnection::new(Arc::clone(config), server_name()).map_err(io::Error::other)?;
     let mut stream = StreamOwned::new(connection, tcp);

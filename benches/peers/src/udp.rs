@@ -142,7 +142,7 @@ pub(crate) struct Batches {
     state: UdpSocketState,
     buffers: Vec<Vec<u8>>,
     /// How long a call to `receive` waits.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Batches {
@@ -152,7 +152,7 @@ impl Batches {
             socket,
             state,
             buffers: vec![vec![0; 64 << 10]; RECEIVE_BUFFERS],
-            patience: LOST,
+            timeout: LOST,
         })
     }
 
@@ -199,12 +199,12 @@ impl Batches {
             socket,
             state,
             buffers,
-            patience,
+            timeout,
         } = self;
         let filled = retry(
             socket,
             Some(Duration::ZERO),
-            *patience,
+            *timeout,
             PollFlags::POLLIN,
             || {
                 let mut slices: Vec<IoSliceMut<'_>> = buffers

@@ -25,7 +25,7 @@ use crate::{
     blocking::{Lanes, measure_messages},
     certificates::{Rustls, server_name},
     frames::payload,
-    job::{CHUNK_BYTES, Job, PATIENCE, Work},
+    job::{CHUNK_BYTES, Job, TIMEOUT, Work},
     measure::{self, Control, Meter, Outcome, Tally},
     within,
 };
@@ -209,7 +209,7 @@ pub(crate) fn client(job: &Job, control: Control) -> io::Result<Outcome> {
         let mut lanes = Lanes::new(threads);
         for number in 0..threads {
             let inbox = format!("inbox.{number}");
-            let connection = Connection::open(&job.dir, &inbox, Some(PATIENCE))?;
+            let connection = Connection::open(&job.dir, &inbox, Some(TIMEOUT))?;
             let text = text.clone();
             lanes.add(move |meter, tally| call(connection, &inbox, &text, meter, tally))?;
         }
@@ -217,7 +217,7 @@ pub(crate) fn client(job: &Job, control: Control) -> io::Result<Outcome> {
             .run(job, control)?
             .note("a connection for each caller")
     } else {
-        let mut connection = Connection::open(&job.dir, "inbox", Some(PATIENCE))?;
+        let mut connection = Connection::open(&job.dir, "inbox", Some(TIMEOUT))?;
         measure_messages(job, control, |count| {
             for _ in 0..count {
                 connection.publish(SUBJECT, &text)?;

@@ -37,7 +37,7 @@ use nodosum::{
 use crate::{
     blocking::{Lanes, dial_all, joined, measure_messages},
     frames::payload,
-    job::{CHUNK_BYTES, Job, OUTSTANDING, PATIENCE, STREAM_WINDOW_BYTES, Work, workload},
+    job::{CHUNK_BYTES, Job, OUTSTANDING, STREAM_WINDOW_BYTES, TIMEOUT, Work, workload},
     measure::{self, Control, Meter, Outcome, Tally, Window, tell},
 };
 
@@ -70,7 +70,7 @@ const SERVERS: usize = 256;
 /// The maximum number of nodes in the queue for shutdown. If the queue is full, the threads that start new nodes wait.
 const LEAVING: usize = SERVERS / 2;
 
-/// The number of threads that shut nodes down. A shutdown takes a tenth of a second, but little processor time. With
+/// The number of threads that shut nodes down. A shutdown takes a tenth of a second, but little CPU time. With
 /// this number of threads, the shutdowns keep up with the new nodes.
 const REAPERS: usize = SERVERS / 4;
 
@@ -248,14 +248,14 @@ impl Link {
 
     fn wait(&self) -> io::Result<()> {
         self.node
-            .wait_ready(Ready::Peers(1), PATIENCE)
+            .wait_ready(Ready::Peers(1), TIMEOUT)
             .map_err(io::Error::other)
     }
 
     fn ask(&self, text: &[u8]) -> io::Result<()> {
         let reply = self
             .app
-            .request(&self.peer, text, PATIENCE)
+            .request(&self.peer, text, TIMEOUT)
             .map_err(io::Error::other)?;
         if reply == text {
             Ok(())
@@ -335,9 +335,9 @@ fn meshed(nodes: Nodes, addrs: &[SocketAddr], connections: usize) -> io::Result<
 }
 
 fn bulk(link: &Link, job: &Job, mut control: Control) -> io::Result<Outcome> {
-    let stream = link.app.open_stream(&link.peer, PATIENCE);
+    let stream = link.app.open_stream(&link.peer, TIMEOUT);
     let stream = stream.map_err(io::Error::other)?;
-    stream.set_write_timeout(Some(PATIENCE));
+    stream.set_write_timeout(Some(TIMEOUT));
     // Sends without copying. The other candidates do the same if they can.
     let chunk = Bytes::from(payload(CHUNK_BYTES));
     let mut sent = 0_u64;
@@ -354,7 +354,7 @@ fn bulk(link: &Link, job: &Job, mut control: Control) -> io::Result<Outcome> {
         sent += CHUNK_BYTES as u64;
     }
     stream.finish();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while control.ask("received")?.parse() != Ok(sent) {
         if Instant::now() > deadline {
             return Err(io::Error::other("the server did not receive what was sent"));
@@ -375,7 +375,7 @@ fn messages(link: &Link, job: &Job, control: Control) -> io::Result<Outcome> {
     measure_messages(job, control, |count| {
         for _ in 0..count {
             link.app
-                .send(&link.peer, text.as_slice(), PATIENCE)
+                .send(&link.peer, text.as_slice(), TIMEOUT)
                 .map_err(io::Error::other)?;
         }
         Ok(())
@@ -431,7 +431,7 @@ pub(crate) fn wait_beside_a_loop(dir: &Path) -> io::Result<f64> {
         name('c', 0)?,
     );
     looping.wait()?;
-    node.wait_ready(Ready::Peers(1), PATIENCE)
+    node.wait_ready(Ready::Peers(1), TIMEOUT)
         .map_err(io::Error::other)?;
     let until = Instant::now() + FOR;
     let caller = thread::spawn(move || {
@@ -453,7 +453,7 @@ pub(crate) fn wait_beside_a_loop(dir: &Path) -> io::Result<f64> {
         if from > until {
             break;
         }
-        app.request(&peer, b"there?", PATIENCE)
+        app.request(&peer, b"there?", TIMEOUT)
             .map_err(io::Error::other)?;
         tally.record(from.elapsed());
         thread::sleep(Duration::from_micros(round * 971 % 5_000));
@@ -509,7 +509,7 @@ impl Chain {
     fn ask(chain: &Arc<Self>, link: usize) {
         let (from, next) = (Instant::now(), Arc::clone(chain));
         let Link { app, peer, .. } = &chain.links[link];
-        let asked = app.request_then(peer, &chain.text, PATIENCE, move |reply| {
+        let asked = app.request_then(peer, &chain.text, TIMEOUT, move |reply| {
             let reply = reply.map_err(io::Error::other);
             match reply.and_then(|reply| next.take(&reply, from)) {
                 Ok(()) if !next.meter.is_over() => Self::ask(&next, link),
@@ -558,7 +558,7 @@ fn idle(
         // one cluster.
         let seeds = [seeds[number].to_string(), seeds[0].to_string()];
         let node = &joining[number].node;
-        node.join(&seeds, PATIENCE).map_err(io::Error::other)
+        node.join(&seeds, TIMEOUT).map_err(io::Error::other)
     })?;
     let peers = 2 * count - 1;
     for link in links.iter() {

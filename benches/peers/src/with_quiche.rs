@@ -30,7 +30,7 @@ use crate::{
     certificates::{ALPN, NAME},
     frames::{Received, Requests, payload},
     job::{
-        CHUNK_BYTES, CONNECTION_WINDOW_BYTES, Job, OUTSTANDING, PATIENCE, STREAM_WINDOW_BYTES, Work,
+        CHUNK_BYTES, CONNECTION_WINDOW_BYTES, Job, OUTSTANDING, STREAM_WINDOW_BYTES, TIMEOUT, Work,
     },
     measure::{self, Control, Meter, Outcome, Tally, Window, tell},
     udp::{Batches, is_late, socket},
@@ -73,7 +73,7 @@ fn settings(job: &Job) -> io::Result<quiche::Config> {
     config
         .set_application_protos(&[ALPN])
         .map_err(io::Error::other)?;
-    config.set_max_idle_timeout(PATIENCE.as_millis() as u64);
+    config.set_max_idle_timeout(TIMEOUT.as_millis() as u64);
     config.set_max_recv_udp_payload_size(65_507);
     config.set_max_send_udp_payload_size(job.work().datagram_bytes());
     config.set_initial_max_data(CONNECTION_WINDOW_BYTES.into());
@@ -108,7 +108,7 @@ enum Wire {
         socket: UdpSocket,
         is_connected: bool,
         spin: Option<Duration>,
-        patience: Duration,
+        timeout: Duration,
         buffer: Vec<u8>,
     },
 }
@@ -118,18 +118,18 @@ impl Wire {
         if let Work::Bulk { .. } | Work::Pipelined { .. } = work {
             return Ok(Self::Batches(Batches::new(socket)?));
         }
-        let patience = match work {
+        let timeout = match work {
             Work::Idle { .. } => KEEP_ALIVE,
             _ => QUIET,
         };
         let spin = work.spin();
         socket.set_nonblocking(spin.is_some())?;
-        socket.set_read_timeout(Some(patience))?;
+        socket.set_read_timeout(Some(timeout))?;
         Ok(Self::Single {
             socket,
             is_connected,
             spin,
-            patience,
+            timeout,
             buffer: vec![0; 2_048],
         })
     }
@@ -163,11 +163,11 @@ impl Wire {
             Self::Single {
                 socket,
                 spin,
-                patience,
+                timeout,
                 buffer,
                 ..
             } => {
-                let received = retry(socket, *spin, *patience, PollFlags::POLLIN, || {
+                let received = retry(socket, *spin, *timeout, PollFlags::POLLIN, || {
                     socket.recv_from(buffer)
                 });
                 let (bytes, from) = received?;
@@ -251,8 +251,8 @@ impl Link {
             wire, quic, here, ..
         } = self;
         if let Wire::Batches(batches) = wire {
-            let patience = quic.timeout().unwrap_or(PATIENCE);
-            batches.patience = patience.max(Duration::from_millis(1));
+            let timeout = quic.timeout().unwrap_or(TIMEOUT);
+            batches.timeout = timeout.max(Duration::from_millis(1));
         }
         let received = wire.receive(|datagram, from| {
             // Ignores errors, because a datagram may belong to another connection.
@@ -464,7 +464,7 @@ fn dial(addr: SocketAddr, job: &Job, config: &Mutex<quiche::Config>) -> io::Resu
     drop(config);
     let wire = Wire::new(socket, true, job.work())?;
     let mut link = Link::new(wire, quic, [here, addr], job.work());
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !link.quic.is_established() {
         link.flush()?;
         link.receive()?;

@@ -18,7 +18,7 @@ use crate::{
     },
     support::{
         path::Path,
-        process::{Lab, Node, PATIENCE, eventually, for_a_while, free_addr},
+        process::{Lab, Node, TIMEOUT, eventually, for_a_while, free_addr},
     },
 };
 
@@ -198,7 +198,7 @@ fn an_expired_request_is_not_run_even_before_the_node_cancels_it() {
     let listener = UnixListener::bind(lab.short_path("mock.sock")).unwrap();
     let _answer = Running::script(&mock, &["answer", "job", "--parallel", "1"], "true");
     let (mut stream, _) = listener.accept().unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
     assert!(lines.next().unwrap().unwrap().contains("register"));
 
@@ -220,7 +220,7 @@ fn a_callback_can_answer_a_query_of_its_own_node() {
     let peer = "n1".parse().unwrap();
     let _handler = node
         .on_query_later("job", move |_, responder| {
-            echo.request_then(&peer, "hello", PATIENCE, move |reply| {
+            echo.request_then(&peer, "hello", TIMEOUT, move |reply| {
                 responder.reply(Ok(reply.unwrap()))
             })
             .unwrap();
@@ -228,7 +228,7 @@ fn a_callback_can_answer_a_query_of_its_own_node() {
         .unwrap();
 
     let filter = nodosum::QueryFilter::all().node(node.id().clone());
-    let mut answers = node.query("job", Vec::new(), filter, PATIENCE).unwrap();
+    let mut answers = node.query("job", Vec::new(), filter, TIMEOUT).unwrap();
     assert_eq!(answers.next().unwrap().1, b"hello");
 }
 
@@ -337,7 +337,7 @@ fn each_request_runs_once_on_a_path_with_loss_and_delay() {
     path.take_largest();
     let to = "n1".parse().unwrap();
     let pending: Vec<_> = (0..20)
-        .map(|byte| app.request_async(&to, [byte; 10_000], PATIENCE).unwrap())
+        .map(|byte| app.request_async(&to, [byte; 10_000], TIMEOUT).unwrap())
         .collect();
     for (byte, reply) in (0..).zip(pending) {
         assert!(reply.wait().unwrap() == [byte; 10_000]);

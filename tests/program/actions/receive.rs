@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     actions::running::{GATE, LONG, Running, cluster, open_gate, program, restart, with_input},
-    support::process::{Lab, Node, PATIENCE, for_a_while},
+    support::process::{Lab, Node, TIMEOUT, for_a_while},
 };
 
 fn send(from: &Node<'_>, payload: &[u8]) {
@@ -59,7 +59,7 @@ fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
     };
     assert!(matches!(error.kind, SendErrorKind::Timeout(_)), "{error}");
     let echo = sender.register("echo").unwrap();
-    assert_eq!(echo.request(&to, "hello", PATIENCE).unwrap(), b"hello");
+    assert_eq!(echo.request(&to, "hello", TIMEOUT).unwrap(), b"hello");
 
     open_gate(&lab);
     for number in 0..sent {
@@ -162,8 +162,8 @@ fn a_command_runs_once_for_each_new_user_event_and_never_for_an_old_one() {
 
     restart(&mut n2);
     events.await_note("ready for");
-    n1.wait(2, 1, PATIENCE);
-    n2.wait(2, 1, PATIENCE);
+    n1.wait(2, 1, TIMEOUT);
+    n2.wait(2, 1, TIMEOUT);
     n1.text(&["event", "deploy", "A"]);
     assert_eq!(events.line(), "event deploy n1 41");
     assert_eq!(events.stop(), Some(0));

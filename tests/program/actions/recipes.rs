@@ -25,7 +25,7 @@ use rustix::process::Signal;
 use crate::{
     actions::running::{GATE, Running, await_file, cluster, error_of, open_gate, program, restart},
     support::{
-        process::{Lab, Node, PATIENCE, eventually, for_a_while, free_addr},
+        process::{Lab, Node, TIMEOUT, eventually, for_a_while, free_addr},
         web,
     },
 };
@@ -382,14 +382,14 @@ fn a_python_worker_answers_and_watches_across_a_restart() {
     let to = "web1".parse().unwrap();
     let pending: Vec<_> = (0..500)
         .map(|number| {
-            app.request_async(&to, format!("a{number}"), PATIENCE)
+            app.request_async(&to, format!("a{number}"), TIMEOUT)
                 .unwrap()
         })
         .collect();
     for (number, reply) in pending.into_iter().enumerate() {
         assert_eq!(reply.wait().unwrap(), format!("A{number}").as_bytes());
     }
-    let error = app.request(&to, [255], PATIENCE).unwrap_err();
+    let error = app.request(&to, [255], TIMEOUT).unwrap_err();
     assert!(
         matches!(&error, RequestError::Remote { message, .. } if message.starts_with("UnicodeDecodeError")),
         "{error}"
@@ -401,7 +401,7 @@ fn a_python_worker_answers_and_watches_across_a_restart() {
         app.request(&to, "again", Duration::from_secs(5))
             .is_ok_and(|reply| reply == b"AGAIN")
     });
-    rust.shutdown(PATIENCE);
+    rust.shutdown(TIMEOUT);
     while worker.line() != "members: n2 web1" {}
 }
 

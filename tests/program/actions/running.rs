@@ -13,7 +13,7 @@ use nodosum::Identity;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
-use crate::support::process::{Lab, Node, PATIENCE, eventually, free_addr, meshed};
+use crate::support::process::{Lab, Node, TIMEOUT, eventually, free_addr, meshed};
 
 /// The timeout of commands that must succeed.
 pub(crate) const LONG: [&str; 2] = ["--timeout", "60s"];
@@ -40,7 +40,7 @@ pub(crate) fn cluster<'lab, const N: usize>(lab: &'lab Lab, names: [&str; N]) ->
         seed.get_or_insert_with(|| node.quic.clone());
         node
     });
-    meshed(&nodes, PATIENCE);
+    meshed(&nodes, TIMEOUT);
     nodes
 }
 
@@ -52,13 +52,13 @@ pub(crate) fn program(lab: &Lab, name: &str, seed: &Node<'_>) -> nodosum::Node {
         .seeds([&seed.quic])
         .start()
         .unwrap();
-    node.wait_ready(nodosum::Ready::FullMesh, PATIENCE).unwrap();
+    node.wait_ready(nodosum::Ready::FullMesh, TIMEOUT).unwrap();
     node
 }
 
 pub(crate) fn restart(node: &mut Node<'_>) {
     node.signal(Signal::TERM);
-    node.ended(PATIENCE);
+    node.ended(TIMEOUT);
     node.start();
 }
 
@@ -126,7 +126,7 @@ impl Running {
 
     #[track_caller]
     pub(crate) fn line(&self) -> String {
-        match self.stdout.recv_timeout(PATIENCE) {
+        match self.stdout.recv_timeout(TIMEOUT) {
             Ok(line) => line,
             Err(error) => panic!("{error}: {:?}", Vec::from_iter(self.stderr.try_iter())),
         }
@@ -151,7 +151,7 @@ impl Running {
     /// Skips lines of standard error until one contains `text`.
     #[track_caller]
     pub(crate) fn await_note(&self, text: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut skipped = Vec::new();
         while let Ok(line) = self.stderr.recv_deadline(deadline) {
             if line.contains(text) {
@@ -188,7 +188,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         // Repeats SIGTERM, because the second one also ends the scripts. SIGKILL would leave them behind.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
             let pid = Pid::from_child(&self.child);
             let _ = kill_process(pid, Signal::TERM);

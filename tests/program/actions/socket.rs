@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     actions::running::{LONG, Running, cluster},
-    support::process::{Lab, PATIENCE, eventually},
+    support::process::{Lab, TIMEOUT, eventually},
 };
 
 const MANUAL: &str = include_str!("../../../docs/ADMIN.md");
@@ -19,7 +19,7 @@ struct Socket(BufReader<UnixStream>);
 impl Socket {
     fn connect(lab: &Lab) -> Self {
         let stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(BufReader::new(stream))
     }
 

@@ -40,7 +40,7 @@ pub(crate) const GOSSIP: u16 = QUIC + 1;
 pub(crate) const PROGRAM: usize = 0;
 
 /// How long a process may take to start, to answer or to end on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// In a cluster of up to this size, each member sends messages to all others. In a larger cluster, it sends them only
 /// to the two hosts with the next higher numbers.
@@ -214,7 +214,7 @@ impl Cluster {
         let mut cluster = Self::prepare(plan)?;
         let mut hosts = 0..cluster.hosts.len();
         let started = hosts.try_for_each(|host| cluster.spawn(host));
-        match started.and_then(|()| cluster.agree(3 * PATIENCE)) {
+        match started.and_then(|()| cluster.agree(3 * TIMEOUT)) {
             Ok(_) => Ok(cluster),
             Err(why) => Err(cluster.explain(&format!("the cluster did not form: {why}"))),
         }
@@ -256,7 +256,7 @@ impl Cluster {
         for host in hosts.clone() {
             self.fork(host, true)?;
         }
-        wait(PATIENCE, || {
+        wait(TIMEOUT, || {
             let running = self.hosts.iter().filter_map(|host| host.running.as_ref());
             match running.filter(|one| !is_stopped(&one.child)).count() {
                 0 => Ok(()),
@@ -380,7 +380,7 @@ impl Cluster {
             // The node writes its ports file when it has started. Only then can `nodosum events` ask it for events. No
             // earlier event is lost, because the node remembers them.
             let child = &mut running.child;
-            let started = wait(PATIENCE, || match child.try_wait() {
+            let started = wait(TIMEOUT, || match child.try_wait() {
                 Ok(None) if ports.exists() => Ok(true),
                 Ok(None) => Err("no ports file".to_owned()),
                 ended => Ok(!matches!(ended, Ok(Some(_)))),
@@ -483,7 +483,7 @@ impl Cluster {
         let Some(mut running) = self.hosts[host].running.take() else {
             return Err(format!("{} does not run", name_of_host(host)));
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let status = loop {
             match running.child.try_wait() {
                 Ok(Some(status)) => break Ok(status),
@@ -559,7 +559,7 @@ impl Cluster {
     /// hosts to which it sends requests.
     pub(crate) fn agree(&mut self, limit: Duration) -> Result<Duration, String> {
         let began = Instant::now();
-        // Asking for views takes processor time from the nodes, so larger clusters are asked less often.
+        // Asking for views takes CPU time from the nodes, so larger clusters are asked less often.
         let pause = Duration::from_millis(10) * self.hosts.len() as u32;
         wait_with_pauses(limit, pause, || {
             if let Some(ended) = self.find_ended() {
@@ -738,7 +738,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the processor time that a process has used so far.
+    /// Returns the CPU time that a process has used so far.
     pub(crate) fn computed(&self, host: usize) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid(host))).unwrap_or_default();
         let fields = stat.rsplit(')').next().unwrap_or_default();
@@ -769,7 +769,7 @@ impl Cluster {
         }
         let mut balance = self.ledger.balance();
         let mut before = u64::MAX;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         // An acknowledged message counts as lost until its receiver reports the arrival. So this loop waits until
         // nothing counts as lost, and no acknowledgement has arrived for half a second. A broken cluster may never
         // reach this state, so the wait has a deadline.

@@ -1,4 +1,4 @@
-//! Limits what the system gives a process: memory, processor time, disk space, or successful system calls.
+//! Limits what the system gives a process: memory, CPU time, disk space, or successful system calls.
 
 use std::{
     fs,
@@ -72,7 +72,7 @@ impl Group {
         Self::new("memory", pid, &[(file, bytes.to_string())])
     }
 
-    /// Limits the process to a share of one processor. With 3 %, for example, it can run for 3 ms in every 100 ms.
+    /// Limits the process to a share of one CPU. With 3 %, for example, it can run for 3 ms in every 100 ms.
     pub(crate) fn processor(pid: u32, percent: u32) -> Result<Self, String> {
         let (period, quota) = (100_000, 1_000 * percent);
         let limits = match is_unified() {

@@ -70,8 +70,8 @@ pub(crate) const DEAD_RETRY: Duration = Duration::from_millis(37_500 + 5_000);
 const GOSSIP_TO_DEAD: Duration = Duration::from_secs(15);
 
 /// Fifty processes that start at the same time must form a complete cluster within this time. It is long enough for a
-/// machine with two processors.
-const CROWD_PATIENCE: Duration = Duration::from_secs(60);
+/// machine with two CPUs.
+const CROWD_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn heals_within(length: Duration) -> Duration {
     if length < GOSSIP_TO_DEAD {
@@ -326,7 +326,7 @@ fn come_in_crowds(cluster: &mut Cluster, injected: &mut String) -> Outcome {
             "{count} nodes started within {}, {restarts} times after kill -9 of all",
             span(started)
         );
-        let left = || CROWD_PATIENCE.saturating_sub(began.elapsed());
+        let left = || CROWD_TIMEOUT.saturating_sub(began.elapsed());
         // First waits for the events with which the nodes report their connections. Asking fifty nodes for their views
         // would slow them down while they connect.
         wait(left(), || match cluster.unconnected(began) {
@@ -796,7 +796,7 @@ struct Failure {
     calls: &'static str,
     error: &'static str,
     /// True if this error can last for a long time on a real system. The test then checks that the host does not use
-    /// too much processor time. If the error is always short, the host may repeat the call without a pause.
+    /// too much CPU time. If the error is always short, the host may repeat the call without a pause.
     can_last: bool,
 }
 
@@ -830,7 +830,7 @@ const FAILURES: &[Failure] = &[
     failure("threads", "clone,clone3", "EAGAIN", true),
 ];
 
-/// The maximum share of a processor that a process may use while its calls fail. `strace` slows the process down, so a
+/// The maximum share of a CPU that a process may use while its calls fail. `strace` slows the process down, so a
 /// thread that never sleeps can use as little as 32 %. The limit must be lower than that.
 const MAX_LOAD_PERCENT: u64 = 25;
 
@@ -869,7 +869,7 @@ fn system_calls(terms: &Terms) -> (String, Outcome) {
 }
 
 /// Makes system calls of one host fail for some time while another host restarts. Returns the number of failed calls,
-/// the host's share of a processor, and how long the cluster then took to be complete. The share is 0 if it is not
+/// the host's share of a CPU, and how long the cluster then took to be complete. The share is 0 if it is not
 /// checked.
 fn fail(
     cluster: &mut Cluster,

@@ -56,7 +56,7 @@ pub(crate) const FLAG: &str = "--member";
 const MESSAGES: &str = "ledger";
 
 /// The limit for a reply or an acknowledgement.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Every seventh message is long, so that it needs several datagrams.
 const LONG_EVERY: u64 = 7;
@@ -129,7 +129,7 @@ fn run(mut flags: impl Iterator<Item = String>) -> Result<(), Box<dyn std::error
     };
     for _ in 0..visits {
         let node = configured().start()?;
-        node.wait_ready(Ready::Peers(1), PATIENCE)?;
+        node.wait_ready(Ready::Peers(1), TIMEOUT)?;
         node.abort();
     }
     if visits > 0 {
@@ -166,7 +166,7 @@ fn run(mut flags: impl Iterator<Item = String>) -> Result<(), Box<dyn std::error
     // Waits with `poll` and not with `read`, because a test may make `read` fail.
     thread::spawn(move || {
         while poll(&mut [PollFd::new(&asked, PollFlags::IN)], None).is_err() {}
-        let report = leaving.shutdown(PATIENCE);
+        let report = leaving.shutdown(TIMEOUT);
         if !report.threads_stuck.is_empty() {
             tell(format_args!("wrong threads: {report:?}"));
         }
@@ -243,7 +243,7 @@ fn receive(echo: &App, messages: &App) -> Result<(), nodosum::RegisterError> {
 fn take_turns(node: &Node, name: &str) {
     let mut rng = Rng::new(u64::from(std::process::id()));
     loop {
-        let lease = match node.lease(name, PATIENCE) {
+        let lease = match node.lease(name, TIMEOUT) {
             Ok(lease) => lease,
             Err(LeaseError::Stopped) => return,
             Err(_) => continue,
@@ -288,7 +288,7 @@ impl Talk {
 
     fn ask(&self, payload: &[u8], number: u64) {
         let (peer, asked) = (&self.peer, Instant::now());
-        if let Ok(reply) = self.echo.request(peer, payload, PATIENCE) {
+        if let Ok(reply) = self.echo.request(peer, payload, TIMEOUT) {
             tell(format_args!("took {}", asked.elapsed().as_micros()));
             tell(format_args!("acknowledged request {peer} {number}"));
             if reply != payload {
@@ -299,7 +299,7 @@ impl Talk {
 
     fn send(&self, payload: &[u8], number: u64) {
         let peer = &self.peer;
-        if self.messages.send(peer, payload, PATIENCE).is_err() {
+        if self.messages.send(peer, payload, TIMEOUT).is_err() {
             return;
         }
         if number.is_multiple_of(LATE_EVERY) {
@@ -307,7 +307,7 @@ impl Talk {
             // fail.
             thread::sleep(Duration::from_secs(1));
         }
-        if self.messages.flush(peer, PATIENCE).is_ok() {
+        if self.messages.flush(peer, TIMEOUT).is_ok() {
             tell(format_args!("acknowledged message {peer} {number}"));
         }
     }

@@ -36,7 +36,7 @@ const MAX_UNDER_WAY: usize = 10_000;
 const TURN: usize = 64;
 
 /// The switch has a higher priority than the hosts, by this number of `nice` levels. Each level gives a quarter more
-/// processor time, so 17 levels give more than forty times as much.
+/// CPU time, so 17 levels give more than forty times as much.
 const STEPS_AHEAD: i32 = 17;
 
 /// The maximum time that a packet waits because of [`Condition::bytes_per_second`]. If it would have to wait longer,

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// How long a leaving node waits for the others to confirm its leave.
-const LEAVE_PATIENCE: u64 = 5 * SEC;
+const LEAVE_TIMEOUT: u64 = 5 * SEC;
 
 impl World {
     // ---- starting and ending processes
@@ -251,7 +251,7 @@ impl World {
                     self.nodes[node].confirmed_by = lives.collect();
                     self.tally.count("leaves");
                     self.settle(node);
-                    self.later(LEAVE_PATIENCE, Happening::LeaveDeadline { node, life });
+                    self.later(LEAVE_TIMEOUT, Happening::LeaveDeadline { node, life });
                 }
             }
             What::Stop { node, .. } => {

@@ -25,7 +25,7 @@
 //!    somebody. Connected members confirm a leave in time.
 //! 9. The number of waiting messages, dials and datagrams is limited. A node reports each event of
 //!    an application only once and unchanged. It reports no events of a sender's earlier processes.
-//! 10. If a node's host is short of processor time, the node dials few peers at the same time, and
+//! 10. If a node's host is short of CPU time, the node dials few peers at the same time, and
 //!     pings rarely.
 //! 11. All of this is also true while attackers send whatever they can.
 
@@ -854,8 +854,8 @@ impl World {
         };
         let is_connected = |peer: &&NodeId| cluster.mesh.connection_to(peer).is_some();
         let waiting = leave.unconfirmed.iter().filter(is_connected);
-        let patience = 6 * SEC + LATEST;
-        let since = self.now.saturating_sub(patience);
+        let timeout = 6 * SEC + LATEST;
+        let since = self.now.saturating_sub(timeout);
         let is_calm = |node: usize| self.calm_since(node).is_some_and(|at| at < since);
         // The leave itself is a disturbance of the leaving node. This check ignores it.
         let leaver_is_calm = self.nodes[node].process.is_some() && self.is_calm_but_for_leave(node);

@@ -31,7 +31,7 @@ const HANDSHAKE: u64 = 5 * SEC;
 const PINGS_MISSED: u32 = 3;
 /// How long a node keeps a connection after the peer's host reported that the peer's port is
 /// closed.
-const REFUSED_PATIENCE: u64 = SEC;
+const REFUSED_TIMEOUT: u64 = SEC;
 
 /// How long QUIC waits for an acknowledgement during a handshake, when it does not know the round
 /// trip time yet.
@@ -829,7 +829,7 @@ impl World {
             self.on_down(conn, end, &CloseReason::Reset);
         } else {
             let reason = Box::new(CloseReason::Refused);
-            self.later(REFUSED_PATIENCE, Happening::Down { conn, end, reason });
+            self.later(REFUSED_TIMEOUT, Happening::Down { conn, end, reason });
         }
     }
 

@@ -570,8 +570,8 @@ impl World {
             doubts.retain(|lag| !self.sees_alive(lag));
             lags.retain(|lag| !self.has_caught_up(lag));
             let is_calm = disunity.is_none() && doubts.is_empty();
-            let patience = if is_calm { mended_until } else { calm_until };
-            if self.violation.is_some() || self.now >= patience || (is_calm && lags.is_empty()) {
+            let deadline = if is_calm { mended_until } else { calm_until };
+            if self.violation.is_some() || self.now >= deadline || (is_calm && lags.is_empty()) {
                 break;
             }
             let next = self.now + SEC / 5;
@@ -627,7 +627,7 @@ impl World {
             self.settle(node);
         }
         // Clocks may run up to 1 % slow.
-        let patience = (swim.sync_every(self.nodes.len()) * 2 + swim.probe_interval) * 51 / 50;
+        let timeout = (swim.sync_every(self.nodes.len()) * 2 + swim.probe_interval) * 51 / 50;
         let all: Vec<usize> = (0..self.nodes.len()).collect();
         let missed = |world: &Self, nodes: &[usize]| -> Vec<(usize, (usize, BootId, u64))> {
             let each = nodes
@@ -658,7 +658,7 @@ impl World {
                 }
             }
             Some(EventLoss::At(_)) => {
-                let limit = self.now + patience.as_nanos() as u64;
+                let limit = self.now + timeout.as_nanos() as u64;
                 while self.violation.is_none() && self.events_wait() && self.now < limit {
                     self.run_until(self.now + SEC / 4);
                 }
@@ -669,7 +669,7 @@ impl World {
         }
         self.event_loss = None;
 
-        let limit = self.now + patience.as_nanos() as u64;
+        let limit = self.now + timeout.as_nanos() as u64;
         while self.violation.is_none() && !missed(self, core).is_empty() && self.now < limit {
             let next = self.now + SEC / 4;
             self.run_until(next);
@@ -687,7 +687,7 @@ impl World {
             }
             let (origin, _, number) = event;
             let why = format!(
-                "has not heard event {number} of {} within {patience:?}",
+                "has not heard event {number} of {} within {timeout:?}",
                 name_of(origin)
             );
             self.violate(node, &why);

@@ -168,7 +168,7 @@ pub(crate) enum What {
         still_ms: u64,
         run_ms: u64,
     },
-    /// Simulates a host with too little processor time. The node is stopped again and again, and
+    /// Simulates a host with too little CPU time. The node is stopped again and again, and
     /// runs for [`BUSY_RUN_MS`] in between. Even then, nobody may declare a healthy member dead.
     Busy {
         node: usize,

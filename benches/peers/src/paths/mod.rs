@@ -27,7 +27,7 @@ use plan::{CLIENT_IP, Candidate, Job, PATHS, Path, SERVER_IP, Workload};
 use results::Row;
 
 use crate::{
-    Format, Progress, RUN_PATIENCE, Scratch, ended, exit_code, first_line,
+    Format, Progress, RUN_TIMEOUT, Scratch, ended, exit_code, first_line,
     machine::Machine,
     measure::Outcome,
     note_run, parse, parse_runs, parse_seconds,
@@ -239,7 +239,7 @@ fn command(role: &str, job: &Job) -> io::Result<Command> {
 /// Returns the result of one run, or why the candidate failed. The outer error means that this machine cannot emulate
 /// the path, so that further runs are useless.
 fn run_once(path: &Path, job: &Job) -> io::Result<Result<Outcome, String>> {
-    let deadline = Instant::now() + RUN_PATIENCE + job.duration;
+    let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
     let mut server = Host::start(SERVER_IP, command("--serve", job)?)?;
     match first_line(&mut server.process, deadline) {
         Ok(line) if line == "ready" => {}

@@ -6,7 +6,7 @@
 //! sends a request, waits for the reply, and begins again. The other connections are idle.
 //!
 //! Both ends of each connection are in one process. So all threads, memory and context switches are
-//! counted. The disadvantage is that client and server share the processor cores.
+//! counted. The disadvantage is that client and server share the CPU cores.
 
 #![expect(
     clippy::disallowed_methods,
