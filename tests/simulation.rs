@@ -128,11 +128,7 @@ fn every_planted_fault_still_fits_the_source() {
         "only {} faults are planted",
         plants.len()
     );
-    let misfits: Vec<String> = plants
-        .iter()
-        .filter_map(|plant| plant.apply(root).err())
-        .collect();
-    assert!(misfits.is_empty(), "{misfits:#?}");
+    assert_eq!(planted::apply(root, &plants).err(), None);
 }
 
 #[test]

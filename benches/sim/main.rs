@@ -13,23 +13,16 @@
     reason = "a program for people: results on stdout, the rest on stderr"
 )]
 
-#[path = "../tests/support/sim/mod.rs"]
+mod search;
+#[path = "../../tests/support/sim/mod.rs"]
 mod sim;
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    io::IsTerminal as _,
-    path::Path,
-    process::{Command, ExitCode},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, io::IsTerminal as _, process::ExitCode, time::Duration};
 
 use sim::{
     campaign::{Plan, Report, campaign},
     generate::generate,
     leases,
-    planted::{self, Planted},
     run::run,
     script::Script,
     shrink::{shrink, violation_of},
@@ -130,10 +123,11 @@ fn main() -> ExitCode {
         }
     };
     if arguments.planted {
-        return run_planted(&arguments).unwrap_or_else(|why| {
-            eprintln!("{why}");
-            ExitCode::from(2)
-        });
+        return search::run(arguments.only.as_deref(), arguments.seeds, arguments.json)
+            .unwrap_or_else(|why| {
+                eprintln!("{why}");
+                ExitCode::from(2)
+            });
     }
     if arguments.leases || arguments.state {
         return play_core(&arguments);
@@ -347,167 +341,4 @@ fn json(report: &Report, missing: &[&str]) -> String {
         object(&report.tally.faults),
         missing.join(",")
     )
-}
-
-/// The seeds at which the searches for a planted bug begin. A planted bug is a known bug that this
-/// program puts into a copy of the source. Random scripts must find the bug in each search.
-const PLANTED_FROM: [u64; 3] = [10_000_000, 20_000_000, 30_000_000];
-/// The number of seeds that each search tries at most.
-const PLANTED_SEEDS: u64 = 10_000;
-
-fn run_planted(arguments: &Arguments) -> Result<ExitCode, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = root.join("target");
-    let copy = target.join("planted");
-    let mut plants = planted::all(root)?;
-    if let Some(only) = &arguments.only {
-        plants.retain(|plant| plant.name == *only);
-    }
-    let seeds = arguments.seeds.unwrap_or(PLANTED_SEEDS);
-    let mut caught = 0;
-    copy_source(root, &copy).map_err(|error| format!("{}: {error}", copy.display()))?;
-    for plant in &plants {
-        let file = copy.join(&plant.file);
-        let original = fs::read_to_string(&file).map_err(|error| error.to_string())?;
-        let changed = plant.apply(&copy)?;
-        fs::write(&file, changed).map_err(|error| error.to_string())?;
-        let mut needed: Vec<Option<u64>> = Vec::new();
-        for from in PLANTED_FROM {
-            needed.push(
-                seeds_to_catch(plant, &copy, &target, from, seeds).unwrap_or_else(|why| {
-                    eprintln!("{why}");
-                    None
-                }),
-            );
-        }
-        fs::write(&file, original).map_err(|error| error.to_string())?;
-        needed.sort_by_key(|seeds| seeds.unwrap_or(u64::MAX));
-        caught += usize::from(needed.iter().all(Option::is_some));
-        let show = |seeds: Option<u64>| seeds.map_or_else(|| "none".to_owned(), |n| n.to_string());
-        let all: Vec<String> = needed.iter().map(|seeds| show(*seeds)).collect();
-        if arguments.json {
-            let number =
-                |seeds: Option<u64>| seeds.map_or_else(|| "null".to_owned(), |n| n.to_string());
-            let seeds: Vec<String> = needed.iter().map(|seeds| number(*seeds)).collect();
-            println!(
-                "{{\"schema\":1,\"bench\":\"sim\",\"planted\":\"{}\",\"median_seeds\":{},\"seeds\":[{}]}}",
-                plant.name,
-                number(needed[1]),
-                seeds.join(",")
-            );
-        } else {
-            println!(
-                "{:<32} median {:>6}   {}",
-                plant.name,
-                show(needed[1]),
-                all.join(" ")
-            );
-            println!("    {}", plant.why);
-        }
-    }
-    let of = plants.len();
-    if arguments.json {
-        println!(
-            "{{\"schema\":1,\"bench\":\"sim\",\"planted\":{{\"caught\":{caught},\"of\":{of}}}}}"
-        );
-    } else {
-        println!("{caught} of {of} planted faults were caught from all three beginnings");
-    }
-    Ok(if caught == of {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
-}
-
-/// Returns how many seeds, counted from `from`, were needed to find the planted bug. Returns `None`
-/// if no seed found it.
-fn seeds_to_catch(
-    plant: &Planted,
-    copy: &Path,
-    target: &Path,
-    from: u64,
-    seeds: u64,
-) -> Result<Option<u64>, String> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // Uses the profile of the tests, because it builds quickly and the dependencies are already
-    // built.
-    let output = Command::new(cargo)
-        .args([
-            "bench",
-            "--quiet",
-            "--profile",
-            "dev",
-            "--bench",
-            "sim",
-            "--",
-        ])
-        .args(["--stop-at-first", "-o", "json"])
-        .args(plant.simulation())
-        .args(["--seeds", &seeds.to_string(), "--from", &from.to_string()])
-        .current_dir(copy)
-        .env("CARGO_TARGET_DIR", target)
-        // Without debug information, each build takes a third less time.
-        .env("CARGO_PROFILE_DEV_DEBUG", "0")
-        .output()
-        .map_err(|error| format!("cargo: {error}"))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let first = text
-        .split_once("\"first_seed\":")
-        .and_then(|(_, rest)| rest.split(',').next().map(str::to_owned));
-    match first.as_deref() {
-        Some("null") => Ok(None),
-        Some(seed) => {
-            let seed: u64 = seed.parse().map_err(|_| format!("{seed:?} is no seed"))?;
-            Ok(Some(seed - from + 1))
-        }
-        None => Err(format!(
-            "{} does not run:\n{}",
-            plant.name,
-            String::from_utf8_lossy(&output.stderr)
-        )),
-    }
-}
-
-/// Copies the source code. Writes only files that have changed, because cargo builds again what was
-/// written.
-fn copy_source(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        if name == "target" || name == ".git" {
-            continue;
-        }
-        let (source, destination) = (entry.path(), to.join(&name));
-        if entry.file_type()?.is_dir() {
-            copy_source(&source, &destination)?;
-        } else {
-            let mut content = fs::read(&source)?;
-            if name == "Cargo.toml" || name == "Cargo.lock" {
-                content = renamed(&content);
-            }
-            if fs::read(&destination).ok().as_ref() != Some(&content) {
-                fs::write(&destination, content)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Changes the package's version in a manifest or lock file. Otherwise cargo could confuse the
-/// builds of the copy and the original.
-fn renamed(content: &[u8]) -> Vec<u8> {
-    let own = format!(
-        "name = \"nodosum\"\nversion = \"{}\"",
-        env!("CARGO_PKG_VERSION")
-    );
-    let planted = own.replacen(
-        &format!("{}\"", env!("CARGO_PKG_VERSION")),
-        &format!("{}-planted\"", env!("CARGO_PKG_VERSION")),
-        1,
-    );
-    String::from_utf8_lossy(content)
-        .replacen(&own, &planted, 1)
-        .into_bytes()
 }
