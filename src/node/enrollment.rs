@@ -199,7 +199,8 @@ impl Builder {
     /// with a timeout of 30 s. Call it yourself to wait longer, or in steps.
     ///
     /// An issuer renews its own certificate. Any other node asks its seeds and the members in its
-    /// [`state_dir`](Self::state_dir), if its certificate has expired. It asks only once if it has never met an issuer.
+    /// [`state_dir`](Self::state_dir), if its certificate has expired. It asks only once if it has never met an issuer,
+    /// or if its certificate is from an issuer and not valid yet.
     ///
     /// # Errors
     ///
@@ -217,7 +218,9 @@ impl Builder {
             Some(issuer) if !is_secret && !self.identity.is_fit_for_issuer(now) => {
                 self.issue_own(&issuer, now)?
             }
-            None if is_expired => self.ask_for_renewal(timeout)?,
+            None if is_expired || self.identity.is_postdated(now) => {
+                self.ask_for_renewal(timeout)?
+            }
             Some(_) | None => return Ok(()),
         };
 
@@ -250,7 +253,9 @@ impl Builder {
         let proof = self.identity.proof();
         let request = self.identity.renewal_request()?;
         let deadline = deadline_after(Instant::now(), timeout);
-        if has_issuers && !seeds.is_empty() {
+        // If the certificate is not valid yet, this host's clock is the likely cause, and no issuer can help.
+        let is_expired = SystemTime::now() >= self.identity.not_after();
+        if is_expired && has_issuers && !seeds.is_empty() {
             return Ok(keep_asking(&proof, &request, &seeds, deadline)?);
         }
 

@@ -79,7 +79,7 @@ pub struct CertificateStatus {
     pub renewals: u64,
     /// The number of attempts that have failed.
     pub renewal_failures: u64,
-    /// Why the last attempt has failed. `None` once the node has a new certificate.
+    /// Why the last attempt has failed. `None` once the node has a new certificate, or needs none.
     pub renewal_error: Option<String>,
     /// The number of certificates that this node has issued to others.
     pub issued: u64,

@@ -298,7 +298,7 @@ impl Issuing {
 
         let request = identity.renewal_request()?;
         match self.ask_issuers(shared, &request.to_bytes()) {
-            Err(IssuerRefusal::NoIssuer) if SystemTime::now() >= identity.not_after() => {}
+            Err(IssuerRefusal::NoIssuer) if !is_valid(identity, SystemTime::now()) => {}
             reply => return reply.map_err(EnrollError::Refused),
         }
 
@@ -364,6 +364,10 @@ fn renew_at(identity: &Identity) -> SystemTime {
     identity.not_before() + validity / 2 + validity / 10 / 256 * share
 }
 
+fn is_valid(identity: &Identity, now: SystemTime) -> bool {
+    (identity.not_before()..identity.not_after()).contains(&now)
+}
+
 fn validity(identity: &Identity) -> Duration {
     identity
         .not_after()
@@ -406,10 +410,11 @@ impl Reactor {
             .as_ref()
             .is_some_and(|it| certificates.is_issuer(&it.record.record.certificate));
         let is_here = member.is_some_and(|it| it.status.is_here());
+        let is_retired = *node == self.shared.node && self.shared.issuing.issuer.is_none();
 
         let mut state = self.shared.issuing.state.lock();
         state.has_seen_issuer |= is_issuer;
-        if !is_issuer || !is_here {
+        if !is_issuer || !is_here || is_retired {
             state.issuers.remove(node);
         } else if state.issuers.insert(node.clone()) {
             self.renewal_check_at = Some(Instant::now() + MIN_CHECK_INTERVAL);
@@ -445,10 +450,18 @@ impl Reactor {
         let interval = (validity(&self.identity) / 100).clamp(MIN_CHECK_INTERVAL, longest);
         self.renewal_check_at = Some(now + interval);
 
-        let is_unfit = is_issuer && !self.identity.is_fit_for_issuer(wall);
-        let is_due = is_unfit || wall >= renew_at(&self.identity);
-        let is_paused = issuing.state.lock().paused_until.is_some_and(|at| now < at);
-        if !is_due || is_paused {
+        let is_unfit = if is_issuer {
+            !self.identity.is_fit_for_issuer(wall)
+        } else {
+            // A former issuer must lose its mark, or the members would go on counting on it.
+            self.identity.has_issuer_mark() || self.identity.is_postdated(wall)
+        };
+        if !is_unfit && wall < renew_at(&self.identity) {
+            // An attempt may have failed while the clock was wrong.
+            issuing.state.lock().status.renewal_error = None;
+            return;
+        }
+        if issuing.state.lock().paused_until.is_some_and(|at| now < at) {
             return;
         }
         if self.shared.snapshot.stage() != Stage::Started {

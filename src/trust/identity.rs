@@ -271,6 +271,16 @@ impl Identity {
         self.0.leaf.is_issuer && (self.not_before()..self.not_after()).contains(&now)
     }
 
+    pub(crate) fn has_issuer_mark(&self) -> bool {
+        self.0.leaf.is_issuer
+    }
+
+    /// Returns whether an issuer has made the certificate, and it is not valid yet. Then the issuer's clock was ahead,
+    /// or `now` is behind.
+    pub(crate) fn is_postdated(&self, now: SystemTime) -> bool {
+        now < self.not_before() && self.source() == CertificateSource::Issuer
+    }
+
     pub(crate) fn trusts_secret(&self) -> bool {
         let mut sources = self.0.authority.iter().map(|ca| marks::source(ca));
         sources.any(|source| source == CertificateSource::Secret)

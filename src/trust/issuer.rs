@@ -5,7 +5,7 @@
 //!
 //! | proof | key | name |
 //! |---|---|---|
-//! | a node's certificate, valid or expired within the grace period | the same | the same |
+//! | a node's certificate, valid, expired within the grace period, or postdated by an issuer | the same | the same |
 //! | a valid join token | any that the requester holds | by the token's [`TokenScope`] |
 //!
 //! No name comes from the request. So issuers need no register of names, and share no state.
@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     names::{ClusterName, Fingerprint, NodeId, full_name},
-    observe::certificates::IssuerRefusal,
+    observe::certificates::{CertificateSource, IssuerRefusal},
     wire::enrollment::Request,
 };
 
@@ -150,13 +150,18 @@ impl Issuer {
             ),
         };
 
-        if now < not_before || usable_until.is_some_and(|end| now >= end) {
+        // Issuers date nothing ahead on purpose, so they replace what they have signed with a wrong clock.
+        let is_postdated = now < not_before;
+        if is_postdated && marks::source(&proof) != CertificateSource::Issuer {
+            return Err(IssuerRefusal::Expired);
+        }
+        if usable_until.is_some_and(|end| now >= end) {
             return Err(IssuerRefusal::Expired);
         }
         if !request.name.is_empty() && request.name != approval.node.as_str() {
             return Err(IssuerRefusal::Name);
         }
-        if approval.token.is_none() && not_after == self.not_after {
+        if approval.token.is_none() && !is_postdated && not_after == self.not_after {
             return Err(IssuerRefusal::CaExpiring);
         }
         Ok(approval)

@@ -883,6 +883,67 @@ fn an_issuer_replaces_a_certificate_from_a_time_when_its_clock_was_ahead() {
 }
 
 #[test]
+fn a_postdated_certificate_is_replaced_only_if_an_issuer_has_made_it() {
+    let ca = new_authority(1_000 * HOUR);
+    let issuer = issuer(&ca).start().unwrap();
+    let postdated = |origin: Option<Fingerprint>| {
+        let (certificate_pem, key_pem) = crate::support::certificates::issue(&ca, "n1", |params| {
+            params.not_before = (SystemTime::now() + HOUR).into();
+            if let Some(origin) = origin {
+                params
+                    .distinguished_name
+                    .push(rcgen::DnType::OrganizationalUnitName, origin.to_string());
+            }
+        });
+        Certificate {
+            certificate_pem,
+            key_pem,
+        }
+    };
+
+    let by_hand = postdated(None);
+    assert_eq!(
+        ask_to_renew(&ca, &by_hand, issuer.quic_addr()),
+        Err(IssuerRefusal::Expired)
+    );
+
+    let by_issuer = postdated(Some(Fingerprint([7; 32])));
+    let node = nodosum::Node::builder(identity_of(&ca, &by_issuer))
+        .seed(issuer.quic_addr().to_string())
+        .start()
+        .unwrap();
+    node.wait_ready(nodosum::Ready::Peers(1), TIMEOUT).unwrap();
+}
+
+#[test]
+fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
+    let lab = Lab::new("retired");
+    let ca = new_authority(100_000 * HOUR);
+    let remaining = issuer(&ca).start().unwrap();
+    let identity = ca.identity(&id("n1"), HOUR).unwrap();
+    let builder = || {
+        nodosum::Node::builder(identity.clone())
+            .seed(remaining.quic_addr().to_string())
+            .state_dir(lab.path("state"))
+    };
+    let issuers = |node: &nodosum::Node| node.status().certificate.issuers;
+
+    let before = builder().issuer(&ca).start().unwrap();
+    soon("both are issuers", || issuers(&remaining).len() == 2);
+    before.shutdown(TIMEOUT);
+
+    let after = builder().start().unwrap();
+    assert!(!issuers(&after).contains(after.id()));
+    soon("it renews", || after.status().certificate.renewals == 1);
+    remaining
+        .wait_ready(nodosum::Ready::Members(2), TIMEOUT)
+        .unwrap();
+    soon("one issuer is left", || {
+        issuers(&remaining) == [id("issuer")]
+    });
+}
+
+#[test]
 fn an_issuer_of_the_old_ca_passes_a_token_of_the_new_one_on() {
     let [old, new] = [(); 2].map(|()| new_authority(1_000 * HOUR));
     let builder = |name: &str, own: &CertificateAuthority, other: &CertificateAuthority| {

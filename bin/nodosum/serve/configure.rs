@@ -200,7 +200,9 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
         // time of the clock, so that the user can find the reason.
         StartError::Identity(IdentityError::Validity { .. }) => {
             let now = Timestamp::now();
-            let hint = format!("the clock here says {now:.3}: set it, or renew the certificate");
+            let hint = format!(
+                "the clock here says {now:.3}: set it, or renew the certificate, by hand or through an issuer that runs"
+            );
             Failure::configuration(message).hint(hint)
         }
         StartError::StateDir { .. } => Failure::configuration(message).hint(format!(

@@ -372,6 +372,9 @@ fn enroll_failure(error: EnrollError) -> Failure {
         EnrollError::Refused(IssuerRefusal::Name) => {
             "leave out --node, or make a token for this name with 'nodosum token create --node'"
         }
+        EnrollError::Refused(IssuerRefusal::Denied) => {
+            "remove its line from the members' denied_file, or give the node a new token and empty directories"
+        }
         EnrollError::Refused(IssuerRefusal::CaExpiring) => {
             "docs/OPERATING.md has the steps, under 'Replacing the authority'"
         }
