@@ -264,7 +264,7 @@ pub enum StateError {
         missing: Vec<String>,
     },
     /// The node has all state that fits into its [`state_capacity`](crate::Builder::state_capacity), but there is more.
-    #[error("the state of {} members does not fit; raise state_capacity", omitted.len())]
+    #[error("the state of {} of the members does not fit; raise state_capacity", omitted.len())]
     Incomplete {
         /// The members whose state is missing.
         omitted: Vec<NodeId>,

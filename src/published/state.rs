@@ -3,7 +3,7 @@
 //! A [`View`] never changes. A writer copies it if a reader still has it, so a reader sees one moment without a lock.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -96,7 +96,14 @@ impl StateStore {
     }
 
     /// Replaces or removes the maps of other nodes, all at one moment.
-    pub(crate) fn show(&self, changed: Vec<(NodeId, Option<Arc<Map>>)>) {
+    pub(crate) fn show(
+        &self,
+        changed: Vec<(NodeId, Option<Arc<Map>>)>,
+        omitted: &BTreeSet<NodeId>,
+    ) {
+        // A watcher that sees a map vanish must be able to tell whether it did not fit.
+        self.progress.lock().omitted = omitted.iter().cloned().collect();
+
         let mut inner = self.inner.lock();
         let view = Arc::make_mut(&mut inner.view);
         for (node, map) in changed {

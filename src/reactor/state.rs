@@ -144,7 +144,7 @@ impl Reactor {
         let core = &mut self.replication.core;
         let changed: Vec<_> = std::iter::from_fn(|| core.poll_changed()).collect();
         if !changed.is_empty() {
-            self.shared.snapshot.state.show(changed);
+            self.shared.snapshot.state.show(changed, core.omitted());
         }
     }
 

@@ -54,20 +54,44 @@ pub(super) fn write(
 
     loop {
         check_membership(node)?;
-        if let Err(error) = write_changes(node, client, selection, changes, incomplete.take()) {
+        if let Err(error) = write_changes(node, client, selection, changes, incomplete.clone()) {
             return Ok(Err(error));
         }
 
         thread::sleep(MIN_VIEW_INTERVAL);
-        changes = loop {
-            match watch.recv_timeout(DISCONNECT_CHECK_INTERVAL) {
-                Ok(changes) => break changes,
+        let was_incomplete = incomplete.is_some();
+        loop {
+            changes = match watch.recv_timeout(DISCONNECT_CHECK_INTERVAL) {
+                Ok(changes) => changes,
                 Err(RecvTimeoutError::Timeout) if is_gone(client) => return Ok(Ok(())),
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => Vec::new(),
                 Err(RecvTimeoutError::Disconnected) => return Err(stopped()),
+            };
+            incomplete = why_incomplete(node, incomplete);
+            if !changes.is_empty() || incomplete.is_some() != was_incomplete {
+                break;
             }
-        };
+        }
+        if was_incomplete && incomplete.is_none() {
+            // The last missing entries may have arrived since the watch was read.
+            changes.extend(watch.try_recv().unwrap_or_default());
+        }
     }
+}
+
+/// Returns why entries may be missing now. An earlier reason keeps its words, because new ones would make a new view.
+fn why_incomplete(node: &Node, earlier: Option<String>) -> Option<String> {
+    let state = node.state();
+    if earlier.is_some() && state.wait_synced(Duration::ZERO).is_err() {
+        return earlier;
+    }
+
+    // Once the node was synced, a member that has just joined is ordinary lag.
+    let omitted = state.stats().omitted;
+    if omitted.is_empty() {
+        return None;
+    }
+    Some(StateError::Incomplete { omitted }.to_string())
 }
 
 fn write_changes(

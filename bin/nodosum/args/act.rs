@@ -194,7 +194,7 @@ Example:
   nodosum state get logo --node n2 > logo.png
 
 Prints a newline after each value. With --node, it prints exactly the bytes of the one value.
-Exits with 4 when nobody has the key.")]
+Exits with 4 when nobody has the key, and with 1 when the node cannot tell.")]
     Get {
         /// The key
         key: String,

@@ -109,7 +109,7 @@ pub(crate) fn list(prefix: &str, args: &Reading) -> Result<Exit, Failure> {
     watch(layout.output, args.watch.then_some(Duration::ZERO), || {
         let listing = reader.next()?;
         let exit = if has_filter {
-            Exit::found(&listing.entries)
+            listing.found()
         } else {
             Exit::Done
         };
@@ -128,7 +128,7 @@ pub(crate) fn get(key: &str, args: &Reading) -> Result<Exit, Failure> {
             print(&render(layout, &COLUMNS, &listing.entries, &listing))?;
         }
         if !args.watch {
-            return Ok(Exit::found(&listing.entries));
+            return Ok(listing.found());
         }
     }
 }
@@ -209,7 +209,19 @@ impl<'a> Reader<'a> {
 pub(crate) struct Listing {
     schema: u32,
     node: NodeId,
+    /// Why entries may be missing.
+    incomplete: Option<String>,
     entries: Vec<Entry>,
+}
+
+impl Listing {
+    /// Returns the exit code of a search. "Not found" needs a node that has all entries.
+    fn found(&self) -> Exit {
+        if self.entries.is_empty() && self.incomplete.is_some() {
+            return Exit::Failed;
+        }
+        Exit::found(&self.entries)
+    }
 }
 
 /// A copy of entries of the shared state, which follows the replies of the node. It never shows half of an update.
@@ -217,6 +229,7 @@ pub(crate) struct Listing {
 pub(crate) struct Replica {
     /// The node asked. `None` until its first view is complete.
     node: Option<NodeId>,
+    incomplete: Option<String>,
     entries: BTreeMap<(String, NodeId), Entry>,
     /// The changes of a view that is not complete yet. `None` stands for a removal.
     pending: BTreeMap<(String, NodeId), Option<Entry>>,
@@ -247,10 +260,13 @@ impl Replica {
     fn complete(&mut self, node: NodeId, incomplete: Option<String>) {
         if !self.is_following {
             self.entries.clear();
-            if let Some(why) = incomplete {
-                note(&format!("warning: entries may be missing: {}", clean(&why)));
-            }
         }
+        if let Some(why) = &incomplete
+            && self.incomplete.is_none()
+        {
+            note(&format!("warning: entries may be missing: {}", clean(why)));
+        }
+        self.incomplete = incomplete;
         self.is_following = true;
         self.node = Some(node);
 
@@ -273,6 +289,7 @@ impl Replica {
         Some(Listing {
             schema: SCHEMA,
             node: self.node.clone()?,
+            incomplete: self.incomplete.clone(),
             entries: self.entries.values().cloned().collect(),
         })
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{
     actions::running::{Running, cluster, error_of, open_gate, restart, with_input},
-    support::process::{Lab, Node, eventually},
+    support::process::{Lab, Node, eventually, free_addr},
 };
 
 fn await_values(node: &Node<'_>, key: &str, values: &str) {
@@ -55,7 +55,7 @@ fn entries_are_set_read_listed_and_deleted() {
     });
     assert_eq!(
         n1.json(&["state", "list", "--node", "n2"]),
-        json!({"schema": 1, "node": "n1", "entries": [
+        json!({"schema": 1, "node": "n1", "incomplete": null, "entries": [
             {"node": "n2", "key": "colour", "value": "blue"},
             {"node": "n2", "key": "logo", "value": null, "value_hex": "00ff"},
         ]})
@@ -201,4 +201,41 @@ fn a_held_entry_vanishes_if_its_holder_hangs_or_is_killed() {
     eventually("the key is free", || {
         n1.exit_code(&["state", "set", "web", "x"]) == 0
     });
+}
+
+#[test]
+fn a_view_says_while_entries_are_missing_for_lack_of_room() {
+    let lab = Lab::new("state-room");
+    let [n1] = cluster(&lab, ["n1"]);
+    n1.text(&["state", "set", "web", "up"]);
+    let mut n2 = lab
+        .node("n2")
+        .flags(&["--seed", &n1.quic, "--state-capacity", "1"]);
+    n2.start();
+    let watch = Running::start(n2.command(&["watch", "--state", "web", "--debounce", "0s"]));
+    let whole = watch.await_json(|view| view["entries"][0]["value"] == "up");
+    assert!(whole["incomplete"].is_null(), "{whole}");
+
+    with_input(
+        n1.command(&["state", "set", "large", "-"]),
+        &vec![0; 1_500_000],
+    );
+    let partial = watch.json();
+    assert!(partial["incomplete"].is_string(), "{partial}");
+    watch.await_note("entries may be missing");
+    assert_eq!(n2.exit_code(&["state", "get", "web"]), 1);
+
+    n1.text(&["state", "delete", "large"]);
+    assert_eq!(watch.await_json(|view| view["incomplete"].is_null()), whole);
+}
+
+#[test]
+fn a_node_that_has_reached_no_seed_does_not_call_a_key_missing() {
+    let lab = Lab::new("state-alone");
+    let mut n1 = lab.node("n1").flags(&["--seed", &free_addr().to_string()]);
+    n1.start();
+
+    let error = error_of(&n1.client(&["state", "get", "web"]), 1);
+    assert!(error.contains("entries may be missing"), "{error}");
+    assert!(n1.json(&["state", "list"])["incomplete"].is_string());
 }
