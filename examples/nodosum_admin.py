@@ -60,6 +60,8 @@ class Connection:
         self._socket.close()
 
     def send(self, line, payload=b""):
+        if len(payload) > MAX_PAYLOAD_BYTES:
+            raise ValueError("the payload is larger than 16 MiB")
         line = {**line, "payload_bytes": len(payload)}
         self._socket.sendall(json.dumps(line).encode() + b"\n" + payload)
 

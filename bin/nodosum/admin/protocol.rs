@@ -62,6 +62,7 @@ pub(crate) enum Command {
     Conns,
     Status,
     Events {
+        #[serde(default)]
         follow: bool,
     },
     Wait(Conditions),
@@ -108,6 +109,7 @@ pub(crate) enum Command {
     Leases,
     Holder {
         name: String,
+        #[serde(default)]
         follow: bool,
     },
     Tags(TagChange),
@@ -293,7 +295,9 @@ pub(crate) enum LockRequest {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(crate) name: String,
+    #[serde(default)]
     pub(crate) nodes: Vec<NodeId>,
+    #[serde(default)]
     pub(crate) tags: BTreeMap<String, String>,
 }
 
@@ -301,12 +305,14 @@ pub(crate) struct Query {
 pub(crate) struct Owners {
     pub(crate) key: String,
     pub(crate) count: u32,
+    #[serde(default)]
     pub(crate) tags: BTreeMap<String, String>,
 }
 
 /// A request to change the tags of the node. The reply lists all tags of the node. If `set` and `delete` are both
 /// empty, the request only reads the tags.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct TagChange {
     pub(crate) set: BTreeMap<String, String>,
     pub(crate) delete: Vec<String>,
@@ -336,7 +342,9 @@ pub(super) fn read_command<T: DeserializeOwned>(
     reader: &mut impl BufRead,
 ) -> io::Result<Option<T>> {
     match read_line(reader, MAX_REQUEST_LINE) {
-        Ok(line) => Ok(Some(serde_json::from_slice(&line)?)),
+        Ok(line) => serde_json::from_slice(&line)
+            .map(Some)
+            .map_err(|error| io::Error::new(ErrorKind::InvalidData, error)),
         Err(error) => match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => Ok(None),
             _ => Err(error),

@@ -153,6 +153,13 @@ fn each_command_of_the_manual_takes_its_keys() {
             json!({"command": "update_state", "set": [{"key": "k", "value_bytes": 2}]}),
             "done",
         ),
+        (json!({"command": "tags"}), "tags"),
+        (
+            json!({"command": "owners", "key": "k", "count": 1}),
+            "owners",
+        ),
+        (json!({"command": "query", "name": "echo"}), "answer"),
+        (json!({"command": "events"}), "event"),
         (json!({"command": "watch_members"}), "member_view"),
         (json!({"command": "events", "follow": false}), "event"),
         (json!({"command": "watch_events"}), "done"),
@@ -209,6 +216,7 @@ fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
     let hold = json!({"command": "hold_state", "key": "key"});
     let nonsense = [
         (&register, "hello\n"),
+        (&hold, "\n"),
         (
             &register,
             "{\"command\":\"reply\",\"id\":1,\"payload_bytes\":99999999999}\n",
