@@ -180,6 +180,7 @@ pub mod program {
         },
         transport::{MAX_WORKERS, Offload},
         trust::{fingerprint, identity::read_file, pem, redact, split_name},
+        wire::framing::is_app_name,
     };
 }
 

@@ -49,6 +49,22 @@ pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
     duration(text, MAX_TIMEOUT)
 }
 
+/// Parses the time that a command may run. Other tools read 0 as "no limit"; here it would end every run at once.
+pub(crate) fn run_timeout(text: &str) -> Result<Duration, String> {
+    let limit = timeout(text)?;
+    if limit.is_zero() {
+        return Err("must be more than 0, and at most a day".to_owned());
+    }
+    Ok(limit)
+}
+
+pub(crate) fn event_name(text: &str) -> Result<String, String> {
+    if !nodosum::program::is_app_name(text) {
+        return Err("must be 1 to 64 letters, digits, '.', '_' or '-'".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
 pub(crate) fn leave_timeout(text: &str) -> Result<Duration, String> {
     duration(text, MAX_LEAVE_TIMEOUT)
 }

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Access, access},
-    io::ioctl_fionbio,
+    io::{Errno, ioctl_fionbio},
     process::{Pid, Signal, kill_process_group, test_kill_process_group},
 };
 
@@ -267,7 +267,19 @@ impl Program {
         }
 
         let _turn = ONE_AT_A_TIME.lock();
-        command.spawn()
+        command.spawn().map_err(|error| self.explain(error))
+    }
+
+    /// Adds the likely cause to an error of the system that misleads for a script.
+    fn explain(&self, error: io::Error) -> io::Error {
+        let cause = match Errno::from_io_error(&error) {
+            Some(Errno::NOEXEC) => "a script must begin with a line such as #!/bin/sh",
+            Some(Errno::NOENT) if self.check().is_ok() => {
+                "its interpreter is missing, or its first line ends with CRLF"
+            }
+            _ => return error,
+        };
+        io::Error::new(error.kind(), format!("{error}; {cause}"))
     }
 
     /// Moves bytes until the program exits. After an error, it may still be running.

@@ -141,6 +141,12 @@ pub(super) fn update(
         return Err(mismatch());
     }
 
+    if let Some((key, _)) = entries.iter().find(|(key, _)| edit.delete.contains(key)) {
+        return Err(Failure::usage(format!(
+            "the key {key:?} is both set and deleted"
+        )));
+    }
+
     // Keeps the lock during the update, so that no client begins to hold one of the keys meanwhile.
     let held = held.keys.lock();
     let mut keys = edit.set.iter().map(|entry| &entry.key).chain(&edit.delete);

@@ -7,7 +7,7 @@ use nodosum::{MemberStatus, NodeId};
 use regex::Regex;
 
 use super::common::{Admin, Read};
-use crate::values::{member_statuses, tag, timeout, watch_interval};
+use crate::values::{member_statuses, run_timeout, tag, timeout, watch_interval};
 
 /// The most commands that run at once. Each costs two threads and five file descriptors, and the usual limit of open
 /// files is 1,024.
@@ -168,7 +168,7 @@ pub(crate) struct ForEach {
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Timeouts {
     /// Terminate a command that runs longer
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = timeout, requires = "command")]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = run_timeout, requires = "command")]
     pub(crate) timeout: Duration,
     /// After SIGTERM, how long accepted work may go on
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
@@ -274,7 +274,7 @@ pub(crate) struct Hold {
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = watch_interval)]
     pub(crate) interval: Duration,
     /// A check that runs longer has failed
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = run_timeout)]
     pub(crate) timeout: Duration,
     /// Publish the entry after N passed checks in a row
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..))]

@@ -12,7 +12,7 @@ use super::{
     common::{Admin, Read, TextOrJson, Watch},
 };
 use crate::values::{
-    connection_states, log_filter, member_statuses, seed, tag, timeout, watch_interval,
+    connection_states, event_name, log_filter, member_statuses, seed, tag, timeout, watch_interval,
 };
 
 #[derive(Debug, Args)]
@@ -102,7 +102,7 @@ pub(crate) struct Events {
     #[arg(long, value_name = "RE")]
     pub(crate) name: Option<Regex>,
     /// Only user events of this name; may be repeated
-    #[arg(long = "event", value_name = "NAME")]
+    #[arg(long = "event", value_name = "NAME", value_parser = event_name)]
     pub(crate) events: Vec<String>,
     #[command(flatten)]
     pub(crate) senders: Senders,

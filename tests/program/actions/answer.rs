@@ -396,7 +396,13 @@ fn no_child_gets_the_secrets_of_the_cluster() {
 fn what_can_never_work_fails_at_once() {
     let lab = Lab::new("answer-refused");
     let [n1] = cluster(&lab, ["n1"]);
-    let cases: [(&[&str], i32, &str); 7] = [
+    let cases: [(&[&str], i32, &str); 9] = [
+        (
+            &["watch", "--timeout", "0s", "--", "true"],
+            2,
+            "more than 0",
+        ),
+        (&["events", "--event", "a b"], 2, "1 to 64 letters"),
         (
             &["answer", "job", "--", "no-such-program"],
             127,

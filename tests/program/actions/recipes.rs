@@ -357,6 +357,17 @@ fn a_second_deployment_waits_or_is_refused() {
 }
 
 #[test]
+fn a_script_that_was_saved_with_crlf_is_explained() {
+    let lab = Lab::new("recipe-crlf");
+    let [n1] = cluster(&lab, ["n1"]);
+    write_program(&lab.path("script"), "#!/bin/sh\r\ntrue\r\n");
+
+    let watch = Running::start(n1.command(&["watch", "--", "./script"]));
+    let warning = watch.await_note("cannot be run");
+    assert!(warning.contains("ends with CRLF"), "{warning}");
+}
+
+#[test]
 fn a_python_worker_answers_and_watches_across_a_restart() {
     if find("python3").is_none() {
         return;

@@ -77,6 +77,7 @@ fn a_refused_update_changes_nothing() {
         2,
     );
     error_of(&n1.client(&["state", "set", "a", "1", "", "2"]), 2);
+    error_of(&n1.client(&["state", "set", "a", "1", "--delete", "a"]), 2);
     let error = error_of(&n1.client(&["state", "set", "a", "1", "b"]), 2);
     assert!(error.contains("the key \"b\" has no value"), "{error}");
     assert_eq!(n1.json(&["state", "list"])["entries"], json!([]));
