@@ -180,7 +180,8 @@ pub(crate) fn check_tags(tags: &[(String, String)]) -> Result<(), Failure> {
 
 /// The targets of nodosum's own log records. A target names the part of the program that wrote the record. In a filter,
 /// `nodosum` stands for all of them.
-pub(crate) const LOG_TARGETS: &str = "swim, mesh, transport, reactor, node, lease, admin, http";
+pub(crate) const LOG_TARGETS: &str =
+    "swim, mesh, transport, reactor, node, lease, state, admin, http";
 
 /// Checks a log filter from the command line, and returns it if it is valid. Returns an error if the syntax is wrong or
 /// a target is unknown.

@@ -360,8 +360,8 @@ Example:
   nodosum log set swim=debug,info --for 5m
 
 A filter is a level (off, error, warn, info, debug, trace), or TARGET=LEVEL, or several of these.
-Targets: nodosum, which is all of swim, mesh, transport, reactor, node, lease, admin and http; and
-quiche."
+Targets: nodosum, which is all of swim, mesh, transport, reactor, node, lease, state, admin and
+http; and quiche."
     )]
     Log(Log),
 

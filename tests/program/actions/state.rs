@@ -240,3 +240,10 @@ fn a_node_that_has_reached_no_seed_does_not_call_a_key_missing() {
     assert!(error.contains("entries may be missing"), "{error}");
     assert!(n1.json(&["state", "list"])["incomplete"].is_string());
 }
+
+#[test]
+fn shared_state_has_a_log_target() {
+    let lab = Lab::new("state-log");
+    let [n1] = cluster(&lab, ["n1"]);
+    assert_eq!(n1.exit_code(&["log", "set", "state=debug"]), 0);
+}
