@@ -3,6 +3,9 @@
 #[path = "../../../examples/chat.rs"]
 #[expect(dead_code, reason = "its `main` is not called")]
 mod chat;
+#[path = "../../../examples/invalidation.rs"]
+#[expect(dead_code, reason = "its `main` is not called")]
+mod invalidation;
 #[path = "../../../examples/registry.rs"]
 #[expect(dead_code, reason = "its `main` is not called")]
 mod registry;
@@ -101,4 +104,34 @@ fn a_chat_shows_who_is_there_also_after_a_quick_restart() {
     await_line("* n2 is here");
     cluster.crash("n2");
     await_line("* n2 is gone");
+}
+
+#[test]
+fn a_cache_drops_what_was_written_before_a_restart_or_during_a_partition() {
+    let mut cluster = Cluster::run(2, |_, builder| {
+        let cache = invalidation::Cache::new(builder.state())?;
+        Ok((builder.start()?, Mutex::new(cache)))
+    });
+    let read = |cluster: &Cluster<Mutex<invalidation::Cache>>, stored: &str| {
+        cluster.wait_converged();
+        let mut cache = cluster.program("n1").lock();
+        cache.get(7, || Ok(stored.to_owned())).unwrap()
+    };
+    assert_eq!(read(&cluster, "red"), "red");
+    assert_eq!(read(&cluster, "green"), "red");
+
+    // The writer crashes between its write and the invalidation.
+    cluster.crash("n2");
+    cluster.restart("n2");
+    assert_eq!(read(&cluster, "green"), "green");
+
+    cluster.program("n2").lock().invalidate(7).unwrap();
+    assert_eq!(read(&cluster, "blue"), "blue");
+
+    cluster.partition(&["n2"]);
+    assert_eq!(read(&cluster, "blue"), "blue");
+    cluster.program("n2").lock().invalidate(7).unwrap();
+    cluster.restart("n2");
+    cluster.heal();
+    assert_eq!(read(&cluster, "white"), "white");
 }
