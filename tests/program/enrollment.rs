@@ -912,7 +912,7 @@ fn a_postdated_certificate_is_replaced_only_if_an_issuer_has_made_it() {
         .seed(issuer.quic_addr().to_string())
         .start()
         .unwrap();
-    node.wait_ready(nodosum::Ready::Peers(1), TIMEOUT).unwrap();
+    node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
 }
 
 #[test]
@@ -935,9 +935,7 @@ fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
     let after = builder().start().unwrap();
     assert!(!issuers(&after).contains(after.id()));
     soon("it renews", || after.status().certificate.renewals == 1);
-    remaining
-        .wait_ready(nodosum::Ready::Members(2), TIMEOUT)
-        .unwrap();
+    remaining.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
     soon("one issuer is left", || {
         issuers(&remaining) == [id("issuer")]
     });
