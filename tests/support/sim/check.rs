@@ -46,6 +46,7 @@ use nodosum::{
 
 use super::{
     connections::{LATEST, Phase},
+    mesh_rules::MeshHistory,
     script::What,
     world::{MS, Process, SEC, World},
 };
@@ -255,6 +256,7 @@ pub(crate) struct Observer {
     timers_at: Option<Instant>,
     /// Until then, the node must do less than usual, because its host is busy.
     busy_until: u64,
+    pub(super) mesh: MeshHistory,
 }
 
 impl Observer {
@@ -284,6 +286,7 @@ impl Observer {
             unmet: BTreeMap::new(),
             timers_at: None,
             busy_until: 0,
+            mesh: MeshHistory::default(),
         }
     }
 
@@ -303,6 +306,15 @@ impl Observer {
                 None => self.read.remove(&node),
             };
         }
+    }
+
+    /// Returns when the node has declared this member dead, if that is its last word on it.
+    pub(super) fn dead_since(&self, member: usize) -> Option<u64> {
+        if self.seen.get(member)?.as_ref()?.told != Told::Dead {
+            return None;
+        }
+        let (at, _) = self.deaths.iter().rfind(|(_, dead)| *dead == member)?;
+        Some(*at)
     }
 
     fn seen(&mut self, node: usize) -> &mut Seen {
@@ -972,6 +984,9 @@ impl World {
         let counters = process.cluster.swim.counters();
         process.observer.probes_failed = counters.probes_failed;
         process.observer.fast_deaths = counters.fast_deaths;
+        if outcome.is_ok() && due {
+            outcome = self.check_mesh(node);
+        }
         for _ in 0..judged {
             self.tally.count("suspects_judged");
         }

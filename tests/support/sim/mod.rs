@@ -2,7 +2,8 @@
 //!
 //! - `script` describes the events of a run, and `generate` creates a random script from a seed.
 //! - `world` and the modules that it uses play a script.
-//! - `check` tests the safety rules after every step. `run` tests that the nodes agree at the end.
+//! - `check` tests the safety rules after every step, and `mesh_rules` those for dials.
+//!   `run` tests that the nodes agree at the end.
 //! - `campaign` plays many scripts, `tally` counts what happened, and `shrink` makes a failing
 //!   script shorter.
 //! - `leases` and `state` are simulations of their own, for those two cores.
@@ -21,6 +22,7 @@ pub(crate) mod connections;
 pub(crate) mod generate;
 pub(crate) mod hostile;
 pub(crate) mod leases;
+pub(crate) mod mesh_rules;
 pub(crate) mod network;
 pub(crate) mod planted;
 pub(crate) mod queue;

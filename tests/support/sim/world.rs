@@ -744,6 +744,11 @@ impl World {
 
     pub(super) fn on_action(&mut self, node: usize, action: Action) {
         let now = self.local(node);
+        if let Action::Mesh(action) = &action
+            && let Some(process) = &mut self.nodes[node].process
+        {
+            process.observer.mesh.note(self.now, action);
+        }
         match action {
             Action::Sign(record) => self.sign(node, record),
             Action::SignForcedLeave(mut forced) => {
