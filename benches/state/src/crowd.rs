@@ -22,11 +22,9 @@ pub(crate) const HOST: &str = "--host";
 const HOSTS: usize = 4;
 const KEY: &str = "news";
 
-/// The time between the starts of two nodes of a host, so that two cores keep up with the handshakes.
-const START_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The time for the gossip about joins to end.
-const SETTLE: Duration = Duration::from_secs(20);
+/// The time for the gossip about joins to end: a fixed part, and a part for each node.
+const SETTLE: Duration = Duration::from_secs(15);
+const SETTLE_PER_NODE: Duration = Duration::from_millis(50);
 
 /// The time between two changes. It is no multiple of any timer of a node.
 const PAUSE: Duration = Duration::from_millis(1_370);
@@ -58,6 +56,7 @@ pub(crate) fn spread(count: usize, max_connections: usize) -> Outcome<Vec<Durati
     let authority = with_nodosum::authority()?;
     let writer = start(&authority, 0, max_connections, None)?;
 
+    let began = Instant::now();
     let mut hosts = Vec::new();
     for index in 0..HOSTS {
         let mut child = Command::new(env::current_exe()?)
@@ -78,7 +77,8 @@ pub(crate) fn spread(count: usize, max_connections: usize) -> Outcome<Vec<Durati
         });
     }
     hosts.iter_mut().try_for_each(Host::await_line)?;
-    thread::sleep(SETTLE);
+    println!("  the cluster has formed after {:.0?}", began.elapsed());
+    thread::sleep(SETTLE + SETTLE_PER_NODE * u32::try_from(count)?);
 
     let mut times = Vec::new();
     for number in 0..CHANGES {
@@ -105,15 +105,11 @@ pub(crate) fn host(words: &[String]) -> Outcome<()> {
     let authority =
         CertificateAuthority::from_pem(&env::var("CA_CERTIFICATE")?, &env::var("CA_KEY")?)?;
 
+    // All start at once, so that many joins share a sync. One after the other, each join would be gossiped by all.
     let mut nodes: Vec<Node> = Vec::new();
     for number in (1 + index..count).step_by(HOSTS) {
-        let seed = nodes
-            .last()
-            .map_or_else(|| seed.clone(), |it| it.quic_addr().to_string());
-        let node = start(&authority, number, max_connections.parse()?, Some(seed))?;
-        node.wait_ready(Ready::Members(2), TIMEOUT)?;
-        nodes.push(node);
-        thread::sleep(START_INTERVAL);
+        let seed = Some(seed.clone());
+        nodes.push(start(&authority, number, max_connections.parse()?, seed)?);
     }
     for node in &nodes {
         node.wait_ready(Ready::Members(count), TIMEOUT)?;

@@ -19,13 +19,14 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 type Measurement = fn() -> Outcome<()>;
 
 /// `memory` comes first, while the heap is fresh.
-const MEASUREMENTS: [(&str, Measurement); 6] = [
+const MEASUREMENTS: [(&str, Measurement); 7] = [
     ("memory", with_nodosum::memory),
     ("delta", with_nodosum::delta),
     ("rest", with_nodosum::rest),
     ("join", join),
     ("spread-100", spread_100),
-    ("spread-1000", spread_1000),
+    ("spread-400", || spread_by_relays(400)),
+    ("spread-1000", || spread_by_relays(1_000)),
 ];
 
 /// The limit for every wait.
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     if !is_host && !words.iter().all(is_known) {
         let names = MEASUREMENTS.map(|(name, _)| name).join("|");
         eprintln!(
-            "usage: ./run bench state [{names}]...\n\nWithout a name, it runs all, for about eight minutes."
+            "usage: ./run bench state [{names}]...\n\nWithout a name, it runs all, for about a quarter of an hour."
         );
         return ExitCode::from(2);
     }
@@ -93,9 +94,9 @@ fn spread_100() -> Outcome<()> {
     Ok(())
 }
 
-fn spread_1000() -> Outcome<()> {
-    println!("a change is visible on all of 1,000 nodes, with max_connections 16");
-    report("nodosum", crowd::spread(1_000, 16)?);
+fn spread_by_relays(count: usize) -> Outcome<()> {
+    println!("a change is visible on all of {count} nodes, with max_connections 24");
+    report("nodosum", crowd::spread(count, 24)?);
     Ok(())
 }
 
