@@ -52,6 +52,9 @@ fn standby(node: &Node, holder: &str) -> Campaign {
     eventually("the campaign knows the holder", || {
         campaign.waiting_for() == Some(LeaseError::Taken(id(holder)))
     });
+    // One voter's answer names the holder, and a later claim could still overtake this one at the others. A list waits
+    // for all voters, and follows the claim on the same connections.
+    node.list_leases(TIMEOUT).unwrap();
     campaign
 }
 
