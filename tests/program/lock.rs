@@ -389,6 +389,84 @@ fn a_waiter_whose_node_stops_exits_with_3() {
     assert_eq!(waiter.exit_code(), Some(3));
 }
 
+/// Starts the only voter, and a second node with this leave timeout.
+fn voter_and_holder<'lab>(lab: &'lab Lab, leave_timeout: &str) -> [Node<'lab>; 2] {
+    let voter = voting(lone_voter(lab));
+    let flags = ["--profile", "local", "--voter", "n1", "--seed", &voter.quic];
+    let mut holder = lab.node("n2").flags(&flags);
+    holder.add_flags(&["--leave-timeout", leave_timeout]);
+    holder.start();
+    let nodes = [voter, holder];
+    meshed(&nodes, TIMEOUT);
+    nodes
+}
+
+/// Reports each SIGTERM, and exits with 7 when its standard input closes.
+const DRAINS: &str = "trap 'echo TERM; t=1' TERM; trap 'echo WINCH; t=1' WINCH; echo ready; \
+                      t=1; while [ $t ]; do t=; read line; done; exit 7";
+
+fn has_logged(node: &Node<'_>, text: &str) -> bool {
+    let log = node.log();
+    log.iter()
+        .any(|line| line["msg"].as_str().unwrap().contains(text))
+}
+
+#[test]
+fn a_node_that_stops_together_with_lock_waits_for_the_job_and_releases_its_lease() {
+    let lab = Lab::new("lock-together");
+    let [_voter, mut node] = voter_and_holder(&lab, "10m");
+    let mut running = Running::start(node.command(&lock(DRAINS)));
+    assert_eq!(running.line(), "ready");
+
+    running.signal(Signal::TERM);
+    assert_eq!(running.line(), "TERM");
+    node.signal(Signal::TERM);
+    // The job outlasts its lease time, and the moment at which the node asks it to exit.
+    for_a_while(Duration::from_secs(3));
+    running.signal(Signal::WINCH);
+    assert_eq!(running.line(), "WINCH");
+
+    running.close_stdin();
+    assert_eq!(running.exit_code(), Some(7));
+    assert!(node.ended(TIMEOUT).success());
+    assert!(has_logged(&node, "released"));
+}
+
+#[test]
+fn a_node_that_stops_alone_terminates_its_job_and_starts_no_other() {
+    let lab = Lab::new("lock-node-stops");
+    let [_voter, mut node] = voter_and_holder(&lab, "10m");
+    let mut running = Running::start(node.command(&lock(DRAINS)));
+    assert_eq!(running.line(), "ready");
+    let mut waiter = Running::start(node.command(&lock("true")));
+    await_clients(&node, 2);
+
+    node.signal(Signal::TERM);
+    assert_eq!(running.line(), "TERM");
+    assert_eq!(waiter.exit_code(), Some(3));
+    assert_eq!(node.exit_code(&["lock", "other", "--", "true"]), 3);
+
+    running.close_stdin();
+    assert_eq!(running.exit_code(), Some(69));
+    assert!(node.ended(TIMEOUT).success());
+    assert!(has_logged(&node, "released"));
+}
+
+#[test]
+fn a_node_does_not_release_the_lease_of_a_job_that_outlasts_the_leave_timeout() {
+    let lab = Lab::new("lock-outlasts");
+    let [_voter, mut node] = voter_and_holder(&lab, "500ms");
+    let mut running = Running::start(node.command(&lock(STUBBORN)));
+    let job = running.pid_in_line();
+
+    node.signal(Signal::TERM);
+    assert!(node.ended(TIMEOUT).success());
+    assert!(has_logged(&node, "jobs still run"));
+    assert!(!has_logged(&node, "released"));
+    assert_eq!(running.exit_code(), Some(69));
+    assert!(!is_alive(job));
+}
+
 #[test]
 fn a_signal_that_nohup_ignores_stays_ignored() {
     let lab = Lab::new("lock-nohup");

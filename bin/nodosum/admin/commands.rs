@@ -18,6 +18,7 @@ use super::{
     application,
     explanation::Explanation,
     holder::{self, VOTERS_TIMEOUT},
+    jobs::Jobs,
     lock,
     protocol::{self, Command, Envelope, LogChange},
     replies::{Delivery, Keys, NodeError, Owners, Reply, Tags},
@@ -38,6 +39,7 @@ use crate::{
 pub(super) fn execute(
     node: &Node,
     held: &HeldKeys,
+    jobs: &Jobs,
     reader: BufReader<&UnixStream>,
     request: Envelope,
     payload: Vec<u8>,
@@ -112,7 +114,7 @@ pub(super) fn execute(
         }
         Command::Owners(wanted) => Reply::Owners(owners(node, wanted)),
         Command::Lock { name, dialogue } => {
-            return lock::serve(node, client, &name, dialogue, timeout()?);
+            return lock::serve(node, jobs, client, &name, dialogue, timeout()?);
         }
         Command::Leases => Reply::Leases(json::leases(id, &node.list_leases(VOTERS_TIMEOUT)?)),
         Command::Holder { name, follow } => {

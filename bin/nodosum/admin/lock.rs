@@ -7,6 +7,7 @@ use std::{io, mem, os::unix::net::UnixStream, time::Duration};
 use nodosum::{Lease, LeaseError, Node};
 
 use super::{
+    jobs::{Jobs, Phase},
     lines::Lines,
     protocol::{LockReply, LockRequest},
     socket::is_gone,
@@ -33,6 +34,7 @@ const MAX_NOTES: usize = 32;
 /// Serves one `nodosum lock`. `dialogue` is false for a client of an earlier version.
 pub(super) fn serve(
     node: &Node,
+    jobs: &Jobs,
     client: &UnixStream,
     name: &str,
     dialogue: bool,
@@ -41,6 +43,7 @@ pub(super) fn serve(
     let stream = client.try_clone().map_err(cannot("serve the lock"))?;
     let mut locker = Locker {
         node,
+        jobs,
         client,
         lines: Lines::new(stream),
         dialogue,
@@ -49,16 +52,25 @@ pub(super) fn serve(
     };
 
     while let Some(lease) = locker.acquire(name)? {
-        if let Some(lease) = locker.offer(lease) {
+        let job = jobs.admit().ok_or(LeaseError::Stopped)?;
+        let is_accepted = locker.offer(&lease);
+        if is_accepted {
             locker.hold(&lease);
+        }
+        drop(lease);
+        drop(job);
+
+        if is_accepted {
             break;
         }
+        locker.await_late_answer();
     }
     Ok(Ok(()))
 }
 
 struct Locker<'a> {
     node: &'a Node,
+    jobs: &'a Jobs,
     client: &'a UnixStream,
     lines: Lines,
     dialogue: bool,
@@ -76,6 +88,10 @@ impl Locker<'_> {
         let campaign = self.node.campaign(name)?;
         let mut reported = None;
         loop {
+            if self.jobs.phase() != Phase::Open {
+                return Err(LeaseError::Stopped);
+            }
+
             // With no time left, `wait` still gives the voters the time for one answer.
             let timeout = self.deadline.remaining().min(WAITING_INTERVAL);
             match campaign.wait(timeout) {
@@ -104,27 +120,28 @@ impl Locker<'_> {
         }
     }
 
-    /// Returns the lease if the client accepts it in time. Otherwise passes the lease on to the next waiter, and
-    /// returns when the client is awake again or gone.
-    fn offer(&mut self, lease: Lease) -> Option<Lease> {
+    /// Returns true if the client accepts the lease in time.
+    fn offer(&mut self, lease: &Lease) -> bool {
         if !self.dialogue {
-            return Some(lease);
+            return true;
         }
 
         self.lines.send(&LockReply::Offer);
-        if self.is_accepted_within(ACCEPT_TIMEOUT) {
-            let fence = lease.fence();
-            self.lines.send(&LockReply::Granted { fence });
-            return Some(lease);
+        if !self.is_accepted_within(ACCEPT_TIMEOUT) {
+            return false;
         }
+        let fence = lease.fence();
+        self.lines.send(&LockReply::Granted { fence });
+        true
+    }
 
-        drop(lease);
+    /// Returns when a client that has missed its turn is awake again or gone.
+    fn await_late_answer(&mut self) {
         while !self.is_accepted_within(WAITING_INTERVAL) {
             if self.lines.is_closed() || has_stopped(self.node) {
                 break;
             }
         }
-        None
     }
 
     fn is_accepted_within(&mut self, timeout: Duration) -> bool {
@@ -141,7 +158,12 @@ impl Locker<'_> {
     /// Returns when the lease is lost, or when all processes that share the client's connection have exited. Nothing
     /// that they write ends the lease, because the job may still be running.
     fn hold(&mut self, lease: &Lease) {
+        let mut is_asked_to_exit = false;
         while lease.is_held() {
+            if self.dialogue && !is_asked_to_exit && self.jobs.phase() == Phase::Terminating {
+                self.lines.send(&LockReply::Stopping);
+                is_asked_to_exit = true;
+            }
             if !self.dialogue {
                 let until = uptime() + lease.remaining();
                 self.lines.send(&LockReply::Lease {

@@ -10,6 +10,7 @@
 //! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
 //! - [`application`] makes a client an application of the node, [`watch`] follows members and user events, and
 //!   [`state`] serves the shared state.
+//! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
 //! - [`streams`] writes the replies.
 //! - [`lines`] carries the messages about a lease that a client holds.
 //! - [`socket`] chooses the path of the socket, and replaces the socket file of a crashed node.
@@ -19,6 +20,7 @@ pub(crate) mod client;
 pub(crate) mod commands;
 pub(crate) mod explanation;
 mod holder;
+mod jobs;
 pub(crate) mod lines;
 mod lock;
 pub(crate) mod protocol;

@@ -268,6 +268,8 @@ pub(crate) enum LockReply {
         asked_at: Uptime,
         remaining: Duration,
     },
+    /// The node is stopping, and waits for the job to exit. A client of an earlier version skips this line.
+    Stopping,
     Lost {
         reason: String,
     },

@@ -26,6 +26,7 @@ use serde::Deserialize;
 
 use super::{
     commands::execute,
+    jobs::Jobs,
     protocol::{Command, Envelope, MAX_REQUEST_LINE, VERSION, read_line, read_payload},
     replies::Reply,
     seats::{Kind, Seat, Seats},
@@ -54,9 +55,17 @@ pub(crate) struct Server {
     /// Counts the running threads of the server. The thread `nd-admin` and each client's thread hold one `Arc` of the
     /// node, so the strong count is the number of these threads.
     users: Weak<Node>,
+    shared: Arc<Shared>,
     /// Dropping this socket stops the thread `nd-admin`, which polls the other end of the socket pair.
     running: UnixStream,
     accepting: JoinHandle<()>,
+}
+
+/// What the clients have in common.
+#[derive(Default)]
+struct Shared {
+    held: HeldKeys,
+    jobs: Jobs,
 }
 
 impl Server {
@@ -66,12 +75,23 @@ impl Server {
         let (running, stopped) = UnixStream::pair().map_err(&failed)?;
         let node = Arc::new(node);
         let users = Arc::downgrade(&node);
-        let accepting = spawn_for_app("nd-admin", move || accept(&node, bound, &stopped));
+        let shared = Arc::new(Shared::default());
+        let accepting = spawn_for_app("nd-admin", {
+            let shared = Arc::clone(&shared);
+            move || accept(&node, &shared, bound, &stopped)
+        });
         Ok(Self {
             users,
+            shared,
             running,
             accepting: accepting.map_err(failed)?,
         })
+    }
+
+    /// Ends the jobs of `nodosum lock`, and releases their leases. Call this before the node shuts down. Returns the
+    /// part of `leave_timeout` that is left for that.
+    pub(crate) fn finish_jobs(&self, leave_timeout: Duration) -> Duration {
+        self.shared.jobs.finish(leave_timeout)
     }
 
     /// Stops the server and waits for its clients, but not longer than about one second. Shut down the node first, so
@@ -88,10 +108,9 @@ impl Server {
 }
 
 /// Runs in the thread `nd-admin` and accepts clients until the server stops.
-fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
+fn accept(node: &Arc<Node>, shared: &Arc<Shared>, mut bound: Bound, stopped: &UnixStream) {
     let interval = Timespec::try_from(PLACE_INTERVAL).ok();
     let seats = Arc::new(Seats::default());
-    let held = Arc::new(HeldKeys::default());
     loop {
         let mut waiting = [
             PollFd::new(&bound.listener, PollFlags::IN),
@@ -115,7 +134,7 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
         match bound
             .listener
             .accept()
-            .and_then(|(stream, _)| admit(node, &seats, &held, stream))
+            .and_then(|(stream, _)| admit(node, &seats, shared, stream))
         {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -132,7 +151,7 @@ fn accept(node: &Arc<Node>, mut bound: Bound, stopped: &UnixStream) {
 fn admit(
     node: &Arc<Node>,
     seats: &Arc<Seats>,
-    held: &Arc<HeldKeys>,
+    shared: &Arc<Shared>,
     stream: UnixStream,
 ) -> io::Result<()> {
     stream.set_nonblocking(false)?;
@@ -149,16 +168,16 @@ fn admit(
         }
     };
     let node = Arc::clone(node);
-    let held = Arc::clone(held);
+    let shared = Arc::clone(shared);
     spawn_for_app("nd-admin-client", move || {
-        serve(&node, &held, &stream, seat)
+        serve(&node, &shared, &stream, seat)
     })
     .map(drop)
 }
 
 /// Runs in the thread of one client. Reads the request and writes the answer.
-fn serve(node: &Node, held: &HeldKeys, stream: &UnixStream, seat: Seat) {
-    let written = match answer(node, held, stream, seat) {
+fn serve(node: &Node, shared: &Shared, stream: &UnixStream, seat: Seat) {
+    let written = match answer(node, shared, stream, seat) {
         Ok(written) => written,
         Err(failure) => write_reply(stream, &Reply::Error(failure)),
     };
@@ -169,7 +188,7 @@ fn serve(node: &Node, held: &HeldKeys, stream: &UnixStream, seat: Seat) {
 
 fn answer(
     node: &Node,
-    held: &HeldKeys,
+    shared: &Shared,
     stream: &UnixStream,
     seat: Seat,
 ) -> Result<io::Result<()>, Failure> {
@@ -189,7 +208,7 @@ fn answer(
             .map_err(cannot("set a timeout"))?;
     }
 
-    execute(node, held, reader, request, payload)
+    execute(node, &shared.held, &shared.jobs, reader, request, payload)
 }
 
 fn read_request(reader: &mut impl BufRead) -> Result<(Envelope, Vec<u8>), Failure> {

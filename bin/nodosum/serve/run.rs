@@ -100,7 +100,8 @@ pub(crate) fn run() -> Result<Exit, Failure> {
 
     upkeep.notify.send("STOPPING=1");
     if exit == Exit::Done {
-        let report = node.shutdown(leave_timeout);
+        let remaining = server.finish_jobs(leave_timeout);
+        let report = node.shutdown(remaining);
         if !report.left {
             log::warn!(target: "node", node:% = node.id(); "left without a confirmation");
         }

@@ -60,7 +60,9 @@ fn wait_for_grant(args: &Lock) -> Result<Grant, Failure> {
             LockReply::Offer => client.send(&LockRequest::Accept)?,
             LockReply::Granted { fence } => break (fence, Reporting::OnRequest),
             LockReply::Lease { fence, .. } => break (fence, Reporting::Periodic),
-            LockReply::Remaining { .. } | LockReply::Lost { .. } => return Err(unexpected()),
+            LockReply::Remaining { .. } | LockReply::Stopping | LockReply::Lost { .. } => {
+                return Err(unexpected());
+            }
         }
     };
 

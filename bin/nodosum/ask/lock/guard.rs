@@ -1,8 +1,8 @@
-//! The guard: the process that watches the lease, and has the job ended before the lease expires.
+//! The guard: the process that watches the lease, and has the job ended before the lease expires or the node stops.
 
 use std::{io, os::fd::AsFd as _};
 
-use rustix::process::setsid;
+use rustix::process::{Signal, setsid};
 
 use super::{
     alarm::Alarm,
@@ -16,6 +16,7 @@ use super::{
 use crate::print::{Exit, Failure};
 
 /// Why the guard stops watching.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     /// The keeper has exited, or it or `nodosum lock` was killed.
     Finished,
@@ -69,19 +70,22 @@ impl Guard {
     /// Returns when the job is over, or must be killed now.
     fn watch(&mut self) -> io::Result<End> {
         let mut end = End::Finished;
+        let mut has_passed_sigterm_on = false;
         loop {
             // Signals for the job arrive as orders. Those that reach the guard directly only wake it.
             self.signals.pending();
             self.children.reap();
 
             let phase = self.renewals.phase();
-            match (phase, &end) {
-                (Phase::Kill, _) => return Ok(End::LeaseLost),
-                (Phase::Terminate, End::Finished) => {
-                    self.keeper.send(Order::Terminate);
-                    end = End::LeaseLost;
-                }
-                (Phase::Terminate, End::LeaseLost) | (Phase::Safe, _) => {}
+            let must_terminate = match phase {
+                // If the node and `nodosum lock` are stopped together, the job is already on its way out.
+                Phase::Safe => self.renewals.is_node_stopping() && !has_passed_sigterm_on,
+                Phase::Terminate => true,
+                Phase::Kill => return Ok(End::LeaseLost),
+            };
+            if must_terminate && end == End::Finished {
+                self.keeper.send(Order::Terminate);
+                end = End::LeaseLost;
             }
 
             if self.children.running_main().is_none() {
@@ -91,6 +95,9 @@ impl Guard {
                 return Ok(end);
             };
             for order in orders {
+                if order == Order::Deliver(Signal::TERM) {
+                    has_passed_sigterm_on = true;
+                }
                 self.keeper.send(order);
             }
 

@@ -54,6 +54,7 @@ pub(super) struct Renewals {
     is_responsive: bool,
     /// The node's own words, if it has lost the lease.
     loss: Option<String>,
+    is_node_stopping: bool,
 }
 
 impl Renewals {
@@ -67,6 +68,7 @@ impl Renewals {
             next_question_at: Uptime::default(),
             is_responsive: false,
             loss: None,
+            is_node_stopping: false,
         };
         if reporting == Reporting::Periodic {
             renewals.lines.discard();
@@ -80,7 +82,7 @@ impl Renewals {
             renewals.lines.wait(MAX_ANSWER_WAIT);
         }
 
-        if renewals.expiry.term() > MAX_LEASE_TIME {
+        if renewals.is_node_stopping || renewals.expiry.term() > MAX_LEASE_TIME {
             return Err(renewals.not_started());
         }
         Ok(renewals)
@@ -93,6 +95,11 @@ impl Renewals {
             self.ask();
         }
         self.expiry.phase(uptime())
+    }
+
+    /// Returns true once the node has asked for the job to exit. The lease is still valid then.
+    pub(super) fn is_node_stopping(&self) -> bool {
+        self.is_node_stopping
     }
 
     /// Returns when to call [`phase`](Self::phase) again, at the latest.
@@ -117,6 +124,7 @@ impl Renewals {
         let reason = match &self.loss {
             Some(loss) => loss,
             None if self.lines.is_closed() => "it has stopped",
+            None if self.is_node_stopping => "it is stopping",
             None if self.can_ask() && !self.is_responsive => "it does not answer",
             None => "it was not renewed in time",
         };
@@ -168,6 +176,7 @@ impl Renewals {
                     let until = Duration::try_from_secs_f64(until_seconds).unwrap_or_default();
                     self.expiry.extend(now, until.into());
                 }
+                LockReply::Stopping => self.is_node_stopping = true,
                 LockReply::Lost { reason } => self.loss = Some(clean(&reason)),
                 LockReply::Waiting { .. } | LockReply::Offer | LockReply::Granted { .. } => {}
             }
