@@ -37,7 +37,7 @@ use crate::{
     },
     local::{bench, config, credentials, demo, manual, tls},
     print::{Exit, Failure, Paint},
-    serve::{logging, run},
+    serve::{logging, run, variables},
 };
 
 fn main() -> ExitCode {
@@ -119,6 +119,13 @@ fn execute(cli: Cli) -> Result<Exit, Failure> {
         print::note(args::FIRST_STEPS);
         return Ok(Exit::Usage);
     };
+    // These two judge the settings of a node. `run` logs the same warnings.
+    if matches!(command, Command::Config(_) | Command::Doctor(_)) {
+        for warning in variables::warnings() {
+            print::note(&format!("warning: {warning}"));
+        }
+    }
+
     match command {
         Command::Run(_) => run::run(),
         Command::Demo(args) => demo::run(&args),

@@ -12,7 +12,7 @@ use std::{
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::{Span, SpanRelativeTo};
 use log::LevelFilter;
-use nodosum::{ConnectionState, MemberStatus, Profile};
+use nodosum::{ConnectionState, MemberStatus, NodeId, Profile};
 
 use crate::print::{self, Failure};
 
@@ -63,6 +63,11 @@ pub(crate) fn event_name(text: &str) -> Result<String, String> {
         return Err("must be 1 to 64 letters, digits, '.', '_' or '-'".to_owned());
     }
     Ok(text.to_owned())
+}
+
+/// Parses the name that a node gives itself. A dot becomes `-`, so that the name of any pod in Kubernetes will do.
+pub(crate) fn own_name(text: &str) -> Result<NodeId, String> {
+    NodeId::new(&text.replace('.', "-")).map_err(|error| error.to_string())
 }
 
 pub(crate) fn leave_timeout(text: &str) -> Result<Duration, String> {

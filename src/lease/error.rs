@@ -8,7 +8,7 @@ use crate::names::NodeId;
 pub enum LeaseError {
     /// No voters are configured. Set the same list on all nodes with
     /// [`Builder::voters`](crate::Builder::voters).
-    #[error("no voters are configured: name three or five nodes, the same on every node")]
+    #[error("no voters are configured: set 'voters' to the same three or five nodes on every node")]
     NoVoters,
     /// Another node holds the lease.
     #[error("{0} holds the lease")]

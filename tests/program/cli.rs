@@ -682,6 +682,86 @@ fn variables_are_read_as_people_write_them() {
     assert!(!stdout(&shown).contains("tls_dir"), "{}", stdout(&shown));
 }
 
+fn show_settings(variables: &[(&str, &str)]) -> Output {
+    let mut show = nodosum(&["config", "show", "--origin"]);
+    let shown = show.envs(variables.iter().copied()).output().unwrap();
+    assert_eq!(code(&shown), 0, "{}", stderr(&shown));
+    shown
+}
+
+#[test]
+fn the_variable_of_a_list_may_be_named_like_its_key() {
+    let shown = show_settings(&[
+        ("NODOSUM_SEEDS", "a:1,b:2"),
+        ("NODOSUM_VOTERS", "n1"),
+        ("NODOSUM_TAGS", "zone=a"),
+        ("NODOSUM_DEFAULT_HTTP_NAMES", "n1.lan"),
+    ]);
+    for line in [
+        "seeds = [\"a:1\", \"b:2\"]  # NODOSUM_SEEDS\n",
+        "voters = [\"n1\"]  # NODOSUM_VOTERS\n",
+        "[tags]  # NODOSUM_TAGS\n",
+        "http_names = [\"n1.lan\"]  # NODOSUM_DEFAULT_HTTP_NAMES\n",
+    ] {
+        assert!(stdout(&shown).contains(line), "{line}: {}", stdout(&shown));
+    }
+    assert_eq!(stderr(&shown), "");
+}
+
+#[test]
+fn a_variable_without_effect_gets_a_warning_unless_kubernetes_has_made_it() {
+    let shown = show_settings(&[
+        ("NODOSUM_SEED", "a:1"),
+        ("NODOSUM_SEEDS", "b:2"),
+        ("NODOSUM_SECERT", "hunter2"),
+        ("NODOSUM_XYZ", "1"),
+    ]);
+    assert!(stdout(&shown).contains("seeds = [\"a:1\"]"));
+    assert_eq!(
+        stderr(&shown),
+        "warning: NODOSUM_SEEDS is ignored, because NODOSUM_SEED is set too\n\
+         warning: NODOSUM_SECERT is not a setting, and is ignored; did you mean NODOSUM_SECRET?\n\
+         warning: NODOSUM_XYZ is not a setting, and is ignored\n"
+    );
+
+    let shown = show_settings(&[
+        ("NODOSUM_SERVICE_HOST", "10.96.0.7"),
+        ("NODOSUM_SERVICE_PORT", "7946"),
+        ("NODOSUM_SERVICE_PORT_QUIC", "7946"),
+        ("NODOSUM_PORT", "udp://10.96.0.7:7946"),
+        ("NODOSUM_PORT_7946_UDP", "udp://10.96.0.7:7946"),
+        ("NODOSUM_PORT_7946_UDP_ADDR", "10.96.0.7"),
+        ("NODOSUM_HTTP_PORT", "tcp://10.96.0.8:7980"),
+        ("NODOSUM_HTTP_PORT_7980_TCP_PORT", "7980"),
+    ]);
+    assert_eq!(stderr(&shown), "");
+
+    // The node fails later, because it has no secret.
+    let mut node = nodosum(&["run", "--log-format", "json"]);
+    let node = node.env("NODOSUM_PORT", "7946").output().unwrap();
+    let first = stderr(&node).lines().next().unwrap();
+    assert!(
+        first.contains("\"WARN\"") && first.contains("NODOSUM_PORT is not a setting"),
+        "{first}"
+    );
+}
+
+#[test]
+fn a_node_can_be_named_after_a_pod_with_a_dot() {
+    let dir = Dir::new();
+    let (secret, file) = (dir.path("secret"), dir.path("nodosum.toml"));
+    let created = run(&["secret", "create", "--cluster", "c", "--out", &secret]);
+    assert_eq!(code(&created), 0, "{}", stderr(&created));
+    fs::write(&file, format!("secret_file = {secret:?}\n")).unwrap();
+
+    let mut check = nodosum(&["config", "check", &file]);
+    let checked = check.env("NODOSUM_NODE", "shop.v2-x7k").output().unwrap();
+    assert!(
+        stdout(&checked).contains("node shop-v2-x7k of cluster c"),
+        "{checked:?}"
+    );
+}
+
 #[test]
 fn a_file_overrides_the_defaults_of_a_package() {
     let dir = Dir::new();

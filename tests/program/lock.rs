@@ -187,6 +187,20 @@ fn the_command_runs_as_it_would_without_lock() {
 }
 
 #[test]
+fn a_node_without_voters_names_the_setting() {
+    let lab = Lab::new("lock-no-voters");
+    let mut node = lab.node("n1");
+    node.start();
+
+    let output = node.client(&lock("true"));
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(5));
+    for name in ["'voters'", "--voter", "NODOSUM_VOTER"] {
+        assert!(error.contains(name), "{error}");
+    }
+}
+
+#[test]
 fn children_that_lock_inherits_from_a_shell_are_left_alone() {
     let lab = Lab::new("lock-foreign");
     let node = voting(lone_voter(&lab));

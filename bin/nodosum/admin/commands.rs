@@ -350,7 +350,10 @@ impl From<LeaseError> for Failure {
         let exit = match error {
             LeaseError::Taken(_) => Exit::LEASE_HELD,
             LeaseError::NoMajority(_) => Exit::LEASE_UNAVAILABLE,
-            LeaseError::NoVoters => Exit::Configuration,
+            LeaseError::NoVoters => {
+                let hint = "start the nodes with --voter n1,n2,n3, or with NODOSUM_VOTER=n1,n2,n3";
+                return Self::configuration(error).hint(hint);
+            }
             LeaseError::Stopped => Exit::Unreachable,
             _ => Exit::Failed,
         };

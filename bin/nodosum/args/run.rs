@@ -7,7 +7,9 @@ use clap::{Args, value_parser};
 use nodosum::{ClusterName, NodeId, Profile};
 
 use super::common::Admin;
-use crate::values::{addr, leave_timeout, log_filter, profiles, seed, tag, timeout, validity};
+use crate::values::{
+    addr, leave_timeout, log_filter, own_name, profiles, seed, tag, timeout, validity,
+};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Run {
@@ -15,7 +17,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "FILE", env = "NODOSUM_CONFIG", hide_env = true)]
     pub(crate) config: Option<PathBuf>,
     /// Name of this node [default: the certificate's, or the host's]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = own_name)]
     pub(crate) node: Option<NodeId>,
     /// Name of the cluster; must agree with the certificate
     #[arg(long, value_name = "NAME")]

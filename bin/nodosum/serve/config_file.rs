@@ -164,14 +164,18 @@ fn entry(name: &str, value: &DeValue<'_>, line: usize, flags: &[Arg]) -> Result<
 }
 
 fn unknown(name: &str, flags: &[Arg]) -> String {
-    let nearest = flags
-        .iter()
-        .map(|arg| arg.get_id().as_str())
+    let keys = flags.iter().map(|arg| arg.get_id().as_str());
+    let hint = nearest(name, keys).map(|key| format!("; did you mean {key:?}?"));
+    format!("unknown key {name:?}{}", hint.unwrap_or_default())
+}
+
+/// Returns the known name that the user has probably meant by `name`.
+pub(crate) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    known
         .map(|key| (strsim::jaro_winkler(name, key), key))
         .filter(|(likeness, _)| *likeness >= ALIKE)
-        .max_by(|(a, _), (b, _)| a.total_cmp(b));
-    let hint = nearest.map(|(_, key)| format!("; did you mean {key:?}?"));
-    format!("unknown key {name:?}{}", hint.unwrap_or_default())
+        .max_by(|(a, _), (b, _)| a.total_cmp(b))
+        .map(|(_, key)| key)
 }
 
 /// Converts a TOML value to the text that the user would type after the flag on the command line.

@@ -12,4 +12,5 @@ pub(crate) mod run;
 pub(crate) mod settings;
 pub(crate) mod signals;
 pub(crate) mod upkeep;
+pub(crate) mod variables;
 pub(crate) mod watch;

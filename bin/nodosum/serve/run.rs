@@ -43,6 +43,7 @@ use crate::{
         settings,
         signals::Signals,
         upkeep::Upkeep,
+        variables,
         watch::Watches,
     },
     sys,
@@ -63,6 +64,9 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     let settings = settings::load()?;
     let args = &settings.run;
     logging::init(args.log_format, &settings.log_filter());
+    for warning in variables::warnings() {
+        log::warn!(target: "node", "{warning}");
+    }
     let signals = Signals::take_over().map_err(cannot("handle signals"))?;
     raise_descriptor_limit();
     keep_memory_private();

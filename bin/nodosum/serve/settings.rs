@@ -36,9 +36,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    args::{self, Run, variable},
+    args::{self, Run},
     print::Failure,
-    serve::{config_file, limits::Limits, logging},
+    serve::{config_file, limits::Limits, logging, variables},
 };
 
 /// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as text. The rows have
@@ -205,11 +205,10 @@ fn with_default(arg: Arg, entries: &[Setting]) -> Arg {
 /// neither the normal variable nor the file has a value.
 fn read_variables(arg: &Arg, entries: &mut Vec<Setting>) -> Result<(), Failure> {
     let key = arg.get_id().as_str();
-    let long = arg.get_long().unwrap_or_default();
 
-    let mut names = vec![variable(long)];
+    let mut names = variables::names(arg);
     if !entries.iter().any(|entry| entry.key == key) {
-        names.push(variable(&format!("default-{long}")));
+        names.extend(variables::default_names(arg));
     }
     let Some((text, origin)) = names
         .into_iter()
