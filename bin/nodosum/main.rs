@@ -3,7 +3,7 @@
 //!
 //! [`args`] defines the command line. `main` calls the function for the command that the user has typed. The commands
 //! in [`ask`] connect to the [`admin`] socket of a running node. The commands `run`, `demo` and `bench` start new
-//! nodes.
+//! nodes. As process 1 of a container, the program runs its command in a child; see [`init`].
 //!
 //! The commands do not end the process themselves. They return an [`Exit`], and `main` converts it to the exit code.
 //! There are two exceptions. If a second SIGTERM or SIGINT signal arrives, [`signals`](serve::signals) ends the process
@@ -19,6 +19,7 @@ mod act;
 mod admin;
 mod args;
 mod ask;
+mod init;
 mod local;
 mod print;
 mod serve;
@@ -47,6 +48,9 @@ fn main() -> ExitCode {
     if let Some(role) = lock::Role::of_this_process() {
         print::set_colour(colour);
         return finish(lock::run_helper(role));
+    }
+    if init::is_needed() {
+        return finish(init::run());
     }
 
     let cli = args::command()

@@ -1,6 +1,7 @@
 //! What the program does differently on Linux and on macOS.
 
 use std::{
+    ffi::CStr,
     io,
     os::{fd::OwnedFd, unix::net::SocketAddr},
 };
@@ -9,6 +10,9 @@ use rustix::{
     event::PollFlags,
     net::{self, AddressFamily, SendFlags, SocketType},
     process::{Resource, getrlimit, setrlimit},
+};
+use signal_hook::consts::signal::{
+    SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
 };
 
 #[cfg(target_os = "linux")]
@@ -28,6 +32,25 @@ pub(crate) fn raise_open_files_limit() -> io::Result<()> {
         None => limit.current.map(|current| current.max(10_240)),
     };
     Ok(setrlimit(Resource::Nofile, limit)?)
+}
+
+/// Returns the signals that people and service managers send to a job, except for those that this process ignores. A
+/// child inherits an ignored signal but not a handler, so a handler for SIGHUP would undo `nohup`.
+pub(crate) fn forwarded_signals() -> io::Result<Vec<i32>> {
+    let mut forwarded = Vec::new();
+    for signal in [
+        SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGWINCH,
+    ] {
+        if !is_ignored(signal)? {
+            forwarded.push(signal);
+        }
+    }
+    Ok(forwarded)
+}
+
+/// Returns true if this process ignores SIGHUP, as it does under `nohup`.
+pub(crate) fn is_hangup_ignored() -> bool {
+    is_ignored(SIGHUP).unwrap_or(false)
 }
 
 #[cfg(target_os = "linux")]
@@ -64,15 +87,26 @@ mod linux {
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
     }
 
-    /// Returns true if this process ignores SIGHUP, as it does under `nohup`. The line `SigIgn` of `/proc/self/status`
-    /// is the mask of ignored signals, and its lowest bit stands for SIGHUP; see `proc(5)`.
-    pub(crate) fn is_hangup_ignored() -> bool {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("SigIgn:"))
-            .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-            .is_some_and(|mask| mask & 1 == 1)
+    /// Sets the name that `ps` shows. The process works under any name, so an error is ignored.
+    pub(crate) fn name_this_process(name: &CStr) {
+        let _ = rustix::thread::set_name(name);
+    }
+
+    /// Returns true if a signal with this `si_code` comes from no process, such as the one for Ctrl-C.
+    pub(crate) fn is_sent_by_kernel(code: i32) -> bool {
+        code == libc::SI_KERNEL
+    }
+
+    /// Reads the mask of ignored signals, whose lowest bit stands for signal 1; see `proc_pid_status(5)`.
+    pub(super) fn is_ignored(signal: i32) -> io::Result<bool> {
+        let status = fs::read("/proc/self/status")?;
+        let status = String::from_utf8_lossy(&status);
+        let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigIgn:")) else {
+            // Some sandboxes do not report it.
+            return Ok(false);
+        };
+        let mask = u128::from_str_radix(mask.trim(), 16).map_err(io::Error::other)?;
+        Ok(mask & (1 << (signal - 1)) != 0)
     }
 }
 
@@ -112,8 +146,16 @@ mod other {
         Ok(setrlimit(Resource::Core, nothing)?)
     }
 
-    /// Recognises `nohup` by its other effect: it leads stdout and stderr away from the terminal.
-    pub(crate) fn is_hangup_ignored() -> bool {
-        !io::stdout().is_terminal() && !io::stderr().is_terminal()
+    pub(crate) fn name_this_process(_name: &CStr) {}
+
+    /// Only process 1 asks, and these systems have no containers in which nodosum could be that.
+    pub(crate) fn is_sent_by_kernel(_code: i32) -> bool {
+        false
+    }
+
+    /// Recognises only `nohup`, by its other effect: it leads stdout and stderr away from the terminal.
+    #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
+    pub(super) fn is_ignored(signal: i32) -> io::Result<bool> {
+        Ok(signal == SIGHUP && !io::stdout().is_terminal() && !io::stderr().is_terminal())
     }
 }

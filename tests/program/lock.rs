@@ -631,6 +631,96 @@ fn ctrl_c_ends_the_script_around_lock() {
     assert_eq!(terminal.exit_code(), Some(130));
 }
 
+/// Runs a program as process 1 of a PID namespace, as a container engine does.
+const CONTAINER: [&str; 4] = ["unshare", "--pid", "--kill-child", "--mount-proc"];
+
+fn children_of(pid: Pid) -> Vec<Pid> {
+    let listed = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+    listed
+        .split_whitespace()
+        .map(|id| Pid::from_raw(id.parse().unwrap()).unwrap())
+        .collect()
+}
+
+fn process_1_of(container: &Running) -> Pid {
+    children_of(container.pid())[0]
+}
+
+#[test]
+fn as_process_1_every_command_that_waits_exits_at_sigterm() {
+    if !is_possible(&CONTAINER) {
+        return skip("this host allows no PID namespace");
+    }
+    let lab = Lab::new("init-term");
+    let node = voting(lone_voter(&lab));
+    let leader = Running::start(node.command(&lock(WAITS)));
+    leader.line();
+
+    let commands: [&[&str]; 5] = [
+        &["lock", "job", "--", "true"],
+        &["wait", "--members", "9", "--timeout", "1h"],
+        &["events", "--follow"],
+        &["leases", "job", "--follow"],
+        &["state", "list", "--watch"],
+    ];
+    for args in commands {
+        await_clients(&node, 1);
+        let mut container = Running::start(node.command_within(&CONTAINER, args));
+        await_clients(&node, 2);
+        kill_process(process_1_of(&container), Signal::TERM).unwrap();
+        assert_eq!(container.exit_code(), Some(143), "{args:?}");
+    }
+}
+
+#[test]
+fn as_process_1_a_command_leaves_no_zombies() {
+    if !is_possible(&CONTAINER) {
+        return skip("this host allows no PID namespace");
+    }
+    let lab = Lab::new("init-zombies");
+    let mut node = lab.node("n1");
+    node.start();
+
+    // The inner shell exits at once, and leaves an orphan.
+    let script = "sh -c 'sleep 600 &'; echo ready";
+    let args = ["watch", "--", "sh", "-c", script];
+    let mut container = Running::start(node.command_within(&CONTAINER, &args));
+    assert_eq!(container.line(), "ready");
+
+    let first = process_1_of(&container);
+    let mut orphan = None;
+    eventually("process 1 adopts the orphan", || {
+        orphan = children_of(first).into_iter().find(|child| {
+            fs::read(format!("/proc/{child}/comm")).is_ok_and(|name| name == b"sleep\n")
+        });
+        orphan.is_some()
+    });
+    let orphan = orphan.unwrap();
+    kill_process(orphan, Signal::KILL).unwrap();
+    eventually("the orphan is reaped", || stat(orphan).is_none());
+
+    kill_process(first, Signal::TERM).unwrap();
+    assert_eq!(container.exit_code(), Some(0));
+}
+
+#[test]
+fn as_process_1_lock_passes_on_input_signals_and_the_exit_code() {
+    if !is_possible(&CONTAINER) {
+        return skip("this host allows no PID namespace");
+    }
+    let lab = Lab::new("init-job");
+    let node = voting(lone_voter(&lab));
+    let mut container = Running::start(node.command_within(&CONTAINER, &lock(DRAINS)));
+    assert_eq!(container.line(), "ready");
+
+    for (signal, name) in [(Signal::TERM, "TERM"), (Signal::WINCH, "WINCH")] {
+        kill_process(process_1_of(&container), signal).unwrap();
+        assert_eq!(container.line(), name);
+    }
+    container.close_stdin();
+    assert_eq!(container.exit_code(), Some(7));
+}
+
 #[test]
 fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
     let lab = Lab::new("lock-skip");

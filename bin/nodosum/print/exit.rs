@@ -2,6 +2,7 @@
 
 use std::{fmt, io};
 
+use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 
 /// The exit codes of all commands.
@@ -42,6 +43,21 @@ impl Exit {
             [] => Self::Unmet,
             _ => Self::Done,
         }
+    }
+
+    /// Returns the exit code that a shell would report for a process.
+    pub(crate) fn of_process(status: WaitStatus) -> Self {
+        if let Some(signal) = status.terminating_signal() {
+            return Self::by_signal(signal);
+        }
+        match status.exit_status().map(u8::try_from) {
+            Some(Ok(code)) => Self::Command(code),
+            Some(Err(_)) | None => Self::Failed,
+        }
+    }
+
+    pub(crate) fn by_signal(signal: i32) -> Self {
+        u8::try_from(128 + signal).map_or(Self::Failed, Self::Command)
     }
 
     pub(crate) fn code(self) -> u8 {

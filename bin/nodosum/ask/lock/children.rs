@@ -72,7 +72,7 @@ impl Children {
 
     pub(super) fn exit_of_main(&self) -> Exit {
         match self.main {
-            Main::Exited(status) => exit_of(status),
+            Main::Exited(status) => Exit::of_process(status),
             Main::NotStarted | Main::Running(_) => Exit::Failed,
         }
     }
@@ -210,19 +210,4 @@ fn ids_by_namespace(dir: &Path) -> Vec<i32> {
     ids.split_whitespace()
         .filter_map(|id| id.parse().ok())
         .collect()
-}
-
-/// Returns the exit code that a shell would report for a process.
-pub(super) fn exit_of(status: WaitStatus) -> Exit {
-    if let Some(signal) = status.terminating_signal() {
-        return exit_by_signal(signal);
-    }
-    match status.exit_status().map(u8::try_from) {
-        Some(Ok(code)) => Exit::Command(code),
-        Some(Err(_)) | None => Exit::Failed,
-    }
-}
-
-pub(super) fn exit_by_signal(signal: i32) -> Exit {
-    u8::try_from(128 + signal).map_or(Exit::Failed, Exit::Command)
 }

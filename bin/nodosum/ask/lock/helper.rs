@@ -26,12 +26,11 @@ use rustix::{
         SendAncillaryMessage, SendFlags, recv, recvmsg, send, sendmsg,
     },
     process::{Pid, Signal, kill_process},
-    thread::set_name,
 };
 use serde::{Deserialize, Serialize};
 
 use super::renewals::Reporting;
-use crate::{act::command_without_secrets, admin::protocol::read_payload, args};
+use crate::{act::command_without_secrets, admin::protocol::read_payload, args, sys};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -50,8 +49,7 @@ impl Role {
 
     /// Sets the name that `ps` shows. It differs from the program's name, so that `pkill nodosum` spares the helpers.
     pub(super) fn name_this_process(self) {
-        // The helper works under any name.
-        let _ = set_name(self.name());
+        sys::name_this_process(self.name());
     }
 
     fn name(self) -> &'static CStr {

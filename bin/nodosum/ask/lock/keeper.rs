@@ -20,7 +20,7 @@ use rustix::{
 
 use super::{
     cannot_supervise,
-    children::{ADOPTION_INTERVAL, Children, exit_by_signal},
+    children::{ADOPTION_INTERVAL, Children},
     helper::{Job, Order, Parent},
     signals::Signals,
 };
@@ -172,7 +172,7 @@ impl Keeper {
             .intersection(self.children.fatal_signals());
         match fatal.next() {
             Some(signal) if matches!(exit, Exit::Done | Exit::Command(0)) => {
-                exit_by_signal(*signal)
+                Exit::by_signal(*signal)
             }
             Some(_) | None => exit,
         }

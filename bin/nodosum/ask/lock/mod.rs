@@ -68,7 +68,7 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
 
     let mut received = BTreeSet::new();
     let status = relay_signals(&guard, &mut signals, &mut received).map_err(cannot_supervise)?;
-    let exit = children::exit_of(status);
+    let exit = Exit::of_process(status);
     if received.contains(&Signal::INT.as_raw()) {
         die_if_interrupted(exit);
     }
@@ -117,7 +117,7 @@ fn relay_signals(
 /// way. After a mere exit code of 130, it would go on with the next command.
 fn die_if_interrupted(exit: Exit) {
     let has_terminal = File::open("/dev/tty").is_ok();
-    if has_terminal && exit == children::exit_by_signal(Signal::INT.as_raw()) {
+    if has_terminal && exit == Exit::by_signal(Signal::INT.as_raw()) {
         // If this fails, the exit code still reports the signal.
         let _ = emulate_default_handler(Signal::INT.as_raw());
     }

@@ -2,23 +2,18 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     os::{fd::BorrowedFd, unix::net::UnixStream},
     time::Duration,
 };
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::{
-    consts::signal::{
-        SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
-    },
+    consts::signal::SIGCHLD,
     iterator::{backend::SignalDelivery, exfiltrator::SignalOnly},
 };
 
-/// The signals that people and service managers send to a job.
-const FORWARDED: [i32; 8] = [
-    SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGWINCH,
-];
+use crate::sys;
 
 /// The longest sleep. It matters only if the caller has blocked SIGCHLD, so that the exit of a child wakes nobody.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
@@ -28,16 +23,10 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Catches SIGCHLD and the forwarded signals, except for those that this process ignores. A child inherits an
-    /// ignored signal but not a handler, so a handler for SIGHUP would undo `nohup`.
+    /// Catches SIGCHLD and the signals for the job.
     pub(super) fn catch() -> io::Result<Self> {
-        let ignored = ignored_mask()?;
-        let mut caught = vec![SIGCHLD];
-        for signal in FORWARDED {
-            if ignored & (1 << (signal - 1)) == 0 {
-                caught.push(signal);
-            }
-        }
+        let mut caught = sys::forwarded_signals()?;
+        caught.push(SIGCHLD);
 
         let (read, write) = UnixStream::pair()?;
         let delivery = SignalDelivery::with_pipe(read, write, SignalOnly, caught)?;
@@ -62,15 +51,4 @@ impl Signals {
         // An error means that a signal has arrived. The caller looks at all its sources in any case.
         let _ = poll(&mut fds, Some(&timeout));
     }
-}
-
-/// Returns the signals that this process ignores. The lowest bit stands for signal 1; see `proc_pid_status(5)`.
-fn ignored_mask() -> io::Result<u128> {
-    let status = fs::read("/proc/self/status")?;
-    let status = String::from_utf8_lossy(&status);
-    let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigIgn:")) else {
-        // Some sandboxes do not report it.
-        return Ok(0);
-    };
-    u128::from_str_radix(mask.trim(), 16).map_err(io::Error::other)
 }
