@@ -23,6 +23,7 @@ use rustix::{
     io::Errno,
 };
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::{
     commands::execute,
@@ -227,10 +228,25 @@ fn read_request(reader: &mut impl BufRead) -> Result<(Envelope, Vec<u8>), Failur
         )));
     }
 
-    let envelope: Envelope = serde_json::from_slice(&line).map_err(malformed)?;
+    let envelope: Envelope =
+        serde_json::from_slice(&line).map_err(|error| invalid(&line, &error))?;
     let payload = read_payload(reader, envelope.payload_bytes)
         .map_err(|error| Failure::usage(format!("payload: {error}")))?;
     Ok((envelope, payload))
+}
+
+/// Returns the failure for a request that is JSON of the right version. Clients take a message that begins with
+/// `request: unknown variant` as the sign of an older node. So only an unknown command may get it, not a mistyped value.
+fn invalid(line: &[u8], error: &serde_json::Error) -> Failure {
+    let request: Value = serde_json::from_slice(line).unwrap_or_default();
+    let Some(command) = request["command"].as_str() else {
+        return malformed(error);
+    };
+
+    match Command::deserialize(json!({ "command": command })) {
+        Err(bare) if bare.to_string().starts_with("unknown variant") => malformed(error),
+        Ok(_) | Err(_) => malformed(format!("invalid {command}: {error}")),
+    }
 }
 
 fn malformed(error: impl std::fmt::Display) -> Failure {
@@ -284,6 +300,21 @@ mod tests {
         let (exit, message) = refused(b"{\"version\":2,\"command\":\"dance\"}\n");
         assert_eq!(exit, Exit::Failed);
         assert!(message.contains("version 1"), "{message}");
+    }
+
+    #[test]
+    fn only_an_unknown_command_gets_the_error_of_an_older_node() {
+        let (_, message) = refused(b"{\"version\":1,\"command\":\"dance\"}\n");
+        assert!(message.starts_with("request: unknown variant"), "{message}");
+
+        let mistyped =
+            b"{\"version\":1,\"command\":\"register\",\"app\":\"a\",\"accept\":[\"request\"]}\n";
+        let (exit, message) = refused(mistyped);
+        assert_eq!(exit, Exit::Usage);
+        assert!(
+            message.starts_with("request: invalid register: unknown variant `request`"),
+            "{message}"
+        );
     }
 
     #[test]
