@@ -3,12 +3,19 @@
 docs/ADMIN.md describes the protocol, and worker.py shows how to use this module.
 """
 
-import glob
+from __future__ import annotations
+
+import contextlib
 import json
 import logging
 import os
 import socket
+import stat
+import threading
 import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple, NoReturn
 
 VERSION = 1
 
@@ -24,13 +31,16 @@ MAX_ERROR_CHARS = 4096
 # The node closes the connection of a client that sends a larger payload.
 MAX_PAYLOAD_BYTES = 16 << 20
 
+# Where the nodes of root and of the Debian package have their sockets.
+SYSTEM_DIR = "/run/nodosum"
+
 log = logging.getLogger("nodosum")
 
 
 class NodeError(Exception):
     """The node has answered with an error. `exit` tells its class, such as "usage"."""
 
-    def __init__(self, reply):
+    def __init__(self, reply: dict[str, Any]) -> None:
         super().__init__(reply["message"])
         self.exit = reply["exit"]
         self.hint = reply["hint"]
@@ -39,7 +49,7 @@ class NodeError(Exception):
 class Connection:
     """One connection to the node. It carries one request."""
 
-    def __init__(self, path, timeout=None):
+    def __init__(self, path: str, timeout: float | None = None) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(timeout)
         self._reader = self._socket.makefile("rb")
@@ -49,23 +59,26 @@ class Connection:
             self.close()
             raise
 
-    def __enter__(self):
+    def __enter__(self) -> Connection:  # noqa: PYI034 - `Self` needs Python 3.11
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         self.close()
 
-    def close(self):
+    def close(self) -> None:
+        # Wakes a thread that waits in `receive`. This fails if there is no connection any more.
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
         self._reader.close()
         self._socket.close()
 
-    def send(self, line, payload=b""):
+    def send(self, line: dict[str, Any], payload: bytes = b"") -> None:
         if len(payload) > MAX_PAYLOAD_BYTES:
             raise ValueError("the payload is larger than 16 MiB")
         line = {**line, "payload_bytes": len(payload)}
         self._socket.sendall(json.dumps(line).encode() + b"\n" + payload)
 
-    def receive(self):
+    def receive(self) -> tuple[dict[str, Any], bytes]:
         """Returns the next reply and its payload."""
         line = self._reader.readline()
         if not line.endswith(b"\n"):
@@ -82,78 +95,192 @@ class Connection:
 
 
 class Node:
-    """The node at `path`, at $NODOSUM_ADMIN, or the one that the Debian package runs."""
+    """The node at `path`, at $NODOSUM_ADMIN, or the one that the program `nodosum` would find."""
 
-    def __init__(self, path=None):
+    def __init__(self, path: str | None = None) -> None:
         self._path = path or os.environ.get("NODOSUM_ADMIN")
 
-    def call(self, command, payload=b"", timeout=5, **keys):
+    def call(
+        self, command: str, payload: bytes = b"", timeout: float = 5, **keys: Any
+    ) -> tuple[dict[str, Any], bytes]:
         """Sends a request that has a single reply. Returns that reply and its payload."""
         request = {"version": VERSION, "command": command, "timeout_seconds": timeout, **keys}
-        with Connection(self._find(), timeout + MARGIN_SECONDS) as connection:
+        with self._connect(timeout + MARGIN_SECONDS) as connection:
             connection.send(request, payload)
             return connection.receive()
 
-    def request(self, to, app, payload, timeout=5):
+    def request(self, to: str, app: str, payload: bytes, timeout: float = 5) -> bytes:
         """Asks the application `app` on the node `to`, and returns its reply."""
         return self.call("request", payload, timeout, to=to, app=app)[1]
 
-    def watch_members(self):
+    def watch_members(self) -> Iterator[list[dict[str, Any]]]:
         """Yields the list of members, and again after each change. Never ends."""
-        for _, view, _ in self._follow("watch_members"):
-            yield view["members"]
+        outage = _Outage()
+        while True:
+            try:
+                with self._connect() as connection:
+                    connection.send({"version": VERSION, "command": "watch_members"})
+                    while True:
+                        view, _ = connection.receive()
+                        outage.end()
+                        yield view["members"]
+            except (OSError, NodeError) as error:
+                outage.pause(error)
 
-    def answer(self, app, handler):
+    def answer(self, app: str, handler: Callable[[str, bytes], bytes]) -> NoReturn:
         """Answers requests and queries with `handler(sender, payload)`, one at a time. Never ends.
 
         The handler returns bytes, at most 16 MiB. If it returns anything else or raises an
-        exception, the sender gets an error.
+        exception, the sender gets an error. A call whose sender has given up is skipped.
         """
-        calls = self._follow("register", app=app, accept=["requests", "queries"])
-        for connection, call, payload in calls:
-            if call["reply"] == "done":
-                log.info("ready for requests and queries to %s", app)
-            if call["reply"] not in ("request", "query"):
-                continue
-
-            reply = {"command": "reply", "id": call["id"]}
-            try:
-                payload = handler(call["from"], payload)
-                if not isinstance(payload, (bytes, bytearray)):
-                    raise TypeError(f"the handler returned {type(payload).__name__}, not bytes")
-                if len(payload) > MAX_PAYLOAD_BYTES:
-                    raise ValueError("the reply is larger than 16 MiB")
-            except Exception as error:
-                text = f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS]
-                # The node takes only valid Unicode, and a file name may have lone surrogates.
-                reply["error"] = text.encode(errors="replace").decode()
-                payload = b""
-            try:
-                connection.send(reply, payload)
-            except OSError:
-                pass  # The next read fails too, and `_follow` then connects again.
-
-    def _follow(self, command, **keys):
-        """Yields each reply with its connection. Repeats the request when the node restarts."""
-        reported = None
+        register = {"command": "register", "app": app, "accept": ["requests", "queries"]}
+        outage = _Outage()
         while True:
             try:
-                with Connection(self._find()) as connection:
-                    connection.send({"version": VERSION, "command": command, **keys})
-                    while True:
-                        reply, payload = connection.receive()
-                        reported = None
-                        yield connection, reply, payload
-            except (OSError, NodeError) as error:
-                if isinstance(error, NodeError) and error.exit in ("usage", "configuration"):
-                    raise
-                if str(error) != reported:
-                    reported = str(error)
-                    log.warning("%s; trying again", error)
-                time.sleep(RETRY_SECONDS)
+                with self._connect() as connection:
+                    connection.send({"version": VERSION, **register})
+                    connection.receive()
+                    outage.end()
+                    log.info("ready for requests and queries to %s", app)
 
-    def _find(self):
-        paths = [self._path] if self._path else glob.glob("/run/nodosum/*.sock")
-        if len(paths) != 1:
-            raise ConnectionError(f"{len(paths)} sockets in /run/nodosum; set NODOSUM_ADMIN")
-        return paths[0]
+                    calls = _Calls(connection)
+                    while True:
+                        connection.send(*_run(handler, calls.take()))
+            except (OSError, NodeError) as error:
+                outage.pause(error)
+
+    def _connect(self, timeout: float | None = None) -> Connection:
+        return Connection(self._path or _find_socket(), timeout)
+
+
+class _Call(NamedTuple):
+    id: int
+    sender: str
+    payload: bytes
+    deadline: float
+
+
+class _Calls:
+    """The calls that wait for their turn. The node's inbox bounds their number.
+
+    A thread reads them while the handler works. In the socket, a call would hide its own
+    cancellation, and its timeout would seem to begin only when it is read.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._waiting: OrderedDict[int, _Call] = OrderedDict()
+        self._error: Exception | None = None
+        self._changed = threading.Condition()
+        threading.Thread(target=self._read, args=[connection], daemon=True).start()
+
+    def take(self) -> _Call:
+        """Waits for a call whose sender still waits. Raises what has ended the connection."""
+        with self._changed:
+            while self._error is None:
+                if not self._waiting:
+                    self._changed.wait()
+                    continue
+                _, call = self._waiting.popitem(last=False)
+                # The node cancels an expired call too, but a moment later.
+                if time.monotonic() < call.deadline:
+                    return call
+            raise self._error
+
+    def _read(self, connection: Connection) -> None:
+        try:
+            while True:
+                self._note(*connection.receive())
+        except Exception as error:  # noqa: BLE001 - `take` raises it in the other thread
+            with self._changed:
+                self._error = error
+                self._changed.notify()
+
+    def _note(self, line: dict[str, Any], payload: bytes) -> None:
+        with self._changed:
+            if line["reply"] in ("request", "query"):
+                deadline = time.monotonic() + line["timeout_seconds"]
+                self._waiting[line["id"]] = _Call(line["id"], line["from"], payload, deadline)
+                self._changed.notify()
+            elif line["reply"] == "cancelled":
+                self._waiting.pop(line["id"], None)
+
+
+def _run(handler: Callable[[str, bytes], bytes], call: _Call) -> tuple[dict[str, Any], bytes]:
+    """Returns the reply to a call, and its payload."""
+    reply = {"command": "reply", "id": call.id}
+    try:
+        payload = handler(call.sender, call.payload)
+        if not isinstance(payload, (bytes, bytearray)):
+            raise TypeError(f"the handler returned {type(payload).__name__}, not bytes")
+        if len(payload) > MAX_PAYLOAD_BYTES:
+            raise ValueError("the reply is larger than 16 MiB")
+    except Exception as error:  # noqa: BLE001 - the sender gets it
+        text = f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS]
+        # The node takes only valid Unicode, and a file name may have lone surrogates.
+        return {**reply, "error": text.encode(errors="replace").decode()}, b""
+    return reply, payload
+
+
+class _Outage:
+    """Paces the attempts while the node is down, and warns once for each cause."""
+
+    def __init__(self) -> None:
+        self._reported: str | None = None
+
+    def end(self) -> None:
+        self._reported = None
+
+    def pause(self, error: Exception) -> None:
+        """Raises `error` if another attempt would fail in the same way."""
+        if isinstance(error, NodeError) and error.exit in ("usage", "configuration"):
+            raise error
+        if str(error) != self._reported:
+            self._reported = str(error)
+            log.warning("%s; trying again", error)
+        time.sleep(RETRY_SECONDS)
+
+
+def _find_socket() -> str:
+    """Returns the socket of this user's running node, or else that of the host's."""
+    own_dir = _own_dir()
+    for directory in (own_dir, SYSTEM_DIR):
+        try:
+            names = os.listdir(directory)
+        except OSError:
+            continue
+        _check_private(directory)
+
+        paths = [os.path.join(directory, name) for name in names if name.endswith(".sock")]
+        live = [path for path in paths if _is_live(path)]
+        if len(live) > 1:
+            raise ConnectionError(f"several nodes run in {directory}; set NODOSUM_ADMIN")
+        if live:
+            return live[0]
+    raise ConnectionError(f"no running node found in {own_dir}; set NODOSUM_ADMIN")
+
+
+def _own_dir() -> str:
+    user = os.geteuid()
+    if user == 0:
+        return SYSTEM_DIR
+    if runtime_dir := os.environ.get("XDG_RUNTIME_DIR"):
+        return os.path.join(runtime_dir, "nodosum")
+    return os.path.join(os.environ.get("TMPDIR") or "/tmp", f"nodosum-{user}")
+
+
+def _check_private(directory: str) -> None:
+    """Refuses a directory in which another user could pose as the node."""
+    found = os.lstat(directory)
+    # Only root can create a directory in /run, so that one may belong to the user of the package.
+    is_trusted = found.st_uid == os.geteuid() or directory == SYSTEM_DIR
+    if not (stat.S_ISDIR(found.st_mode) and is_trusted) or found.st_mode & 0o022:
+        raise PermissionError(f"others can write to {directory}; set NODOSUM_ADMIN")
+
+
+def _is_live(path: str) -> bool:
+    """Returns false for the socket that a crashed node has left behind."""
+    try:
+        Connection(path, MARGIN_SECONDS).close()
+    except (ConnectionRefusedError, FileNotFoundError):
+        return False
+    return True
