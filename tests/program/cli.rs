@@ -141,8 +141,10 @@ fn every_help_fits_one_screen_and_has_an_example() {
         let output = run(&[command, &["--help"]].concat());
         let help = stdout(&output);
         assert_eq!(code(&output), 0, "{command:?}");
+        // The overview has a line for each command.
+        let max_lines = if command.is_empty() { 60 } else { 52 };
         assert!(
-            help.lines().count() <= 52,
+            help.lines().count() <= max_lines,
             "{command:?} has {} lines",
             help.lines().count()
         );
@@ -154,6 +156,44 @@ fn every_help_fits_one_screen_and_has_an_example() {
         assert!(widest <= 100, "{command:?} is {widest} wide");
         assert!(help.contains("Example:\n  nodosum "), "{command:?}: {help}");
     }
+}
+
+#[test]
+fn the_overview_has_groups_and_fits_80_columns() {
+    let output = nodosum(&["help"]).env("COLUMNS", "80").output().unwrap();
+    let help = stdout(&output);
+    assert_eq!(code(&output), 0);
+    assert!(help.contains("\n\nGetting started:\n  demo "), "{help}");
+    assert!(help.lines().all(|line| line.len() <= 80), "{help}");
+    for command in COMMANDS {
+        assert!(
+            help.contains(&format!("\n  {} ", command[0])),
+            "{command:?}"
+        );
+    }
+}
+
+#[test]
+fn help_shows_each_command_with_one_spelling_for_following_and_for_applications() {
+    for command in COMMANDS {
+        let output = run(&[&["help"], command].concat());
+        let help = stdout(&output);
+        assert_eq!(code(&output), 0, "{command:?}");
+        assert_eq!(help, stdout(&run(&[command, &["--help"]].concat())));
+
+        assert!(!help.contains("--watch"), "{help}");
+        let name = command.join(" ");
+        let following = "members,conns,status,events,leases,state get,state list";
+        if following.split(',').any(|it| it == name) {
+            assert!(help.contains("-f, --follow"), "{help}");
+        }
+        let talking = "send,request,broadcast,query,answer,receive";
+        if talking.split(',').any(|it| it == name) {
+            let usage = help.lines().find(|line| line.starts_with("Usage:"));
+            assert!(usage.unwrap().contains(" --app <NAME>"), "{help}");
+        }
+    }
+    assert_eq!(code(&run(&["help", "dance"])), 2);
 }
 
 #[test]
@@ -169,7 +209,11 @@ fn a_bare_call_shows_the_first_steps_and_is_a_usage_error() {
 
 #[test]
 fn what_makes_no_sense_exits_with_2_and_prints_no_data() {
-    let wrong: [&[&str]; 16] = [
+    let wrong: [&[&str]; 20] = [
+        &["query"],
+        &["query", "--app", "echo", "one", "two"],
+        &["answer", "--", "true"],
+        &["receive", "mail", "--app", "mail"],
         &["dance"],
         &["run", "--bind", "nowhere"],
         &["run", "--tag", "novalue"],

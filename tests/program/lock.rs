@@ -722,6 +722,32 @@ fn as_process_1_lock_passes_on_input_signals_and_the_exit_code() {
 }
 
 #[test]
+fn as_process_1_on_a_terminal_a_command_reads_it_and_gets_ctrl_c_once() {
+    if !is_possible(&CONTAINER) {
+        return skip("this host allows no PID namespace");
+    }
+    let lab = Lab::new("init-terminal");
+    let mut node = lab.node("n1");
+    node.start();
+
+    // A second signal would end the wait for this script, and terminate it.
+    let script = "echo ready; sleep 2; echo finished";
+    let container = CONTAINER.join(" ");
+    let line = format!(
+        "trap : INT; {container} $NODOSUM state set typed -; \
+         {container} $NODOSUM watch --stop-timeout 60s -- sh -c '{script}'"
+    );
+    let mut terminal = on_a_terminal(&node, &line);
+    let mut keyboard = terminal.child.stdin.take().unwrap();
+    keyboard.write_all(b"word\n\x04").unwrap();
+    while terminal.line().trim_end() != "ready" {}
+    assert_eq!(node.text(&["state", "get", "typed", "--node=n1"]), "word\n");
+
+    keyboard.write_all(b"\x03").unwrap();
+    while !terminal.line().contains("finished") {}
+}
+
+#[test]
 fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
     let lab = Lab::new("lock-skip");
     let skip = ["lock", "job", "--skip-if-held", "--", "sh", "-c", "exit 75"];

@@ -30,7 +30,7 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
     let events = EventLoop::new(Settings {
         admin: &args.admin,
         request: Command::Register(Registration {
-            app: args.name.clone(),
+            app: args.app.name().to_owned(),
             // Messages would otherwise fill the inbox, and nobody would learn of them.
             accept: [Traffic::Requests, Traffic::Queries, Traffic::Messages].into(),
             senders: senders(&args.senders)?,
@@ -89,7 +89,7 @@ impl Answerer<'_> {
             }
             Event::Connected => note(&format!(
                 "ready for requests and queries to {}",
-                self.args.name
+                self.args.app.name()
             )),
             Event::Abandoned | Event::Idle => {}
         }
@@ -103,7 +103,7 @@ impl Answerer<'_> {
             deadline: Deadline::after(call.timeout_seconds.0),
             origin: Origin {
                 kind,
-                name: self.args.name.clone(),
+                name: self.args.app.name().to_owned(),
                 from: call.from,
             },
         };

@@ -31,7 +31,7 @@ use rustix::{
     process::{Pid, Signal, kill_process_group, test_kill_process_group},
 };
 
-use super::environment::command_without_secrets;
+use super::environment::{command_without_secrets, pass_socket_on};
 use crate::print::{Deadline, Exit, Failure, bytes, clean, duration};
 
 /// How long the processes of a run have between SIGTERM and SIGKILL, and how often to look whether they have exited.
@@ -257,7 +257,7 @@ impl Program {
         };
 
         if let Some(path) = &self.admin {
-            command.env("NODOSUM_ADMIN", path);
+            pass_socket_on(&mut command, path);
         }
         if let Some(origin) = &job.origin {
             command

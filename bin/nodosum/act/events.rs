@@ -1,12 +1,16 @@
 //! `nodosum events -- COMMAND` runs a command for each user event that arrives while it is connected.
 //!
+//! Events wait here for their turn, not in the node. So only those that have passed the filters take up room.
+//!
 //! Changes of the members run nothing here. An event can be missed, so `nodosum watch` is the tool for those.
+
+use std::{collections::VecDeque, mem};
 
 use nodosum::program::json;
 
 use super::{
     child::{Kind, Origin},
-    event_loop::{Event, EventLoop},
+    event_loop::{Event, EventLoop, Reading},
     receive::{for_each, start, warn_if_failed, warn_of_refusal},
     senders,
 };
@@ -17,44 +21,110 @@ use crate::{
     print::{Exit, Failure, note, plural},
 };
 
+/// The most events that wait for a slow command, which is the largest burst that a node sends. Further ones are dropped.
+const MAX_WAITING: usize = 1_024;
+
 pub(crate) fn run(args: &Events) -> Result<Exit, Failure> {
     let request = Command::WatchEvents(senders(&args.senders)?);
-    let mut events = for_each(&args.read.admin, request, &args.each)?;
+    let mut events = for_each(&args.read.admin, request, &args.each, Reading::Always)?;
+    let mut queue = Queue::default();
 
     while let Some(event) = events.next(None)? {
         match event {
             Event::Reply(reply, _) => match *reply {
-                Reply::Event(event) if concerns(args, &event) => handle(&mut events, event)?,
+                Reply::Event(event) if concerns(args, &event) => queue.push(event)?,
                 Reply::Refused { from } => warn_of_refusal(&from),
                 _ => {}
             },
-            Event::Finished(origin, outcome) => warn_if_failed(&origin, &outcome),
+            Event::Finished(origin, outcome) => {
+                warn_if_failed(&origin, &outcome);
+                queue.warn_of_drops();
+            }
             Event::Connected => note("ready for user events"),
             Event::Disconnected | Event::Stopping | Event::Abandoned | Event::Idle => {}
         }
+        queue.start_waiting(&mut events);
+    }
+
+    if !queue.waiting.is_empty() {
+        let left = plural(queue.waiting.len(), "event");
+        note(&format!("warning: stopped, and dropped {left}"));
     }
     Ok(Exit::Done)
 }
 
-fn handle(events: &mut EventLoop<Origin>, event: json::Event) -> Result<(), Failure> {
-    if let Some(missed) = event.missed {
-        let missed = plural(missed, "event");
-        note(&format!(
-            "warning: the command is too slow, so the node has dropped {missed}"
-        ));
-        return Ok(());
+#[derive(Default)]
+struct Queue {
+    /// The events that wait for their turn, each with its payload.
+    waiting: VecDeque<(Origin, Vec<u8>)>,
+    /// How many events have found no room since the last warning.
+    dropped: usize,
+}
+
+impl Queue {
+    fn push(&mut self, event: json::Event) -> Result<(), Failure> {
+        if let Some(missed) = event.missed {
+            let missed = plural(missed, "event");
+            note(&format!(
+                "warning: this process has fallen behind, so the node has dropped {missed}"
+            ));
+            return Ok(());
+        }
+        if self.waiting.len() == MAX_WAITING {
+            self.dropped += 1;
+            return Ok(());
+        }
+
+        let user = event.user.ok_or_else(unexpected)?;
+        let origin = Origin {
+            kind: Kind::Event,
+            name: user.name,
+            from: event.node.ok_or_else(unexpected)?,
+        };
+        let payload = bytes_of(user.payload).ok_or_else(unexpected)?;
+        self.waiting.push_back((origin, payload));
+        Ok(())
     }
 
-    let user = event.user.ok_or_else(unexpected)?;
-    let origin = Origin {
-        kind: Kind::Event,
-        name: user.name,
-        from: event.node.ok_or_else(unexpected)?,
-    };
-    start(
-        events,
-        origin,
-        bytes_of(user.payload).ok_or_else(unexpected)?,
-    );
-    Ok(())
+    fn start_waiting(&mut self, events: &mut EventLoop<Origin>) {
+        while events.has_room()
+            && let Some((origin, payload)) = self.waiting.pop_front()
+        {
+            start(events, origin, payload);
+        }
+    }
+
+    fn warn_of_drops(&mut self) {
+        if self.dropped > 0 {
+            let dropped = plural(mem::take(&mut self.dropped), "event");
+            note(&format!(
+                "warning: the command is too slow; dropped {dropped}"
+            ));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use nodosum::EventKind;
+
+    use super::*;
+
+    #[test]
+    fn events_beyond_the_limit_are_counted_and_dropped() {
+        let kind = EventKind::UserEvent {
+            from: "n2".parse().unwrap(),
+            name: "deploy".into(),
+            payload: Vec::new(),
+            lamport: 1,
+        };
+        let mut queue = Queue::default();
+        for _ in 0..MAX_WAITING + 3 {
+            let event = json::event(1, SystemTime::UNIX_EPOCH, &kind);
+            queue.push(event).unwrap();
+        }
+        assert_eq!((queue.waiting.len(), queue.dropped), (MAX_WAITING, 3));
+    }
 }

@@ -47,11 +47,11 @@ fn without_last_newline(row: &Row) -> String {
 
 pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
     let request = Command::Register(Registration {
-        app: args.name.clone(),
+        app: args.app.name().to_owned(),
         accept: [Traffic::Messages].into(),
         senders: senders(&args.senders)?,
     });
-    let mut events = for_each(&args.read.admin, request, &args.each)?;
+    let mut events = for_each(&args.read.admin, request, &args.each, Reading::WhileRoom)?;
     let is_printing = args.each.command.is_empty();
     let mut layout = args.read.layout;
 
@@ -76,7 +76,7 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
                 Reply::Message { from, .. } => {
                     let origin = Origin {
                         kind: Kind::Message,
-                        name: args.name.clone(),
+                        name: args.app.name().to_owned(),
                         from,
                     };
                     start(&mut events, origin, payload);
@@ -89,7 +89,7 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
                 let failure = Failure::failed("stopped before all messages were handled");
                 outcome = Err(failure.hint("--stop-timeout gives them more time"));
             }
-            Some(Event::Connected) => note(&format!("ready for messages to {}", args.name)),
+            Some(Event::Connected) => note(&format!("ready for messages to {}", args.app.name())),
             Some(Event::Disconnected | Event::Stopping | Event::Idle) => {}
             None => return outcome,
         }
@@ -101,6 +101,7 @@ pub(super) fn for_each(
     admin: &Admin,
     request: Command,
     each: &ForEach,
+    reading: Reading,
 ) -> Result<EventLoop<Origin>, Failure> {
     EventLoop::new(Settings {
         admin,
@@ -113,7 +114,7 @@ pub(super) fn for_each(
         },
         parallel: each.parallel,
         stop_timeout: each.timeouts.stop_timeout,
-        reading: Reading::WhileRoom,
+        reading,
     })
 }
 

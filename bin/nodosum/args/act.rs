@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum, value_parser};
 use nodosum::{MemberStatus, NodeId};
 use regex::Regex;
 
-use super::common::{Admin, Read};
+use super::common::{Admin, App, Read};
 use crate::values::{member_statuses, run_timeout, tag, timeout, watch_interval};
 
 /// The most commands that run at once. Each costs two threads and five file descriptors, and the usual limit of open
@@ -18,33 +18,33 @@ const MAX_OUTPUT_BYTES: i64 = 16 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Act {
-    /// Run a command whenever the members, the shared state or a lease change
+    /// Run a command when members, shared state or a lease change
     #[command(after_help = "\
 Example:
   nodosum watch --tag role=web -- ./write-hosts-file
   nodosum watch --state services/ -- ./update-proxy
 
-COMMAND runs at the start and after each change, with the whole present view as JSON on standard
+COMMAND runs at the start and after each change, with the whole present view as JSON on standard \
 input. Runs never overlap, and a failed run is repeated. Without COMMAND, the views are printed.")]
     Watch(Watch),
 
     /// Answer requests and queries with a command
     #[command(after_help = "\
 Example:
-  nodosum answer uptime -- uptime
-  nodosum answer deploy --from ci --parallel 1 --timeout 10m -- ./deploy
+  nodosum answer --app uptime -- uptime
+  nodosum answer --app deploy --from ci --parallel 1 --timeout 10m -- ./deploy
 
-COMMAND gets the payload on standard input, and the sender's name in NODOSUM_FROM. Its output is the
+COMMAND gets the payload on standard input, and the sender's name in NODOSUM_FROM. Its output is the \
 reply. If it fails, the sender gets an error with the end of its standard error.")]
     Answer(Answer),
 
-    /// Print the messages of an application, or run a command for each
+    /// Print an application's messages, or run a command for each
     #[command(after_help = "\
 Example:
-  nodosum receive alerts -o jsonl
-  nodosum receive alerts -- logger -t alert
+  nodosum receive --app alerts -o jsonl
+  nodosum receive --app alerts -- logger -t alert
 
-COMMAND gets the payload on standard input, and the sender's name in NODOSUM_FROM. If the messages
+COMMAND gets the payload on standard input, and the sender's name in NODOSUM_FROM. If the messages \
 come faster than they are handled, their senders wait.")]
     Receive(Receive),
 
@@ -56,7 +56,7 @@ Example:
   nodosum state set services/web 10.0.0.5:8080
   nodosum state list services/
 
-Each node writes only its own entries, and reads those of all living members. Entries vanish when
+Each node writes only its own entries, and reads those of all living members. Entries vanish when \
 their node stops."
     )]
     State(State),
@@ -93,9 +93,10 @@ pub(crate) struct Watch {
 }
 
 #[derive(Debug, Args)]
+#[command(override_usage = "nodosum answer [OPTIONS] --app <NAME> -- <COMMAND>...")]
 pub(crate) struct Answer {
-    /// Name of the application and of the query: 1 to 64 letters, digits, '.', '_' or '-'
-    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) app: App,
     #[command(flatten)]
     pub(crate) senders: Senders,
     /// How many commands may run at once
@@ -129,9 +130,10 @@ pub(crate) enum WhenBusy {
 }
 
 #[derive(Debug, Args)]
+#[command(override_usage = "nodosum receive [OPTIONS] --app <NAME> [-- <COMMAND>...]")]
 pub(crate) struct Receive {
-    /// Name of the application: 1 to 64 letters, digits, '.', '_' or '-'
-    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) app: App,
     #[command(flatten)]
     pub(crate) senders: Senders,
     #[command(flatten)]
@@ -183,7 +185,7 @@ Example:
   nodosum state set version 1.4.2
   nodosum state set colour blue size large --delete draft
 
-Others see all changes of one call at once. VALUE `-` reads standard input. The entries last until
+Others see all changes of one call at once. VALUE `-` reads standard input. The entries last until \
 the node stops.")]
     Set(Set),
 
@@ -193,7 +195,7 @@ Example:
   nodosum state get services/web
   nodosum state get logo --node n2 > logo.png
 
-Prints a newline after each value. With --node, it prints exactly the bytes of the one value.
+Prints a newline after each value. With --node, it prints exactly the bytes of the one value. \
 Exits with 4 when nobody has the key, and with 1 when the node cannot tell.")]
     Get {
         /// The key
@@ -205,7 +207,7 @@ Exits with 4 when nobody has the key, and with 1 when the node cannot tell.")]
     /// List the entries of all living members
     #[command(after_help = "\
 Example:
-  nodosum state list services/ --watch
+  nodosum state list services/ --follow
   nodosum state list --node n2 -o json
 
 Exits with 4 when a filter is given and nothing matches.")]
@@ -234,7 +236,7 @@ Example:
 Example:
   nodosum state hold services/web 10.0.0.5:8080 -- curl -fsS http://10.0.0.5:8080/health
 
-The check passes if it exits with 0. The entry also vanishes when this command ends, and it returns
+The check passes if it exits with 0. The entry also vanishes when this command ends, and it returns \
 after a restart of the node. Without CHECK, it stands for as long as this command runs.")]
     Hold(Hold),
 }
@@ -258,7 +260,7 @@ pub(crate) struct Reading {
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<NodeId>,
     /// Print again after each change, until the node stops
-    #[arg(long)]
+    #[arg(short = 'f', long = "follow", alias = "watch")]
     pub(crate) watch: bool,
     #[command(flatten)]
     pub(crate) read: Read,

@@ -1,6 +1,10 @@
 //! The flags of the commands that talk to a running node.
 
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{
+    ffi::{OsStr, OsString},
+    path::PathBuf,
+    time::Duration,
+};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, value_parser};
 use nodosum::{ConnectionState, KeyId, MemberStatus, NodeId};
@@ -201,12 +205,20 @@ pub(crate) struct Event {
 }
 
 #[derive(Debug, Args)]
+#[command(override_usage = "nodosum query [OPTIONS] --app <NAME> [PAYLOAD]")]
 pub(crate) struct Query {
-    /// Name of the query: 1 to 64 letters, digits, '.', '_' or '-'
-    pub(crate) name: String,
-    /// The payload of the query
-    #[arg(default_value = "", hide_default_value = true)]
-    pub(crate) payload: OsString,
+    /// The application that answers
+    #[arg(long, value_name = "NAME", required_unless_present = "first")]
+    app: Option<String>,
+    /// The bytes to send; `-` reads them from standard input
+    #[arg(value_name = "PAYLOAD")]
+    first: Option<OsString>,
+    /// Earlier versions have no `--app`. Their first word names the application, and this one is the payload.
+    #[arg(hide = true, value_name = "PAYLOAD", conflicts_with = "app")]
+    second: Option<OsString>,
+    /// Fail unless every member with the tags answers, including those that are dead
+    #[arg(long)]
+    pub(crate) strict: bool,
     /// Ask only this node; may be repeated
     #[arg(long = "node", value_name = "NODE")]
     pub(crate) nodes: Vec<NodeId>,
@@ -218,6 +230,24 @@ pub(crate) struct Query {
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) read: Read,
+}
+
+impl Query {
+    pub(crate) fn app(&self) -> String {
+        if let Some(app) = &self.app {
+            return app.clone();
+        }
+        let first = self.first.as_ref().expect("clap requires one of the two");
+        first.to_string_lossy().into_owned()
+    }
+
+    pub(crate) fn payload(&self) -> &OsStr {
+        let word = match self.app {
+            Some(_) => &self.first,
+            None => &self.second,
+        };
+        word.as_deref().unwrap_or_default()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -296,9 +326,9 @@ pub(crate) enum Keys {
 Example:
   nodosum keys list -o wide
 
-A rotation is finished when the node encrypts with the newest key (SEALS) and all members have
-confirmed it. Each node uses the newest key that all its live peers have confirmed. In a large
-cluster, the node dials the members whose keys it does not know. Repeat the command if some are
+A rotation is finished when the node encrypts with the newest key (SEALS) and all members have \
+confirmed it. Each node uses the newest key that all its live peers have confirmed. In a large \
+cluster, the node dials the members whose keys it does not know. Repeat the command if some are \
 still missing.")]
     List(Read),
 
@@ -307,7 +337,7 @@ still missing.")]
 Example:
   nodosum keys rotate --timeout 30s
 
-Exits with 4 when some member has not confirmed the new key in time. The key still spreads, and an
+Exits with 4 when some member has not confirmed the new key in time. The key still spreads, and an \
 absent member gets it when it returns.")]
     Rotate {
         #[command(flatten)]
@@ -322,7 +352,7 @@ absent member gets it when it returns.")]
 Example:
   nodosum keys remove 5b1f0c9a77e2d304
 
-Exits with 4 when there is no such key, or when the node still encrypts with it or an older one.
+Exits with 4 when there is no such key, or when the node still encrypts with it or an older one. \
 Names the members that have not confirmed the removal after 3 s; it still reaches them later.")]
     Remove {
         /// The key, as `keys list` shows it
@@ -440,7 +470,7 @@ pub(crate) enum Debug {
 Example:
   nodosum debug bundle --for 10s --out n1.tar
 
-Contains status, members, connections, events, key ids, settings, threads and the doctor's report.
+Contains status, members, connections, events, key ids, settings, threads and the doctor's report. \
 It has names and addresses of nodes, but no secrets and no payloads.")]
     Bundle(Bundle),
 }

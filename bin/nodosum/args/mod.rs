@@ -9,6 +9,7 @@ mod ask;
 mod bench;
 mod common;
 mod local;
+mod overview;
 mod run;
 
 use std::{env, path::PathBuf, time::Duration};
@@ -25,29 +26,20 @@ use crate::values::timeout;
 pub(crate) const FIRST_STEPS: &str = "\
 nodosum turns several processes into one cluster. To begin with:
 
-  nodosum demo --for 30s                           a cluster that checks itself
-  nodosum secret create --cluster test > secret    a secret for all nodes
-  nodosum tls ca create --cluster test --out ca    or a CA, for an identity per node
-  nodosum run --secret-file secret                 a node
-  nodosum members                                  what it sees
+  nodosum demo --for 30s                         a cluster that checks itself
+  nodosum secret create --cluster test > secret  a secret for all nodes
+  nodosum tls ca create --cluster test --out ca  or a CA, for one identity each
+  nodosum run --secret-file secret               a node
+  nodosum members                                what it sees
 
-All commands: nodosum --help";
+All commands: nodosum help";
 
-/// The help template of clap, but without the empty line after the description. With one line less, the list of all
-/// commands fits on one screen.
-const TEMPLATE: &str = "\
-{about-with-newline}{usage-heading} {usage}
-
-{all-args}{after-help}";
-
-/// Turns several processes into one cluster: membership and a mutually authenticated QUIC mesh
+/// Turns several processes into one cluster, over mutually authenticated QUIC
 #[derive(Debug, Parser)]
 #[command(
     version,
-    help_template = TEMPLATE,
-    disable_help_subcommand = true,
     max_term_width = 100,
-after_help = "Example:\n  nodosum demo --for 30s"
+    after_help = "Example:\n  nodosum demo --for 30s\n  nodosum help run"
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -93,7 +85,9 @@ pub(crate) fn early<T: ValueEnum>(flag: &str) -> Option<T> {
 }
 
 pub(crate) fn command() -> clap::Command {
-    ignore_empty_variables(Cli::command())
+    let command = ignore_empty_variables(Cli::command());
+    let template = overview::template(&command);
+    command.help_template(template)
 }
 
 /// Makes clap ignore an empty environment variable instead of using it as the value of a flag.
@@ -118,7 +112,7 @@ Example:
   nodosum run --secret-file secret --bind 0.0.0.0:7946 --seed host1:7946
   nodosum run --tls-dir n2 --bind 127.0.0.1:8946 --seed 127.0.0.1:7946
 
-Across hosts, --bind needs an address that the others can reach. Flags override environment
+Across hosts, --bind needs an address that the others can reach. Flags override environment \
 variables such as NODOSUM_BIND, which override --config. SIGTERM leaves gracefully, SIGHUP reloads.")]
     Run(Box<Run>),
 
@@ -127,7 +121,7 @@ variables such as NODOSUM_BIND, which override --config. SIGTERM leaves graceful
 Example:
   nodosum demo --nodes 5 --for 30s
 
-The nodes find each other, exchange requests between every pair, lose one and get it back. The last
+The nodes find each other, exchange requests between every pair, lose one and get it back. The last \
 line is PASS or FAIL. On a terminal and without --for, the demo runs until Ctrl-C.")]
     Demo(Demo),
 
@@ -173,10 +167,10 @@ Exits with 4 when a filter is given and nothing matches.")]
     /// List the node's connections
     #[command(after_help = "\
 Example:
-  nodosum conns --status down,handshaking --watch=1
+  nodosum conns --status down,handshaking --follow=1
 
-A member whose connection is down has a row too, with the error and the time of the next dial. In a
-cluster larger than max_connections, an on-demand member has a row only while it is connected.
+A member whose connection is down has a row too, with the error and the time of the next dial. In a \
+cluster larger than max_connections, an on-demand member has a row only while it is connected. \
 Exits with 4 when a filter is given and nothing matches.")]
     Conns(Conns),
 
@@ -192,8 +186,8 @@ Example:
   nodosum events -f -o jsonl
   nodosum events --event deploy -- ./deploy
 
-Prints the last 1,024 events at most, and with -f all later ones. An event `lagged` reports events
-that were dropped. With COMMAND, runs it for each new user event instead, with the payload on
+Prints the last 1,024 events at most, and with -f all later ones. An event `lagged` reports events \
+that were dropped. With COMMAND, runs it for each new user event instead, with the payload on \
 standard input.")]
     Events(Events),
 
@@ -203,7 +197,7 @@ Example:
   nodosum wait --members 3 --connected 2 --timeout 30s
   nodosum wait --ready --voting
 
-All conditions must hold at once. Exits with 4 at the timeout, or with 3 if no node answered until
+All conditions must hold at once. Exits with 4 at the timeout, or with 3 if no node answered until \
 then. In a cluster larger than max_connections, a node keeps only a few connections: use --members.")]
     Wait(Wait),
 
@@ -218,11 +212,11 @@ Example:
 Example:
   nodosum send --to n2 --to n3 --app echo hello
 
-`ok` means that the receiving node acknowledged the message; exits with 1 when one of them did not.
+`ok` means that the receiving node acknowledged the message; exits with 1 when one of them did not. \
 PAYLOAD `-` reads standard input.")]
     Send(Send),
 
-    /// Send a request to an application on another node and print the reply
+    /// Ask an application on another node, and print its reply
     #[command(after_help = "\
 Example:
   nodosum request --to n2 --app echo hello
@@ -235,7 +229,7 @@ Every node of `nodosum run` answers the application `echo`. PAYLOAD `-` reads st
 Example:
   nodosum broadcast --app echo hello
 
-`ok` means that the receiving node acknowledged the message. PAYLOAD `-` reads standard input.
+`ok` means that the receiving node acknowledged the message. PAYLOAD `-` reads standard input. \
 Exits with 4 when no other member can be reached.")]
     Broadcast {
         #[command(flatten)]
@@ -249,17 +243,21 @@ Exits with 4 when no other member can be reached.")]
 Example:
   nodosum event deploy v2
 
-Nodes report it as `user_event` (nodosum events -f): at most once, and best effort, so a node can
+Nodes report it as `user_event` (nodosum events -f): at most once, and best effort, so a node can \
 miss it. Name and payload together have at most 512 bytes. PAYLOAD `-` reads standard input.")]
     Event(Event),
 
     /// Ask every node, or some, and print their answers
     #[command(after_help = "\
 Example:
-  nodosum query echo hello --tag role=web --timeout 2s
+  nodosum query --app echo hello --timeout 2s
+  nodosum query --app deploy 1.4.2 --tag role=web --strict
 
-Every node of `nodosum run` answers the query `echo`; programs register their own. PAYLOAD `-`
-reads standard input. Exits with 1 when a node times out, and with 4 when no node has an answer.")]
+Every node of `nodosum run` answers the query `echo`; programs register their own. PAYLOAD `-` \
+reads standard input.
+
+Exits with 1 when a node times out, and otherwise with 4 when no node has an answer. An error \
+instead of an answer gives 1 only with --strict, or from a node that --node names.")]
     Query(Query),
 
     /// Show or change the node's tags
@@ -267,7 +265,7 @@ reads standard input. Exits with 1 when a node times out, and with 4 when no nod
 Example:
   nodosum tags --set role=web --set zone=a --delete canary
 
-Prints the resulting tags. All tags together have at most 512 bytes, with six bytes of overhead for
+Prints the resulting tags. All tags together have at most 512 bytes, with six bytes of overhead for \
 each. Changes last until the node stops.")]
     Tags(Tags),
 
@@ -276,7 +274,7 @@ each. Changes last until the node stops.")]
 Example:
   nodosum owners nightly-report --tag role=worker
 
-Programs that call Node::owners with the same key get the same members. The first is the primary
+Programs that call Node::owners with the same key get the same members. The first is the primary \
 owner. Exits with 4 when no member has all the tags.")]
     Owners(Owners),
 
@@ -289,10 +287,10 @@ Example:
   nodosum lock migrate -- ./migrate --all
   nodosum lock nightly-report --skip-if-held -- /usr/local/bin/report
 
-Holds the lease until COMMAND and all processes that it started have exited. NODOSUM_FENCE is the
-fencing token. If the lease is about to expire, they get SIGTERM and then SIGKILL.
+Holds the lease until COMMAND and all processes that it started have exited. NODOSUM_FENCE is the \
+fencing token. If the lease is about to expire or the node stops, they get SIGTERM and then SIGKILL.
 
-Exits with the code of COMMAND, with 75 if another node holds the lease, with 69 if the voters have
+Exits with the code of COMMAND, with 75 if another node holds the lease, with 69 if the voters have \
 no quorum or the lease was lost, and with 127 if COMMAND cannot be run.")]
     Lock(Lock),
 
@@ -302,7 +300,7 @@ Example:
   nodosum leases
   nodosum leases primary --follow
 
-With NAME, prints the node that holds the lease. Exits with 4 if the lease is free, and with 69 if
+With NAME, prints the node that holds the lease. Exits with 4 if the lease is free, and with 69 if \
 the voters have no quorum. --follow prints '-' and '?' for these. -o wide and -o json show more.")]
     Leases(Leases),
 
@@ -317,7 +315,7 @@ Example:
 Example:
   nodosum leave
 
-The process keeps running until it is stopped. SIGTERM leaves the cluster too; use this command to
+The process keeps running until it is stopped. SIGTERM leaves the cluster too; use this command to \
 see which members confirm the leave.")]
     Leave {
         /// How long to wait for others to confirm
@@ -347,7 +345,7 @@ Acts on a member that this node considers dead; exits with 4 otherwise.")]
 Example:
   nodosum keys rotate && nodosum keys list
 
-The cluster generates its keys and distributes them over authenticated connections. No secret is
+The cluster generates its keys and distributes them over authenticated connections. No secret is \
 shown."
     )]
     Keys(Keys),
@@ -359,8 +357,8 @@ shown."
 Example:
   nodosum log set swim=debug,info --for 5m
 
-A filter is a level (off, error, warn, info, debug, trace), or TARGET=LEVEL, or several of these.
-Targets: nodosum, which is all of swim, mesh, transport, reactor, node, lease, state, admin and
+A filter is a level (off, error, warn, info, debug, trace), or TARGET=LEVEL, or several of these. \
+Targets: nodosum, which is all of swim, mesh, transport, reactor, node, lease, state, admin and \
 http; and quiche."
     )]
     Log(Log),
@@ -380,7 +378,7 @@ Example:
   nodosum doctor --tls-dir n1 --seed 10.0.0.1:7946
   nodosum doctor --config /etc/nodosum/nodosum.toml
 
-Checks the certificate, the seeds and the path to them, the machine, and the running node if there
+Checks the certificate, the seeds and the path to them, the machine, and the running node if there \
 is one. Exits with 1 when a check fails; a warning is not a failure.")]
     Doctor(Box<Doctor>),
 
@@ -404,7 +402,7 @@ Example:
     )]
     Config(Config),
 
-    /// Benchmark requests in a local cluster, with different numbers of connections
+    /// Benchmark requests in a local cluster
     Bench(Bench),
 
     /// Print a shell completion script

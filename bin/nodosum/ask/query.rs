@@ -1,7 +1,7 @@
 //! `nodosum query` sends a query to all nodes or to selected nodes, and prints the answers.
 
 use nodosum::{
-    NodeId,
+    MemberStatus, NodeId,
     program::json::{Payload, SCHEMA},
 };
 use serde::Serialize;
@@ -9,12 +9,12 @@ use serde::Serialize;
 use super::messages;
 use crate::{
     admin::{
-        Client, Command, Reply, protocol,
+        Client, Command, Reply, client, protocol,
         replies::{Answer, NodeError},
         unexpected,
     },
     args::Query,
-    print::{self, Cell, Exit, Failure, cell, print, render},
+    print::{self, Cell, Exit, Failure, cell, join, print, render},
     values::check_tags,
 };
 
@@ -25,6 +25,14 @@ struct Report {
     answers: Vec<Answer>,
     refused: Vec<NodeError>,
     missing: Vec<NodeId>,
+}
+
+impl Report {
+    fn mentions(&self, node: &NodeId) -> bool {
+        self.answers.iter().any(|answer| answer.node == *node)
+            || self.refused.iter().any(|refusal| refusal.node == *node)
+            || self.missing.contains(node)
+    }
 }
 
 /// The answer of one node, or the reason why there is none.
@@ -48,28 +56,72 @@ const COLUMNS: [Column; 3] = [
 
 pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
     check_tags(&args.tags)?;
-    let payload = messages::payload(&args.payload)?;
+    let payload = messages::payload(args.payload())?;
     let query = Command::Query(protocol::Query {
-        name: args.name.clone(),
+        name: args.app(),
         nodes: args.nodes.clone(),
         tags: args.tags.iter().cloned().collect(),
     });
-    let report = collect(Client::ask(
+    let dead = dead_members(args)?;
+    let mut report = collect(Client::ask(
         &args.read.admin,
         query,
         &payload,
         Some(args.timeout),
     )?)?;
 
+    for node in dead {
+        // It may have returned just in time.
+        if !report.mentions(&node) {
+            report.missing.push(node);
+        }
+    }
+
     let mut rows = rows(&report);
     if args.read.layout.output.is_table() {
         rows = rows.into_iter().flat_map(split_lines).collect();
     }
     print(&render(args.read.layout, &COLUMNS, &rows, &report))?;
-    if !report.missing.is_empty() {
-        return Ok(Exit::Failed);
+    judge(args, &report)
+}
+
+/// Returns the members that `--strict` expects an answer from, although the node does not ask them. The node itself
+/// reports the dead among those that are named.
+fn dead_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
+    if !args.strict || !args.nodes.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(Exit::found(&report.answers))
+
+    let mut dead = Vec::new();
+    for member in client::members(&args.read.admin)?.members {
+        let has_tags = args
+            .tags
+            .iter()
+            .all(|(tag, value)| member.tags.get(tag) == Some(value));
+        if has_tags && member.status == MemberStatus::Dead {
+            dead.push(member.node);
+        }
+    }
+    Ok(dead)
+}
+
+/// Decides the exit code. A query to everybody usually reaches nodes that do not have the application, so their errors
+/// count only if the user has asked for that.
+fn judge(args: &Query, report: &Report) -> Result<Exit, Failure> {
+    if report.answers.is_empty() && report.missing.is_empty() {
+        return Ok(Exit::Unmet);
+    }
+
+    let mut failed = Vec::from_iter(&report.missing);
+    if args.strict || !args.nodes.is_empty() {
+        failed.extend(report.refused.iter().map(|refusal| &refusal.node));
+    }
+    if failed.is_empty() {
+        return Ok(Exit::Done);
+    }
+    failed.sort();
+    let nodes = join(failed, ", ");
+    Err(Failure::failed(format!("the query failed on {nodes}")))
 }
 
 fn collect(mut client: Client) -> Result<Report, Failure> {

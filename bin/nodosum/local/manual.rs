@@ -22,7 +22,7 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 /// Returns the definition of the command line for the manual page. It has an additional section about the exit codes,
 /// which `--help` does not show.
 fn documented() -> clap::Command {
-    let command = args::command();
+    let command = args::command().disable_help_subcommand(true);
     let example = command
         .get_after_help()
         .map(ToString::to_string)

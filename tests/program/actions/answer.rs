@@ -95,6 +95,60 @@ fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
 }
 
 #[test]
+fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
+    let lab = Lab::new("answer-strict");
+    let [ci, mut web1, web2] = cluster(&lab, ["ci", "web1", "web2"]);
+    let _good = answer(&web1, &[], "cat");
+    let _picky = answer(&web2, &[], "grep good");
+    for node in [&web1, &web2] {
+        node.text(&["tags", "--set", "role=web"]);
+    }
+    eventually("ci knows the tags", || {
+        let names = ci.client(&["members", "--tag", "role=web", "-o", "name"]);
+        names.stdout == b"web1\nweb2\n"
+    });
+    let query = |words: &[&str]| ci.client(&[&["query", "--app", "job"], words, &LONG].concat());
+
+    assert!(query(&["bad"]).status.success());
+    assert!(
+        query(&["good", "--tag=role=web", "--strict"])
+            .status
+            .success()
+    );
+    for flags in [
+        ["--node=web1", "--node=web2"],
+        ["--tag=role=web", "--strict"],
+    ] {
+        let error = error_of(&query(&[&["bad"], &flags[..]].concat()), 1);
+        assert_eq!(error, "error: the query failed on web2\n");
+    }
+    error_of(&query(&["bad", "--node=web2"]), 4);
+
+    web1.kill();
+    ci.await_event("member_dead", "web1", 1);
+    assert!(query(&["good", "--tag=role=web"]).status.success());
+    let error = error_of(&query(&["good", "--tag=role=web", "--strict"]), 1);
+    assert_eq!(error, "error: the query failed on web1\n");
+}
+
+#[test]
+fn a_script_reaches_a_relative_socket_from_another_directory() {
+    let lab = Lab::new("cd");
+    let mut n1 = lab.node("n1");
+    n1.add_flags(&["--profile", "local", "--voter", "n1"]);
+    n1.start();
+    let program = env!("CARGO_BIN_EXE_nodosum");
+    let script = format!("cd ca && '{program}' members -o name");
+
+    for args in [&["watch"][..], &["lock", "job"]] {
+        let flags = ["--admin", "n1.sock", "--", "sh", "-c", &script];
+        let mut command = n1.command(&[args, &flags].concat());
+        command.env_remove("NODOSUM_ADMIN");
+        assert_eq!(Running::start(command).line(), "n1", "{args:?}");
+    }
+}
+
+#[test]
 fn a_command_that_hangs_is_killed_with_its_children() {
     let lab = Lab::new("answer-hangs");
     let [n1] = cluster(&lab, ["n1"]);

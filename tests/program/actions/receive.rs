@@ -169,3 +169,29 @@ fn a_command_runs_once_for_each_new_user_event_and_never_for_an_old_one() {
     assert_eq!(events.stop(), Some(0));
     assert_eq!(events.rest(), [""; 0]);
 }
+
+#[test]
+fn events_of_other_names_take_no_room_from_a_slow_command() {
+    let lab = Lab::new("events-filter");
+    let [n1] = cluster(&lab, ["n1"]);
+    let args = ["events", "--event", "deploy", "--timeout", "10m"];
+    let events = Running::script(&n1, &args, &format!("cat; echo; {GATE}")).ready();
+    let witness = Running::start(n1.command(&["events", "--follow", "--event", "last"]));
+    n1.text(&["event", "deploy", "first"]);
+    assert_eq!(events.line(), "first");
+
+    // More than the node and the socket can hold together. One sender alone may not send so many at once.
+    for name in ["s1", "s2", "s3"] {
+        let sender = program(&lab, name, &n1);
+        for _ in 0..600 {
+            sender.emit_event("noise", [b'x'; 400]).unwrap();
+        }
+        sender.emit_event("last", "").unwrap();
+        while !witness.line().contains("last") {}
+        sender.abort();
+    }
+    n1.text(&["event", "deploy", "second"]);
+
+    open_gate(&lab);
+    assert_eq!(events.line(), "second");
+}

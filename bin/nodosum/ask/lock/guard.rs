@@ -38,7 +38,7 @@ pub(super) fn run() -> Result<Exit, Failure> {
     let alarm = Alarm::new().map_err(cannot_supervise)?;
 
     // The keeper inherits the caller's session and process group. It starts nothing until the guard has left both.
-    let keeper = Helper::spawn(Role::Keeper).map_err(cannot_supervise)?;
+    let keeper = Helper::spawn(Role::Keeper, None).map_err(cannot_supervise)?;
     children.set_main(keeper.pid());
     setsid().map_err(cannot_supervise)?;
 

@@ -15,6 +15,7 @@ use std::{
         fd::{AsFd, BorrowedFd, OwnedFd},
         unix::{net::UnixStream, process::CommandExt as _},
     },
+    path::Path,
 };
 
 use clap::ColorChoice;
@@ -30,7 +31,11 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::renewals::Reporting;
-use crate::{act::command_without_secrets, admin::protocol::read_payload, args, sys};
+use crate::{
+    act::{command_without_secrets, pass_socket_on},
+    admin::protocol::read_payload,
+    args, sys,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -121,7 +126,8 @@ pub(super) struct Helper {
 }
 
 impl Helper {
-    pub(super) fn spawn(role: Role) -> io::Result<Self> {
+    /// Starts a helper. `admin` is the socket that the user has named; the keeper inherits it from the guard.
+    pub(super) fn spawn(role: Role, admin: Option<&Path>) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         // This path names the running program, even if an upgrade has replaced its file. The job inherits the
         // environment of the helpers.
@@ -132,6 +138,9 @@ impl Helper {
             .stdin(OwnedFd::from(theirs));
         if let Some(colour) = args::early::<ColorChoice>("--color") {
             command.arg(format!("--color={colour}"));
+        }
+        if let Some(admin) = admin {
+            pass_socket_on(&mut command, admin);
         }
 
         let pid = Pid::from_child(&command.spawn()?);

@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Lock) -> Result<Exit, Failure> {
         stdin: stdin.map_err(cannot_supervise)?,
         connection: grant.connection,
     };
-    let guard = Helper::spawn(Role::Guard).map_err(cannot_supervise)?;
+    let guard = Helper::spawn(Role::Guard, args.admin.path.as_deref()).map_err(cannot_supervise)?;
     guard.hand_over(job).map_err(cannot_supervise)?;
 
     let mut received = BTreeSet::new();
