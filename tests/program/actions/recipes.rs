@@ -234,11 +234,11 @@ fn a_load_balancer_follows_the_cluster() {
     let first = ("web1", one.addr);
     let second = ("web2", two.addr);
 
-    let _nginx = start_nginx(&lab, &lb, &nginx);
     let proxy = iter::repeat_with(free_addr)
         .find(|addr| TcpListener::bind(addr).is_ok())
         .unwrap();
     install(&site.replace("listen 8000", &format!("listen {proxy}")));
+    let _nginx = start_nginx(&lab, &lb, &nginx);
     install(&script);
     let invalid = [
         "127.0.0.1:2;\n} include /evil;",
@@ -316,7 +316,7 @@ fn five_hosts_tell_their_uptime() {
 #[test]
 fn a_second_deployment_waits_or_is_refused() {
     let lab = Lab::new("recipe-deploy");
-    let [script, answer, request] = blocks(&lab, "Deploy");
+    let [script, answer, request, query] = blocks(&lab, "Deploy");
     let [ci, web1] = cluster(&lab, ["ci", "web1"]);
     install(&script);
     let steps = format!("#!/bin/sh\necho begin $1 >> log; {GATE}; echo end $1 >> log\n");
@@ -341,6 +341,15 @@ fn a_second_deployment_waits_or_is_refused() {
         await_file(&lab, "log"),
         "begin 1.4.2\nend 1.4.2\nbegin 1.4.3\nend 1.4.3"
     );
+
+    web1.text(&["tags", "--set", "role=web"]);
+    eventually("ci knows the tag", || {
+        ci.exit_code(&["members", "--tag", "role=web"]) == 0
+    });
+    assert!(output_of(typed(&lab, &ci, &query)).contains("deployed 1.4.2 for ci"));
+    // This host has no `answer`.
+    ci.text(&["tags", "--set", "role=web"]);
+    error_of(&typed(&lab, &ci, &query).output().unwrap(), 1);
     assert_eq!(waiting.stop(), Some(0));
 
     for file in ["gate", "log"] {
@@ -478,10 +487,111 @@ nodosum_admin.Node().answer("job", handle)
     assert_eq!(n1.text(&[&request[..], &["fine"]].concat()), "ok");
 }
 
-/// Runs the command line of a template unit, with the instance and the flags that systemd would fill in.
-fn unit(lab: &Lab, node: &Node<'_>, template: &str, instance: &str, options: &str) -> Running {
+#[test]
+fn a_python_worker_skips_the_jobs_of_senders_that_have_given_up() {
+    if find("python3").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-given-up");
+    let [n1] = cluster(&lab, ["n1"]);
+    let script = r#"
+import logging, os, time, nodosum_admin
+def handle(sender, payload):
+    print(payload.decode(), flush=True)
+    while not os.path.exists("gate"):
+        time.sleep(0.02)
+    return b""
+logging.basicConfig(level=logging.INFO)
+nodosum_admin.Node().answer("job", handle)
+"#;
+    fs::write(lab.path("busy.py"), script).unwrap();
+    let mut command = typed(&lab, &n1, "python3 busy.py");
+    command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
+    let worker = Running::start(command).ready();
+
+    let request = ["request", "--to", "n1", "--app", "job", "--timeout"];
+    let _long = Running::start(n1.command(&[&request[..], &["60s", "long"]].concat()));
+    assert_eq!(worker.line(), "long");
+    for _ in 0..3 {
+        assert_eq!(
+            n1.exit_code(&[&request[..], &["300ms", "stale"]].concat()),
+            1
+        );
+    }
+    // The worker counts a timeout from the arrival of the call, so it gives up a moment after the sender.
+    for_a_while(Duration::from_secs(1));
+    open_gate(&lab);
+    n1.text(&[&request[..], &["60s", "last"]].concat());
+    assert_eq!(worker.line(), "last");
+}
+
+#[test]
+fn the_python_client_looks_for_the_socket_where_the_program_does() {
+    if find("python3").is_none() {
+        return;
+    }
+    let lab = Lab::new("recipe-find");
+    let [n1] = cluster(&lab, ["n1"]);
+    // Root has no directory of its own, so the script poses as the owner of the directories that it makes.
+    let script = r#"
+import os, socket, nodosum_admin
+user = os.geteuid() or 1000
+os.geteuid = lambda: user
+nodosum_admin.SYSTEM_DIR = "system"
+del os.environ["NODOSUM_ADMIN"]
+os.environ.pop("XDG_RUNTIME_DIR", None)
+os.environ["TMPDIR"] = "."
+
+def place(directory):
+    os.makedirs(directory, 0o700)
+    os.chown(directory, user, -1)
+    socket.socket(socket.AF_UNIX).bind(f"{directory}/crashed.sock")
+    os.symlink(os.path.abspath("n1.sock"), f"{directory}/n1.sock")
+
+def ask():
+    try:
+        print(nodosum_admin.Node().call("status")[0]["node"])
+    except OSError as error:
+        print(error)
+
+place(f"nodosum-{user}")
+ask()
+os.environ["XDG_RUNTIME_DIR"] = "runtime"
+ask()
+place("system")
+ask()
+place("runtime/nodosum")
+os.remove("system/n1.sock")
+ask()
+os.chmod("runtime/nodosum", 0o777)
+ask()
+"#;
+    fs::write(lab.path("find.py"), script).unwrap();
+    let mut command = typed(&lab, &n1, "python3 find.py");
+    command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
+    assert_eq!(
+        output_of(command),
+        "n1\n\
+         no running node found in runtime/nodosum; set NODOSUM_ADMIN\n\
+         n1\n\
+         n1\n\
+         others can write to runtime/nodosum; set NODOSUM_ADMIN\n"
+    );
+}
+
+/// Runs the command line of a template unit, with the instance and the settings that systemd would fill in.
+fn unit(
+    lab: &Lab,
+    node: &Node<'_>,
+    template: &str,
+    instance: &str,
+    settings: &[(&str, &str)],
+) -> Running {
     let path = format!("{ROOT}/docs/deployment/nodosum-{template}@.service");
     let text = fs::read_to_string(path).unwrap();
+    assert!(include_str!("../../../Cargo.toml").contains(&format!("nodosum-{template}@.service")));
+    // A limit of the unit would cut a long --stop-timeout short.
+    assert!(!text.contains("--stop-timeout") || text.contains("\nTimeoutStopSec=infinity\n"));
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
@@ -493,7 +603,7 @@ fn unit(lab: &Lab, node: &Node<'_>, template: &str, instance: &str, options: &st
         "#!/bin/sh\ncat\n",
     );
     let mut command = typed(lab, node, &line);
-    command.env("OPTIONS", options);
+    command.envs(settings.iter().copied());
     Running::start(command)
 }
 
@@ -501,10 +611,20 @@ fn unit(lab: &Lab, node: &Node<'_>, template: &str, instance: &str, options: &st
 fn the_template_units_run_the_script_of_their_instance() {
     let lab = Lab::new("recipe-units");
     let [n1] = cluster(&lab, ["n1"]);
-    let watch = unit(&lab, &n1, "watch", "web", "--state services/web/");
+    let watch = unit(
+        &lab,
+        &n1,
+        "watch",
+        "web",
+        &[("OPTIONS", "--state services/web/")],
+    );
     assert!(watch.json()["entries"].is_array());
 
-    let _answer = unit(&lab, &n1, "answer", "copy", "").ready();
+    let entry = [("KEY", "services/web/80"), ("VALUE", "10.0.0.5:80")];
+    let _hold = unit(&lab, &n1, "hold", "web", &entry);
+    watch.await_json(|view| view["entries"][0]["value"] == "10.0.0.5:80");
+
+    let _answer = unit(&lab, &n1, "answer", "copy", &[]).ready();
     let request = [
         "request",
         "--to",
