@@ -4,7 +4,7 @@
 #   docker run --rm nodosum demo --for 30s
 #
 # A node needs a secret (NODOSUM_SECRET) and seeds (NODOSUM_SEED). It works on a read-only root file system, and
-# ends within its leave timeout of 5 s. compose.yaml has a cluster on this machine, statefulset.yaml one in Kubernetes.
+# exits within 6 s of SIGTERM. compose.yaml has a cluster on this machine, statefulset.yaml one in Kubernetes.
 FROM rust:1-bookworm AS build
 # What BoringSSL, inside quiche, is compiled with; git patches it.
 RUN apt-get update \
@@ -28,7 +28,7 @@ ENV PATH=/usr/bin:/bin \
 # QUIC, gossip.
 EXPOSE 7946/udp 7947/udp
 VOLUME /var/lib/nodosum
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["nodosum", "wait", "--ready", "--timeout", "2s"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["nodosum", "wait", "--in-contact", "--timeout", "2s"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["nodosum"]
 CMD ["run"]

@@ -5,10 +5,12 @@
 # The image comes from docs/deployment/Dockerfile. Push it where the cluster finds it and put its name below,
 # or load it onto the cluster's machines, as `kind load docker-image nodosum` does.
 #
-# All pods share one secret, and each node is named after its pod: nodosum-0, nodosum-1, ...
+# All pods share one secret, and each node is named after its pod: nodosum-0, nodosum-1, ... The first three are the
+# voters of leases, so keep at least three replicas. deployment.yaml adds an application that has one leader.
 #
 #   nodosum secret create --cluster prod | kubectl create secret generic nodosum --from-file=secret=/dev/stdin
 #   kubectl apply -f docs/deployment/statefulset.yaml
+#   kubectl rollout status statefulset nodosum
 #   kubectl scale statefulset nodosum --replicas 10
 #   kubectl exec nodosum-0 -- nodosum members
 apiVersion: v1
@@ -48,6 +50,15 @@ spec:
     metadata:
       labels: {app: nodosum}
     spec:
+      # The loss of one machine must not cost two voters. With fewer than three machines, they share as few as they can.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchExpressions:
+              - {key: statefulset.kubernetes.io/pod-name, operator: In, values: [nodosum-0, nodosum-1, nodosum-2]}
       # More than the leave timeout of 5 s.
       terminationGracePeriodSeconds: 15
       securityContext:
@@ -64,18 +75,28 @@ spec:
           imagePullPolicy: IfNotPresent
           args: ["run"]
           env:
+            # The default is the host name up to its first dot, which the pods of a Deployment may share.
+            - name: NODOSUM_NODE
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             # In brackets, an address of either family is right.
             - {name: NODOSUM_BIND, value: "[$(POD_IP)]:7946"}
             - {name: NODOSUM_SEED, value: "nodosum:7946"}
+            # Every node of the cluster needs the same list.
+            - {name: NODOSUM_VOTER, value: "nodosum-0,nodosum-1,nodosum-2"}
             - {name: NODOSUM_SECRET_FILE, value: /etc/nodosum/secret}
+            # Makes /run/nodosum the node's default directory, in which it opens its socket to the directory's group.
+            # So every container of the pod that mounts the volume `run` can use the node.
+            - {name: XDG_RUNTIME_DIR, value: /run}
           ports:
             - {name: quic, containerPort: 7946, protocol: UDP}
             - {name: gossip, containerPort: 7947, protocol: UDP}
           readinessProbe:
-            # A voter is ready only once it votes, so that a rolling update keeps the quorum of leases.
-            exec: {command: [nodosum, wait, --ready, --voting, --timeout, 2s]}
+            # A pod is ready only while it is in contact with the others, and a voter only once it votes. So a rolling
+            # update keeps the quorum of leases, and a bad one stops at its first pod.
+            exec: {command: [nodosum, wait, --in-contact, --voting, --timeout, 2s]}
+            periodSeconds: 5
             timeoutSeconds: 5
           livenessProbe:
             exec: {command: [nodosum, status, -o, name]}
