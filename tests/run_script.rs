@@ -244,7 +244,7 @@ fn a_failing_check_is_named_at_the_end_and_the_others_still_run() {
     assert_eq!(run.code, 1, "{}", run.said);
     assert!(run.said.contains("\n  tests: tests\n"), "{}", run.said);
     assert_eq!(
-        run.stdout, "checks: 6 passed, 1 failed, 0 skipped\n",
+        run.stdout, "checks: 7 passed, 1 failed, 0 skipped\n",
         "{}",
         run.said
     );
@@ -307,6 +307,39 @@ fn what_judges_the_page_and_the_metrics_is_installed_and_missed_in_ci() {
     ] {
         assert!(journal.contains(line), "{line:?} is not in {journal}");
     }
+}
+
+#[test]
+fn each_linter_of_scripts_can_fail_the_checks() {
+    for linter in ["shellcheck", "ruff", "mypy"] {
+        let machine = Machine::complete("linters");
+        machine.script(linter, "exit 1");
+        let run = machine.without_installing().run(&["test"]);
+        assert_eq!(run.code, 1, "{}", run.said);
+        assert!(run.said.contains("lints of scripts: FAILED"), "{linter}");
+    }
+}
+
+#[test]
+fn kubernetes_uses_the_current_context_only_if_asked_to() {
+    let machine = Machine::complete("kubernetes");
+    machine.script("kubectl", "echo kubectl >>\"$JOURNAL\"");
+
+    let run = machine.without_installing().run(&["kubernetes"]);
+    assert_eq!(run.code, 5, "{}", run.said);
+    assert!(
+        run.said.contains("not here: kube-apiserver"),
+        "{}",
+        run.said
+    );
+    assert_eq!(machine.run(&["kubernetes", "--current"]).code, 2);
+    assert_eq!(machine.journal(), "");
+
+    assert_eq!(machine.run(&["kubernetes", "--current-context"]).code, 0);
+    assert_eq!(
+        machine.journal(),
+        "cargo test --quiet --locked --test kubernetes -- --current-context\n"
+    );
 }
 
 #[test]
@@ -378,6 +411,9 @@ impl Machine {
         }
         for tool in ["c++", "make", "git", "chromium", "promtool"] {
             machine.script(tool, "exit 0");
+        }
+        for linter in ["shellcheck", "ruff", "mypy"] {
+            machine.script(linter, "exit 0");
         }
         machine.script("cc", "echo \"$ROOT/${1##*=}\"");
         machine.script("cmake", "echo 'cmake version 3.25.1'");
