@@ -255,7 +255,7 @@ pub enum StateError {
         /// [`MAX_STATE_BYTES`](crate::MAX_STATE_BYTES).
         max: usize,
     },
-    /// The node did not get the state of its peers within the timeout.
+    /// The node's view of the state was still incomplete at the timeout.
     #[error("state not synced after {waited:?}: {}", missing.join("; "))]
     Timeout {
         /// The time that the call waited.
@@ -269,12 +269,32 @@ pub enum StateError {
         /// The members whose state is missing.
         omitted: Vec<NodeId>,
     },
+    /// These living members have not confirmed in time that they have this node's state. They may still get it.
+    #[error("this node's state is not confirmed by {}", some_names(members))]
+    Unconfirmed {
+        /// The members, ordered by name. They lack the version, do not answer, or run a version of nodosum that cannot
+        /// confirm it.
+        members: Vec<NodeId>,
+    },
+    /// The node cannot tell who is alive, and so not whether all living members have its state.
+    #[error("this node's state may not have reached everybody: {0}")]
+    MembersUnknown(crate::observe::contact::Incomplete),
     /// The node has left the cluster or is shutting down, so no member would see the write.
     #[error("this node has left the cluster")]
     Left,
     /// The node has stopped.
     #[error("node is shut down")]
     Stopped,
+}
+
+/// Returns the first few names, and the number of the others.
+fn some_names(nodes: &[NodeId]) -> String {
+    const MAX_NAMES: usize = 8;
+    let names: Vec<&str> = nodes.iter().take(MAX_NAMES).map(NodeId::as_str).collect();
+    match nodes.len() - names.len() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    }
 }
 
 /// The error for a message that the node did not send. The error contains the payload, so that you

@@ -115,6 +115,7 @@ pub use node::{
 };
 pub use observe::{
     certificates::{CertificateSource, CertificateStatus, IssuerRefusal},
+    contact::{Incomplete, NoContact, SomeNodes},
     counts::{
         AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
         PeerStats, QueueStats, RequestOutcome, Stats,

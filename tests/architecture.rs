@@ -30,7 +30,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("mesh", &["names", "observe", "pure", "strain", "wire"]),
     ("lease", &["names", "pure"]),
-    ("state", &["names", "pure", "wire", "error", "trust"]),
+    (
+        "state",
+        &["names", "observe", "pure", "wire", "error", "trust"],
+    ),
     ("roster", &["names", "observe", "wire", "error", "sys"]),
     (
         "cluster",
@@ -63,6 +66,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "membership",
             "mesh",
             "state",
+            "cluster",
             "transport",
         ],
     ),

@@ -279,6 +279,7 @@ impl Insider {
             version: "evil".to_owned(),
             certificate: [0; 32],
             apps: None,
+            state_version: None,
         };
         self.identity.sign(record).unwrap()
     }

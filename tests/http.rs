@@ -310,6 +310,27 @@ fn readiness_can_wait_until_a_voter_votes() {
 }
 
 #[test]
+fn readiness_can_require_contact_with_the_cluster() {
+    let _turn = together();
+    let lab = Lab::new("contact");
+    let (nodes, http) = cluster(&lab, 2);
+    eventually("the node is in contact", || {
+        get(http, "/readyz?contact").status == 200
+    });
+
+    nodes[1].abort();
+    eventually("the node is alone", || {
+        let answer = get(http, "/readyz?contact");
+        answer.status == 503
+            && answer
+                .body
+                .contains("[-]contact this node reaches only 1 of 2")
+    });
+    assert_eq!(get(http, "/readyz").status, 200);
+    stop(nodes);
+}
+
+#[test]
 fn a_node_is_not_ready_as_soon_as_it_leaves() {
     let _turn = together();
     let lab = Lab::new("leaving");

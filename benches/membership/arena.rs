@@ -639,6 +639,7 @@ impl Arena {
             version: "0.1.0".into(),
             certificate,
             apps: None,
+            state_version: None,
         };
         let me = self.registry.sign(record);
         let brain = match self.setup.kind {

@@ -147,6 +147,7 @@ fn stranger(authority: &Authority, number: usize) -> (Fingerprint, Vec<u8>) {
         version: "0".to_owned(),
         certificate: identity.fingerprint(),
         apps: None,
+        state_version: None,
     };
     let signed = identity.sign(record).expect("a signature");
     let entry = SyncFrame::Entry(Entry {

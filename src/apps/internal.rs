@@ -9,9 +9,12 @@ pub(super) const CERTIFICATES: &str = "nodosum.certificates";
 /// Answers requests for round-trip times.
 pub(super) const RTTS: &str = "nodosum.rtts";
 
+/// Tells a writer of shared state which of its versions has arrived.
+pub(super) const RECEIPTS: &str = "nodosum.receipts";
+
 /// Carries the messages about leases.
 pub(super) const LEASES: &str = "nodosum.lease";
 
 pub(super) fn is_reserved(name: &str) -> bool {
-    matches!(name, CERTIFICATES | QUERIES | RTTS | LEASES)
+    matches!(name, CERTIFICATES | QUERIES | RTTS | RECEIPTS | LEASES)
 }

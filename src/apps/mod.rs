@@ -20,6 +20,7 @@ mod internal;
 pub(crate) mod leases;
 mod loopback;
 pub(crate) mod queries;
+pub(crate) mod receipts;
 pub(crate) mod rtts;
 pub(crate) mod subscribers;
 mod workers;

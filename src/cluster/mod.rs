@@ -41,7 +41,12 @@
 //!
 //! **Doubts.** If a connection breaks or is silent, the peer may be dead. `Swim` then checks the
 //! peer immediately.
+//!
+//! **Contact.** `contact` decides whether this node is in contact with its cluster, and `announce` lets the others
+//! know that it has shared state.
 
+mod announce;
+mod contact;
 mod push;
 mod sync_schedule;
 mod syncs;
@@ -54,6 +59,7 @@ use std::{
 };
 
 use crate::{
+    error::CommandError,
     membership::{self, Doubt, Swim},
     mesh::{self, Mesh},
     names::{BootId, ConnectionId, NodeId},
@@ -68,10 +74,13 @@ use crate::{
 };
 
 use self::{
+    announce::Announcer,
+    contact::Contact,
     push::Pushes,
     sync_schedule::{SyncCause, SyncSchedule},
 };
 
+pub use contact::Standing;
 pub use syncs::SyncKind;
 
 /// How long a new node waits for its first sync, which brings the list of members. After this
@@ -109,8 +118,8 @@ pub enum Action {
         /// The records for the peer.
         entries: Vec<membership::SyncEntry>,
     },
-    /// Send a health ping on a connection now, because another member suspects that the peer is
-    /// dead. Report the answer with [`Cluster::handle_answered`]. If the peer's port is closed,
+    /// Send a health ping on a connection now, because the peer may be dead or out of reach.
+    /// Report the answer with [`Cluster::handle_answered`]. If the peer's port is closed,
     /// call [`Cluster::handle_doubted`].
     Ping {
         /// The connection.
@@ -180,6 +189,8 @@ pub struct Cluster {
     unmet: BTreeMap<NodeId, Instant>,
     syncs: SyncSchedule,
     pushes: Pushes,
+    contact: Contact,
+    announcer: Announcer,
     /// Remembers dead members and members that left.
     pub roster: Roster,
     start: Start,
@@ -219,6 +230,8 @@ impl Cluster {
             unmet: BTreeMap::new(),
             syncs: SyncSchedule::default(),
             pushes: Pushes::new(now),
+            contact: Contact::default(),
+            announcer: Announcer::default(),
             roster,
             start: Start::NotBegun,
             has_synced: false,
@@ -282,6 +295,15 @@ impl Cluster {
 
         let dialled = self.mesh.dial_target(connection).cloned();
         self.mesh.handle_down(now, connection, reason);
+        self.contact.joining.note_progress();
+        if *reason == CloseReason::Peer(CloseCode::Superseded) {
+            self.contact.is_superseded = true;
+        }
+        if let Some(peer) = &peer {
+            self.recount(peer);
+            self.repeat_awaited_sync(now, peer);
+        }
+
         if let Some(doubt) = doubt_after(reason)
             && let Some(node) = peer.or(dialled)
             // The end of this connection is no sign of a failure if another connection to the node
@@ -295,22 +317,31 @@ impl Cluster {
     /// Handles the peer's answer to a health ping on this connection. The answer proves that the
     /// reactor of the peer was running at the time `at`.
     pub fn handle_answered(&mut self, now: Instant, connection: ConnectionId, at: Instant) {
-        if let Some(peer) = self.peers.get(&connection) {
-            self.swim.handle_peer_answered(now, peer, at);
-            if !self.syncs.is_in_flight(connection) && self.mesh.handle_answered(now, peer) {
-                self.syncs.plan(now, connection, SyncCause::Own);
-            }
+        let Some(peer) = self.peers.get(&connection).cloned() else {
+            return;
+        };
+
+        self.swim.handle_peer_answered(now, &peer, at);
+        self.note_heard(&peer);
+        self.repeat_awaited_sync(now, &peer);
+
+        // A peer that answers must learn if this node takes it for dead, or for another process.
+        if !self.syncs.is_in_flight(connection)
+            && (self.mesh.handle_answered(now, &peer) || self.lists_other_process(&peer))
+        {
+            self.syncs.plan(now, connection, SyncCause::Own);
         }
     }
 
     /// Handles a sign that the peer may be dead; see [`Doubt`]. Ignores the sign unless `connection` is
     /// the one on which this node sends to the peer.
     pub fn handle_doubted(&mut self, now: Instant, connection: ConnectionId, doubt: Doubt) {
-        if let Some(peer) = self.peers.get(&connection)
-            && self.mesh.connection_to(peer) == Some(connection)
+        if let Some(peer) = self.peers.get(&connection).cloned()
+            && self.mesh.connection_to(&peer) == Some(connection)
         {
-            self.swim.handle_peer_doubted(now, peer, doubt);
-            self.mesh.bridge(now, peer);
+            self.swim.handle_peer_doubted(now, &peer, doubt);
+            self.mesh.bridge(now, &peer);
+            self.check_path(now, &peer);
         }
     }
 
@@ -338,6 +369,7 @@ impl Cluster {
             .map(|member| Arc::clone(member.record));
         if is_own && self.is_link(connection, &peer) {
             self.swim.handle_record(now, record);
+            self.note_heard(&peer);
         } else {
             // Treats the record like gossip. Either the record is about another node, or it came on an
             // old connection and may be from before the peer restarted.
@@ -410,6 +442,8 @@ impl Cluster {
     /// Does all work that is due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.leave_if_flushed(now);
+        self.handle_contact_timeout(now);
+        self.announce_if_due(now);
         if self.swim.poll_timeout().is_some_and(|at| at <= now) {
             self.swim.handle_timeout(now);
             self.mesh.handle_strain(self.swim.strain());
@@ -467,6 +501,9 @@ impl Cluster {
                 .member_remembered(now, node, record.quic_addr, entry.gone_for);
             let has_left = entry.status == MemberStatus::Left;
             self.mesh.member_gone(now, node, has_left);
+            if entry.status.is_here() {
+                self.contact.losses.remember(node);
+            }
         }
     }
 
@@ -498,6 +535,21 @@ impl Cluster {
         });
         self.mesh.stop();
         self.flush_and_leave(now, latest);
+    }
+
+    /// Declares that a dead member will not come back; see [`Swim::force_leave`]. A member that is only in the roster is
+    /// forgotten by this node alone, because the others may not know it.
+    ///
+    /// # Errors
+    ///
+    /// [`CommandError`] if the member is unknown or not dead.
+    pub fn force_leave(&mut self, now: Instant, node: &NodeId) -> Result<(), CommandError> {
+        if self.swim.member(node).is_some() || !self.roster.is_dead(node) {
+            return self.swim.force_leave(node);
+        }
+        self.roster.forget(node);
+        self.mesh.member_forgotten(now, node);
+        Ok(())
     }
 
     /// Removes up to `most` members whose certificate is on the deny-list, and returns their ids.
@@ -553,9 +605,12 @@ impl Cluster {
     /// and publish each new state. Only then take the next event. Otherwise, an application that
     /// receives the event could still read the old state.
     pub fn poll_changed(&mut self) -> Option<NodeId> {
-        self.swim
+        let node = self
+            .swim
             .poll_changed()
-            .or_else(|| self.mesh.poll_changed())
+            .or_else(|| self.mesh.poll_changed())?;
+        self.recount(&node);
+        Some(node)
     }
 
     /// Returns the deadline by which the caller must call [`handle_timeout`](Self::handle_timeout).
@@ -569,6 +624,8 @@ impl Cluster {
             self.mesh.poll_timeout(),
             self.roster.poll_timeout(),
             self.pushes.flush_until,
+            self.contact.poll_timeout(),
+            self.announcer.due_at,
             self.unmet.values().min().copied(),
             self.syncs.next(self.swim.strain()).map(|(at, _)| at),
             start,
@@ -588,11 +645,12 @@ impl Cluster {
             .members()
             .filter(|member| member.status.is_here() && member.record.record.node != me.node)
             .map(|member| (&**member.record, member.status));
+        let may_be_alive = |node: &NodeId| self.contact.losses.counts(node);
         Image {
             cluster: me.cluster.clone(),
             node: me.node.clone(),
             incarnation: me.incarnation,
-            entries: self.roster.entries(now, here, certificate),
+            entries: self.roster.entries(now, here, certificate, may_be_alive),
         }
     }
 
@@ -633,6 +691,7 @@ impl Cluster {
                 self.events.push_back(Event::Member(event.clone()));
                 self.on_member_event(now, &event);
             } else if let Some(action) = self.mesh.poll_action() {
+                self.contact.joining.note_progress();
                 self.actions.push_back(Action::Mesh(action));
             } else if let Some(event) = self.mesh.poll_event() {
                 self.on_peer_event(now, event);
@@ -675,6 +734,11 @@ impl Cluster {
                     self.roster.handle_gone(now, member.record, has_left);
                 }
                 mesh.member_gone(now, node, has_left);
+                if has_left {
+                    self.report_foreign_farewell(node);
+                } else {
+                    self.on_loss(now, node);
+                }
             }
             membership::Event::Forgotten { node } => {
                 self.pushes.forget(node);
@@ -693,6 +757,27 @@ impl Cluster {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Sends the farewell of a member to the connected process of that name, if another process has signed it. That
+    /// happens if the two have overlapped, and the connected one must then outbid it.
+    fn report_foreign_farewell(&mut self, node: &NodeId) {
+        if let Some(member) = self.swim.member(node)
+            && member.record.record.left
+            && self.lists_other_process(node)
+            && let Some(connection) = self.mesh.connection_to(node)
+        {
+            let farewell = Control::Record(member.record.signed.clone());
+            self.queue(connection, vec![farewell]);
+        }
+    }
+
+    /// Returns true if the record of `node` is not that of the process with which this node has last shaken hands.
+    fn lists_other_process(&self, node: &NodeId) -> bool {
+        match (self.swim.member(node), self.mesh.life(node)) {
+            (Some(member), Some(boot)) => member.record.record.boot != boot,
+            _ => false,
         }
     }
 
@@ -715,11 +800,17 @@ impl Cluster {
             self.report_met(node);
         }
         self.events.push_back(Event::Peer(event.clone()));
-        if let mesh::Event::Connected { node, .. } = event {
-            self.unmet.insert(node.clone(), now + MEET_TIMEOUT);
-            self.report_if_met(&node);
-        } else if let mesh::Event::JoinRoundOver { round, reached, .. } = event {
-            self.on_join_round(now, round, reached);
+        self.contact.joining.note_progress();
+        match event {
+            mesh::Event::Connected { node, .. } => {
+                self.unmet.insert(node.clone(), now + MEET_TIMEOUT);
+                self.report_if_met(&node);
+            }
+            mesh::Event::SeedReached { node, .. } => self.on_seed_reached(now, &node),
+            mesh::Event::JoinRoundOver { round, reached, .. } => {
+                self.on_join_round(now, round, reached);
+            }
+            _ => {}
         }
     }
 

@@ -72,6 +72,7 @@ impl Cluster {
             self.swim.handle_record(now, Arc::clone(&own.record));
         }
 
+        self.note_disputed(&entries);
         self.swim.handle_sync(now, &peer, entries);
     }
 
@@ -120,16 +121,16 @@ impl Cluster {
 
         // If this node already has all of the peer's records, it counts as synced without asking the peer.
         if !is_behind {
-            self.on_synced();
+            self.on_synced(&peer);
         }
     }
 
     /// Handles the end of the peer's response to this node's sync.
     pub fn handle_sync_response(&mut self, now: Instant, connection: ConnectionId) {
         self.syncs.finish(connection);
-        if self.peers.contains_key(&connection) {
+        if let Some(peer) = self.peers.get(&connection).cloned() {
             self.absorb_entries(now);
-            self.on_synced();
+            self.on_synced(&peer);
         }
     }
 
@@ -145,7 +146,8 @@ impl Cluster {
         self.note_who_left(now);
     }
 
-    fn on_synced(&mut self) {
+    fn on_synced(&mut self, peer: &NodeId) {
+        self.contact.joining.note_synced(peer);
         self.has_synced = true;
         self.swim.is_joining = false;
         if let Start::Syncing { .. } = self.start {

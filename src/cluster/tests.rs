@@ -15,11 +15,11 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const LINK: ConnectionId = ConnectionId(1);
 
-fn addr(number: u8) -> SocketAddr {
+pub(super) fn addr(number: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number], 7_000))
 }
 
-fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
+pub(super) fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
     let record = Record {
         cluster: "test".parse().unwrap(),
         node: name(number),
@@ -33,6 +33,7 @@ fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
         version: "0".into(),
         certificate: [0; 32],
         apps: None,
+        state_version: None,
     };
     let signature = [&[0; 64], &[number; 7][..], &[incarnation as u8]].concat();
     let payload = vec![number];
@@ -44,12 +45,12 @@ fn record(number: u8, incarnation: u64, boot: u8) -> Arc<VerifiedRecord> {
     })
 }
 
-fn name(number: u8) -> NodeId {
+pub(super) fn name(number: u8) -> NodeId {
     NodeId::new(&format!("n{number}")).unwrap()
 }
 
 #[expect(clippy::disallowed_methods, reason = "only differences matter")]
-fn first_of_two() -> (Cluster, Instant) {
+pub(super) fn first_of_two() -> (Cluster, Instant) {
     let now = Instant::now();
     let (swim, mesh) = (membership::Config::lan(), mesh::Config::default());
     (Cluster::new(swim, mesh, record(1, 1, 1), 7, now), now)

@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     membership::Ending,
-    observe::rows::{ConnectionInfo, MemberInfo, MemberStatus, by_peer},
+    observe::{
+        contact::{Incomplete, NoContact},
+        rows::{ConnectionInfo, MemberInfo, MemberStatus, by_peer},
+    },
     published::{Stage, seeds_in_words},
     reactor::explain::Explanation,
 };
@@ -79,6 +82,10 @@ impl Page<'_> {
     }
 
     fn about_shared_state(&self) -> Option<Sentence> {
+        if let Some(why @ Incomplete::NotArrived(_)) = &self.status.state_incomplete {
+            return Some((Warning, format!("Shared state is incomplete: {why}.")));
+        }
+
         let omitted = &self.stats.state.omitted;
         let first = omitted.first()?;
         let whose = match omitted.len() {
@@ -124,6 +131,13 @@ impl Page<'_> {
                 }
             }
             Stage::Started => {}
+        }
+
+        // The sentences above cover the other reasons.
+        if let Err(why @ (NoContact::Minority { .. } | NoContact::Displaced | NoContact::Stalled)) =
+            status.contact
+        {
+            add(Bad, &format!("Out of contact with the cluster: {why}."));
         }
 
         let score = status.health_score;
@@ -395,6 +409,8 @@ mod tests {
                 quiche: "0",
                 uptime: DAY,
                 ready: true,
+                contact: Ok(()),
+                state_incomplete: None,
                 leaving: false,
                 members: MemberCounts::default(),
                 connections: ConnectionCounts::default(),

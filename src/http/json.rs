@@ -243,6 +243,12 @@ pub struct Status {
     pub pid: u32,
     pub uptime_seconds: Seconds,
     pub ready: bool,
+    /// `None` if an older node has not sent it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_contact: Option<bool>,
+    pub no_contact_reason: Option<String>,
+    pub no_contact: Option<String>,
+    pub state_incomplete: Option<String>,
     pub leaving: bool,
     pub members: MemberCounts,
     pub connections: ConnectionCounts,
@@ -304,6 +310,10 @@ pub fn status(status: &rows::Status) -> Status {
         pid: std::process::id(),
         uptime_seconds: Seconds(status.uptime),
         ready: status.ready,
+        in_contact: Some(status.contact.is_ok()),
+        no_contact_reason: status.contact.err().map(|why| why.as_str().to_owned()),
+        no_contact: status.contact.err().map(|why| why.to_string()),
+        state_incomplete: status.state_incomplete.as_ref().map(ToString::to_string),
         leaving: status.leaving,
         members: status.members,
         connections: status.connections,

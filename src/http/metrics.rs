@@ -87,9 +87,19 @@ fn node(out: &mut Encoder, status: &Status) {
     .sample(&[("node", &status.node), ("cluster", &status.cluster)], 1);
     out.gauge(
         "nodosum_ready",
-        "1 if the node has finished its first attempt to join and is not leaving",
+        "1 if the node has finished its first attempt to join, and is neither leaving nor displaced",
     )
     .value(u8::from(status.ready));
+    out.gauge(
+        "nodosum_in_contact",
+        "1 if the node has joined its cluster, and more than half of the members answer it",
+    )
+    .value(u8::from(status.contact.is_ok()));
+    out.gauge(
+        "nodosum_state_complete",
+        "1 if the node is in contact, and has the shared state of all living members",
+    )
+    .value(u8::from(status.state_incomplete.is_none()));
     out.gauge(
         "nodosum_alone",
         "1 if the node has seeds but no connected peer",
@@ -151,7 +161,7 @@ fn shared_state(out: &mut Encoder, status: &Status, state: &StateStats) {
     .value(state.omitted.len());
     out.gauge(
         "nodosum_state_behind_members",
-        "Members of whose shared state a peer has a newer version",
+        "Members that have a newer version of their shared state than this node",
     )
     .value(state.behind);
     out.gauge(

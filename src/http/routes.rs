@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     lease::VoterState,
-    observe::rows::MemberStatus,
+    observe::{contact::NoContact, rows::MemberStatus},
     published::{Stage, seeds_in_words},
 };
 
@@ -136,17 +136,27 @@ impl Watch {
         Response::new(OK, content_type, metrics::encode(&self.shared, format))
     }
 
-    /// With `?voter`, a voter is ready only once it votes. A rolling restart then stops one voter at a time.
+    /// With `?contact`, the node is ready only while it is in contact with its cluster. With `?voter`, a voter needs that
+    /// too, and must vote. A rolling restart then stops one voter at a time.
     fn readiness(&self, head: &Head) -> Response {
         let stage = self.checks();
         let mut checks = vec![stage.reactor, stage.joined, stage.member];
 
-        if head.value("voter").is_some() {
-            let state = self
-                .shared
-                .leases
-                .as_ref()
-                .and_then(|leases| leases.own_state());
+        let wants_voter = head.value("voter").is_some();
+        let state = self
+            .shared
+            .leases
+            .as_ref()
+            .and_then(|leases| leases.own_state());
+        if head.value("contact").is_some() || (wants_voter && state.is_some()) {
+            let contact = self.shared.snapshot.standing().contact;
+            checks.push(Check {
+                name: "contact",
+                problem: contact.err().map(|why| why.to_string()),
+            });
+        }
+
+        if wants_voter {
             let problem = match state {
                 None | Some(VoterState::Voting) => None,
                 Some(state) => Some(state.to_string()),
@@ -171,7 +181,11 @@ impl Watch {
                 let seeds = seeds_in_words(&self.shared.snapshot.seeds());
                 checks.joined.problem = Some(seeds.join("; "));
             }
-            Stage::Started => {}
+            Stage::Started => {
+                if let Err(why @ NoContact::Displaced) = self.shared.snapshot.standing().contact {
+                    checks.member.problem = Some(why.to_string());
+                }
+            }
             Stage::Leaving => checks.member.problem = Some("leaving".to_owned()),
             Stage::Failed(why) => checks.reactor.problem = Some(why),
             Stage::Stopped => {

@@ -634,6 +634,14 @@ impl Swim {
         }
     }
 
+    /// Announces that this node's shared state has reached `version`.
+    pub fn set_state_version(&mut self, version: u64) {
+        if !self.desired.left {
+            self.desired.state_version = Some(version);
+            self.want_above(self.own.record.incarnation);
+        }
+    }
+
     /// Replaces this node's addresses.
     pub fn set_addrs(&mut self, quic: SocketAddr, gossip: SocketAddr) {
         self.desired.quic_addr = quic;
@@ -788,6 +796,11 @@ impl Swim {
     /// Returns the number of alive members, including this node. Suspects do not count.
     pub fn alive_count(&self) -> usize {
         self.members.alive()
+    }
+
+    /// Returns the number of members that are alive or suspect, including this node.
+    pub fn live_count(&self) -> usize {
+        self.members.live()
     }
 
     /// Returns the number of pieces of news that this node still has to send.

@@ -14,6 +14,9 @@
 //! conflict once. A record that another member passes on does not always show which process is newer. So this node
 //! trusts its own handshake with a process more than such a record.
 //!
+//! Other members may have accepted a record that this node refuses, and only the living process can outbid it. So this
+//! node passes the refused record on to that process.
+//!
 //! **Limits.** A lying member could push another member's incarnation to the largest possible number. The victim could
 //! then never sign a newer record to show that it is alive. Three limits guard against this attack:
 //!
@@ -159,7 +162,9 @@ impl Swim {
         }
 
         if claim.boot != self.own.record.boot {
-            if !self.may_answer_rival(now, claim) {
+            // A rival that has left does not bid again, and its farewell makes this node look gone.
+            let is_last_bid = claim.left && !self.desired.left;
+            if !is_last_bid && !self.may_answer_rival(now, claim) {
                 return;
             }
             // The sender knows this node under another boot id, so it would refuse this node's gossip
@@ -370,6 +375,9 @@ impl Swim {
             && record.record.incarnation < member.incarnation();
         let doubted = !member.is_alive();
         let hearsay = member.hearsay;
+        if !same && record.record.incarnation == member.incarnation() {
+            self.report_rival(record);
+        }
         match source {
             Source::Connection if same && hearsay && !record.record.left => {
                 self.on_back(now, node);
@@ -420,6 +428,7 @@ impl Swim {
             stored.quic_addr != claim.quic_addr || stored.gossip_addr != claim.gossip_addr;
         let changed = Record {
             incarnation: claim.incarnation,
+            state_version: claim.state_version,
             ..stored.clone()
         } != *claim;
         let is_met_process_gone = boot_changed && member.is_proven && source != Source::Connection;
@@ -537,7 +546,16 @@ impl Swim {
             past.is_conflict_reported = true;
             self.events.push_back(name_conflict(claim));
         }
+        self.report_rival(record);
         false
+    }
+
+    /// Sends a record that this node has refused to the living process of that name.
+    fn report_rival(&mut self, record: &VerifiedRecord) {
+        let node = &record.record.node;
+        if self.members.get_live(node).is_some() {
+            self.transmit(node, &Body::Gossip, message::encode_record(&record.signed));
+        }
     }
 
     /// Marks a dead member as alive after it has answered. Call this only if `member.hearsay` is

@@ -726,6 +726,7 @@ mod tests {
             version: "0".into(),
             certificate: [0; 32],
             apps: None,
+            state_version: None,
         };
         sign(record)
     }

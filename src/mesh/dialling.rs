@@ -483,7 +483,7 @@ impl Mesh {
                 | CloseReason::Peer(CloseCode::SelfDial) => ITSELF.to_owned(),
                 _ => reason.to_string(),
             };
-            self.seed_address_failed(now, &seed, why);
+            self.seed_dial_failed(now, &seed, connection, why);
         }
     }
 

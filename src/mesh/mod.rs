@@ -387,7 +387,7 @@ impl Mesh {
             // connection loses no data: the peer waits for READY before it uses the connection, and
             // this node has not sent READY yet.
             self.close(connection, CloseCode::Duplicate);
-            self.seed_found_known_peer(now, seed, node);
+            self.seed_found_known_peer(now, seed, connection, node);
         } else if let Some(refusal) = self.refusal(node, connection, boot) {
             self.close(connection, refusal.code);
             if refusal.code == CloseCode::Superseded {
@@ -398,7 +398,7 @@ impl Mesh {
                 self.dial_again(now, node, &CloseReason::Local(refusal.code));
             }
             if let Some(seed) = seed {
-                self.seed_address_failed(now, &seed, refusal.reason.to_owned());
+                self.seed_dial_failed(now, &seed, connection, refusal.reason.to_owned());
             }
         } else {
             let link = Link {
@@ -411,7 +411,7 @@ impl Mesh {
             };
             self.add_link(now, connection, boot, link);
             if let Some(seed) = seed {
-                self.seed_found_new_peer(now, &seed, node);
+                self.seed_found_new_peer(now, &seed, connection, node);
             }
         }
 
@@ -585,9 +585,16 @@ impl Mesh {
             dials: contact.dials,
             last_error: contact.last_error.clone(),
             next_dial: peer.due,
-            is_failing: peer.failures > 0 && !peer.is_connected(),
+            is_failing: peer.is_failing(),
             is_full: contact.is_full,
         })
+    }
+
+    /// Returns true if this node keeps `node` connected, but has lost the connection or failed to dial it.
+    pub fn keeps_in_vain(&self, node: &NodeId) -> bool {
+        self.peers
+            .get(node)
+            .is_some_and(|peer| peer.is_failing() && self.keeps(node, peer))
     }
 
     /// Returns the number of peers that this node knows.

@@ -146,6 +146,11 @@ impl Peer {
         !self.contact().links.is_empty()
     }
 
+    /// Returns true if there is no connection, because the last one was lost or a dial has failed.
+    pub(super) fn is_failing(&self) -> bool {
+        self.failures > 0 && !self.is_connected()
+    }
+
     /// Returns true if an application waits for a connection to the peer.
     pub(super) fn is_asked_for(&self, now: Instant) -> bool {
         self.contact().asked_until.is_some_and(|until| now < until)

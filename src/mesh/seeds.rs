@@ -1,8 +1,10 @@
 //! Dials the seeds. A seed is an address through which this node joins or rejoins the cluster.
 //!
-//! **Attempts.** In each attempt, this node looks up the seed's host name and dials the addresses one after another.
-//! The attempt ends early when a dial finds a new peer. If a dial finds a peer that is already connected, this node
-//! closes the duplicate connection. While this node has any connection, it skips the addresses of living members.
+//! **Attempts.** In each attempt, this node looks up the seed's host name and dials its addresses. It begins the next
+//! dial when one has failed, or after [`NEXT_ADDRESS_DELAY`], so that dead addresses do not hold up the others. A new
+//! peer does not end the attempt, because it may know no more than this node. But while this node has any connection, it
+//! skips the addresses of living members. If a dial finds a peer that is already connected, this node closes the
+//! duplicate connection.
 //! Attempts for different seeds do not wait for each other.
 //!
 //! **Pauses.** This node tries every seed again and again, for as long as it runs. Each attempt can reach a different
@@ -47,6 +49,10 @@ const UNKNOWN_RETRY: Duration = Duration::from_secs(2);
 /// host names have hundreds of addresses. This node then takes a random selection.
 const MAX_SEED_ADDRS: usize = 8;
 
+/// How long a dial of a seed's address runs alone before the next address is dialled too. RFC 8305 recommends this time.
+/// It is usually enough for the first peer to name the members at the other addresses.
+pub(super) const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
 /// The maximum number of calls of [`Mesh::join`] in progress. Further calls fail immediately.
 const MAX_ROUNDS: usize = 64;
 
@@ -72,20 +78,24 @@ enum SeedState {
     Waiting,
     /// The system looks up the host name of the seed.
     Resolving,
-    /// This node dials an address of the seed.
-    Dialling(ConnectionId),
+    /// This node dials the addresses of the seed.
+    Dialling,
 }
 
 #[derive(Debug, Default)]
 struct Seed {
     state: SeedState,
-    /// When `state` began.
+    /// When `state` began, or the latest dial.
     since: Option<Instant>,
     /// The random number that determines the pause before the next attempt. It is stored so that
     /// `seed_due` does not draw a new one on each call.
     jitter: u64,
     /// The addresses that this node has not dialled yet in the current attempt.
     untried: VecDeque<SocketAddr>,
+    /// The dials that run now, with their addresses.
+    dials: BTreeMap<ConnectionId, SocketAddr>,
+    /// True after the first attempt has ended.
+    has_been_tried: bool,
     /// True if the last lookup has found no address.
     is_unknown: bool,
     /// True if the current attempt has already found a node.
@@ -242,7 +252,7 @@ impl Mesh {
         let is_awaited = match seed.state {
             SeedState::Resolving => true,
             SeedState::Waiting => result.is_ok(),
-            SeedState::Dialling(_) => false,
+            SeedState::Dialling => false,
         };
         if !is_awaited || self.stopped {
             return;
@@ -263,11 +273,6 @@ impl Mesh {
         let connected = addrs.iter().find_map(|addr| self.peer_at(*addr));
         if addrs.iter().any(|addr| self.is_member_at(*addr)) {
             error = Some("the member there is not connected".to_owned());
-        }
-        if self.up > 0 {
-            // Skips this node's own address. Also skips the addresses of living members, because the module `dialling`
-            // is responsible for dialling members.
-            addrs.retain(|addr| *addr != self.addr && !self.is_member_at(*addr));
         }
 
         let seed = self.seeds.seed_mut(name);
@@ -327,7 +332,7 @@ impl Mesh {
             .min()
     }
 
-    /// Returns when the next attempt to reach the seed begins, or when the lookup of its name
+    /// Returns when the next attempt or dial begins, or when the lookup of the seed's name
     /// times out. The pause between two attempts changes with the number of connected peers.
     fn seed_due(&self, seed: &Seed) -> Option<Instant> {
         if self.stopped {
@@ -336,9 +341,9 @@ impl Mesh {
 
         let mut rng = Rng::new(seed.jitter);
         let pause = match seed.state {
-            // A running dial needs no deadline here, because the transport times it out. `handle_dial_failed`
-            // then continues the attempt to reach the seed.
-            SeedState::Dialling(_) => return None,
+            // The last dials need no deadline here, because the transport times them out.
+            SeedState::Dialling if seed.untried.is_empty() => return None,
+            SeedState::Dialling => self.strain.longer(NEXT_ADDRESS_DELAY),
             SeedState::Resolving => RESOLVE_TIMEOUT,
             SeedState::Waiting if self.up == 0 && !self.has_prospects() => {
                 let pause = backoff(&mut rng, seed.failures.saturating_sub(1));
@@ -384,11 +389,14 @@ impl Mesh {
             .collect();
 
         for (name, state) in due {
-            if state == SeedState::Resolving {
-                let why = format!("not resolved within {RESOLVE_TIMEOUT:?}");
-                self.seed_address_failed(now, &name, why);
-            } else {
-                self.try_seed(now, &name);
+            match state {
+                SeedState::Waiting => self.try_seed(now, &name),
+                SeedState::Resolving => {
+                    let why = format!("not resolved within {RESOLVE_TIMEOUT:?}");
+                    self.seeds.seed_mut(&name).error = Some(why);
+                    self.end_attempt(now, &name);
+                }
+                SeedState::Dialling => self.try_next_address(now, &name),
             }
         }
     }
@@ -433,17 +441,35 @@ impl Mesh {
         self.end_exhausted_rounds();
     }
 
-    /// Handles a dial of the seed `name` that has made a new connection to `node`. This node skips the seed's
-    /// remaining addresses: gossip will tell it about the other nodes.
-    pub(super) fn seed_found_new_peer(&mut self, now: Instant, name: &str, node: &NodeId) {
-        self.seeds.seed_mut(name).untried.clear();
+    /// Handles a dial of the seed `name` that has made a new connection to `node`. The next address waits for its turn,
+    /// because `node` may tell this node who is there.
+    pub(super) fn seed_found_new_peer(
+        &mut self,
+        now: Instant,
+        name: &str,
+        dial: ConnectionId,
+        node: &NodeId,
+    ) {
         self.seed_reached(name, node);
-        self.try_next_address(now, name);
+        let seed = self.seeds.seed_mut(name);
+        seed.dials.remove(&dial);
+        seed.since = Some(now);
+        if seed.untried.is_empty() {
+            self.try_next_address(now, name);
+        }
     }
 
     /// Handles a dial of the seed `name` at which `node` answered, which was already connected.
-    pub(super) fn seed_found_known_peer(&mut self, now: Instant, name: &str, node: &NodeId) {
-        self.seeds.seed_mut(name).failures = 0;
+    pub(super) fn seed_found_known_peer(
+        &mut self,
+        now: Instant,
+        name: &str,
+        dial: ConnectionId,
+        node: &NodeId,
+    ) {
+        let seed = self.seeds.seed_mut(name);
+        seed.dials.remove(&dial);
+        seed.failures = 0;
         self.seed_reached(name, node);
         self.try_next_address(now, name);
     }
@@ -461,13 +487,20 @@ impl Mesh {
         self.end_rounds_that_reached(name);
     }
 
-    /// Handles the failure of one address of a seed. Dials the next address, or ends the attempt if
-    /// there is none.
-    pub(super) fn seed_address_failed(&mut self, now: Instant, name: &str, reason: String) {
+    /// Handles the failure of one address of a seed.
+    pub(super) fn seed_dial_failed(
+        &mut self,
+        now: Instant,
+        name: &str,
+        dial: ConnectionId,
+        reason: String,
+    ) {
+        let seed = self.seeds.seed_mut(name);
+        seed.dials.remove(&dial);
         // `ITSELF` means that the address leads to this node itself. That is no real error, so it
         // must not overwrite the error of another address.
         if reason != ITSELF {
-            self.seeds.seed_mut(name).error = Some(reason);
+            seed.error = Some(reason);
         }
         self.try_next_address(now, name);
     }
@@ -477,8 +510,34 @@ impl Mesh {
         self.seeds
             .table
             .iter()
-            .find(|(_, seed)| seed.state == SeedState::Dialling(dial))
+            .find(|(_, seed)| seed.dials.contains_key(&dial))
             .map(|(name, _)| name.clone())
+    }
+
+    /// Returns true if some seed is not known to be this node itself.
+    pub fn has_other_seeds(&self) -> bool {
+        self.seeds
+            .table
+            .values()
+            .any(|seed| seed.last_error.as_deref() != Some(ITSELF))
+    }
+
+    /// Returns true if this node has other seeds than itself, and reaches a member through each.
+    pub fn has_reached_all_seeds(&self) -> bool {
+        self.has_other_seeds() && self.others().all(|seed| seed.connected)
+    }
+
+    /// Returns true if the first attempt to reach a seed, or one that has just led to a peer, may still find another
+    /// node. Addresses for which `is_known` returns true do not count.
+    pub fn awaits_seeds(&self, is_known: impl Fn(SocketAddr) -> bool) -> bool {
+        self.seeds
+            .table
+            .values()
+            .filter(|seed| !seed.has_been_tried || seed.is_reached)
+            .any(|seed| {
+                let mut open = seed.untried.iter().chain(seed.dials.values());
+                seed.state == SeedState::Resolving || open.any(|addr| !is_known(*addr))
+            })
     }
 
     fn try_seed(&mut self, now: Instant, name: &str) {
@@ -490,16 +549,22 @@ impl Mesh {
         });
     }
 
+    /// Dials the next address of a seed. Ends the attempt if none is left, and no dial runs.
     fn try_next_address(&mut self, now: Instant, name: &str) {
-        let is_full = self.is_full();
-        let seed = self.seeds.seed_mut(name);
-        if is_full && !seed.untried.is_empty() {
-            seed.untried.clear();
-            seed.error = Some("too many connections here".to_owned());
+        let mut untried = std::mem::take(&mut self.seeds.seed_mut(name).untried);
+        if self.up > 0 {
+            // The module `dialling` is responsible for the addresses of living members.
+            untried.retain(|addr| *addr != self.addr && !self.is_member_at(*addr));
+        }
+        if self.is_full() && !untried.is_empty() {
+            untried.clear();
+            self.seeds.seed_mut(name).error = Some("too many connections here".to_owned());
         }
 
-        let Some(addr) = seed.untried.pop_front() else {
-            self.end_attempt(now, name);
+        let Some(addr) = untried.pop_front() else {
+            if self.seeds.seed_mut(name).dials.is_empty() {
+                self.end_attempt(now, name);
+            }
             return;
         };
         let dial = self.begin_dial(Dial {
@@ -507,7 +572,12 @@ impl Mesh {
             addr,
             class: DialClass::Seed,
         });
-        self.seeds.seed_mut(name).state = SeedState::Dialling(dial);
+
+        let seed = self.seeds.seed_mut(name);
+        seed.state = SeedState::Dialling;
+        seed.since = Some(now);
+        seed.untried = untried;
+        seed.dials.insert(dial, addr);
     }
 
     /// Ends an attempt after this node has tried all addresses of the seed.
@@ -517,6 +587,7 @@ impl Mesh {
         seed.state = SeedState::Waiting;
         seed.since = Some(now);
         seed.jitter = jitter;
+        seed.has_been_tried = true;
 
         let reason = seed.error.take().unwrap_or_else(|| ITSELF.to_owned());
         if std::mem::take(&mut seed.is_reached) {

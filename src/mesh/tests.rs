@@ -1363,6 +1363,27 @@ fn every_address_of_a_seed_is_tried_in_turn_and_the_name_resolved_again_on_every
 }
 
 #[test]
+fn dead_addresses_of_a_seed_are_dialled_side_by_side() {
+    let mut story = Story::new();
+    let addrs: Vec<SocketAddr> = (1..=6).map(addr).collect();
+    story.mesh.join(story.now, vec!["pods:1".to_owned()]);
+    story
+        .mesh
+        .handle_resolved(story.now, "pods:1", Ok(addrs.clone()));
+    story.pass(seeds::NEXT_ADDRESS_DELAY * 5);
+    let dials = story.dials();
+    assert_eq!(Vec::from_iter(dials.iter().map(|dial| dial.1)), addrs);
+
+    for (dial, _) in dials {
+        assert!(story.mesh.awaits_seeds(|_| false));
+        story.down(dial, CloseReason::HandshakeTimeout(5 * SECOND));
+    }
+    assert!(!story.mesh.awaits_seeds(|_| false));
+    story.pass(100 * MS);
+    assert_eq!(story.actions(), [resolve("pods:1")]);
+}
+
+#[test]
 fn the_other_addresses_of_a_seed_are_dialled_later_but_never_those_of_connected_peers() {
     let mut story = Story::new();
     let all = [addr(1), home("m"), home("y"), home("z"), addr(2)];

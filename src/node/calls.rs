@@ -208,14 +208,15 @@ impl Node {
     }
 
     /// Declares that a dead member will not come back. All nodes then treat the member as if it had left the cluster,
-    /// and stop dialling it.
+    /// and stop dialling it. If this node only remembers the member, from its state directory or from more than a day
+    /// ago, it forgets the member and tells nobody.
     ///
     /// # Errors
     ///
     /// [`CommandError::NotDead`] if the member is not dead. [`CommandError::UnknownMember`] if there is no such member.
     pub fn force_leave(&self, node: &NodeId) -> Result<(), CommandError> {
         let node = node.clone();
-        self.ask(move |reactor, _| reactor.cluster.swim.force_leave(&node))?
+        self.ask(move |reactor, now| reactor.cluster.force_leave(now, &node))?
     }
 
     /// Explains why this node considers a member alive, suspect or dead. The explanation contains the accusations, the

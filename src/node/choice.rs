@@ -1,12 +1,17 @@
 //! Functions of `Node` that choose among the members. They wait for members that match a
 //! condition, find the owners of an application's key (such as a file name), and tell whether this
-//! node is part of a majority.
+//! node is in contact with the others.
 
 use std::{cmp::Reverse, time::Duration};
 
 use ring::digest;
 
-use crate::{error::NotReady, names::NodeId, node::Node, observe::rows::MemberInfo};
+use crate::{
+    error::NotReady,
+    names::NodeId,
+    node::Node,
+    observe::{contact::NoContact, rows::MemberInfo},
+};
 
 impl Node {
     /// Waits until this node can reach at least `count` members for which `is_wanted` returns true. Returns all such
@@ -56,7 +61,7 @@ impl Node {
     /// ([`MemberUp`](crate::EventKind::MemberUp), [`MemberDead`](crate::EventKind::MemberDead),
     /// [`MemberLeft`](crate::EventKind::MemberLeft)), and when the answers of `may_own` change. When a subscriber gets
     /// such an event, this function already returns the new owners. A node that has just started knows only itself. So
-    /// first wait for [`Ready::Started`](crate::Ready::Started), or call [`wait_for`](Self::wait_for).
+    /// first wait for [`Ready::InContact`](crate::Ready::InContact), or call [`wait_for`](Self::wait_for).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -64,7 +69,7 @@ impl Node {
     /// # let hour = Duration::from_secs(3_600);
     /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
-    /// node.wait_ready(nodosum::Ready::Started, Duration::from_secs(5))?;
+    /// node.wait_ready(nodosum::Ready::InContact, Duration::from_secs(5))?;
     /// let owners = node.owners("nightly report", 1, |_| true);
     /// let is_mine = owners.first() == Some(node.id()) && node.majority();
     /// assert!(is_mine, "there is no other node");
@@ -94,25 +99,41 @@ impl Node {
         rank(key.as_ref(), count, candidates)
     }
 
-    /// Returns true if more than half of all members are alive, and this node has recently heard from them. A dead member
-    /// still counts towards the total, until this node forgets it; see [`Builder::remember_for`](crate::Builder::remember_for). A
-    /// member that has left the cluster does not count. So if a dead member will not come back, call
-    /// [`force_leave`](Self::force_leave). Do so within a day of its death, because the call fails after that.
+    /// Returns whether this node is in contact with its cluster. Without contact, its [`members`](Self::members) say
+    /// little: a node that is cut off sees all others die. [`Ready::InContact`](crate::Ready::InContact) waits for it.
+    ///
+    /// A node is in contact if it has joined through its seeds, and more than half of the members answer it. Members
+    /// that have left do not count. Nor do those that died while a majority still answered, so a cluster can shrink by a
+    /// minority at a time. A node that knows no other member, and has no seed but itself, is in contact too.
+    ///
+    /// A node notices that it is cut off after about 3 s in a cluster of up to ten members, and after 8 s with fifty or
+    /// more. To let only one node act, take a [`lease`](Self::lease).
+    ///
+    /// # Errors
+    ///
+    /// [`NoContact`], which is the reason.
+    pub fn contact(&self) -> Result<(), NoContact> {
+        self.handle.shared.snapshot.standing().contact
+    }
+
+    /// Returns true if more than half of all members answer this node. Unlike for [`contact`](Self::contact), every dead
+    /// member counts towards the total, until this node forgets it; see
+    /// [`Builder::remember_for`](crate::Builder::remember_for). So if a dead member will not come back, call
+    /// [`force_leave`](Self::force_leave).
     ///
     /// After a network partition, at most one side has a majority, unless new members join meanwhile. So a program can
     /// stop its work on the other sides. But this function is not a consensus protocol:
     ///
-    /// - A node notices a partition only when its health pings stay unanswered: after about 3 s in a cluster of up to
-    ///   ten members, and after 8 s with fifty or more. During this time, both sides can have a majority in their own
-    ///   view. It can also happen that no side has a majority.
+    /// - Until a node notices the partition, both sides can have a majority in their own view. It can also happen that no
+    ///   side has one.
     /// - In a cluster that is larger than [`max_connections`](crate::Builder::max_connections), a node judges by the
     ///   connections that it has. If the cluster splits into two large parts, that sample can mislead it until the
     ///   members on the other side are declared dead.
     /// - A node that starts during a partition knows the members on the other side only from its
-    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them, and can be a
-    ///   majority all by itself once its attempt to join has ended. During that attempt, the result is always false.
+    ///   [`state_dir`](crate::Builder::state_dir). Without this directory, it does not count them. The result is
+    ///   false while the node reaches none of its seeds, but without seeds it is a majority all by itself.
     pub fn majority(&self) -> bool {
-        self.handle.shared.snapshot.has_majority()
+        self.handle.shared.snapshot.standing().has_majority
     }
 }
 

@@ -7,6 +7,8 @@ use crate::{
     error::NotReady,
     lease::{VoterState, error::LeaseError},
     node::Node,
+    published::Ready,
+    sys::waker::now,
 };
 
 impl Node {
@@ -20,7 +22,8 @@ impl Node {
     /// [voters](crate::Builder::voters), or if it stops.
     ///
     /// A `timeout` of zero means "only if it is free". The call then fails as soon as it learns that another node holds
-    /// the lease, and waits up to a second for the voters to answer.
+    /// the lease, and waits up to a second for the voters to answer. If this node must first connect to them, it waits up
+    /// to 5 s for that.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -118,16 +121,30 @@ impl Node {
         self.lease_service().ok()?.own_state()
     }
 
-    /// Waits until this node votes, which is one [`lease_time`](crate::Builder::lease_time) after its start. Returns at
-    /// once if this node is no voter. In a rolling restart, wait for this before you stop the next voter.
+    /// Waits until this node votes, which is one [`lease_time`](crate::Builder::lease_time) after its start, and is in
+    /// [contact](Self::contact) with its cluster, so that its votes reach somebody. Returns at once if this node is no
+    /// voter. In a rolling restart, wait for this before you stop the next voter.
     ///
     /// # Errors
     ///
-    /// [`NotReady::Timeout`] or [`NotReady::Stopped`].
+    /// [`NotReady::Timeout`], [`NotReady::Failed`] or [`NotReady::Stopped`].
     pub fn wait_voting(&self, timeout: Duration) -> Result<(), NotReady> {
-        match &self.handle.shared.leases {
-            Some(leases) => leases.wait_voting(timeout),
-            None => Ok(()),
+        let Some(leases) = &self.handle.shared.leases else {
+            return Ok(());
+        };
+        let started_at = now();
+        leases.wait_voting(timeout)?;
+        if leases.own_state().is_none() {
+            return Ok(());
+        }
+
+        let remaining = timeout.saturating_sub(now() - started_at);
+        match self.wait_ready(Ready::InContact, remaining) {
+            Err(NotReady::Timeout { missing, .. }) => {
+                let waited = timeout;
+                Err(NotReady::Timeout { waited, missing })
+            }
+            outcome => outcome,
         }
     }
 

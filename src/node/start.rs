@@ -20,7 +20,7 @@ use super::{
 #[cfg(feature = "http")]
 use crate::http;
 use crate::{
-    apps::{leases::Leases, queries::Queries, rtts::Rtts},
+    apps::{leases::Leases, queries::Queries, receipts::Receipts, rtts::Rtts},
     cluster::Cluster,
     error::StartError,
     lease, membership,
@@ -165,6 +165,7 @@ impl Builder {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             certificate: self.identity.fingerprint(),
             apps: fitting_apps(apps, &self.tags),
+            state_version: Some(0),
             tags: self.tags.clone(),
         };
         self.identity
@@ -223,6 +224,7 @@ impl Builder {
 
         let queries = Arc::new(Queries::new(Arc::clone(apps), context.boot));
         let rtts = Rtts::serve(apps);
+        let receipts = Receipts::serve(apps, context.boot);
         let leases = match self.lease_config()? {
             Some(config) => Some(Leases::start(apps, config).map_err(io::Error::other)?),
             None => None,
@@ -251,6 +253,7 @@ impl Builder {
             subscribers: Arc::clone(&self.subscribers),
             queries,
             rtts,
+            receipts,
             leases,
             state_capacity: self.state_capacity,
             writer,

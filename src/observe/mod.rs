@@ -30,6 +30,7 @@ macro_rules! named {
 }
 
 pub(crate) mod certificates;
+pub(crate) mod contact;
 pub(crate) mod counts;
 pub(crate) mod rows;
 pub(crate) mod state;

@@ -12,7 +12,10 @@ use std::{
 
 use crate::{
     names::{BootId, ClusterName, Fingerprint, KeyId, NodeId},
-    observe::certificates::CertificateStatus,
+    observe::{
+        certificates::CertificateStatus,
+        contact::{Incomplete, NoContact},
+    },
 };
 
 named! {
@@ -549,8 +552,14 @@ pub struct Status {
     pub quiche: &'static str,
     /// The time since the node started.
     pub uptime: Duration,
-    /// True if the node has started and is not leaving; see [`Ready::Started`](crate::Ready::Started).
+    /// True if the node has [started](crate::Ready::Started), is not leaving, and no other process has taken its place.
+    /// It may be alone; [`contact`](Self::contact) is the stricter condition.
     pub ready: bool,
+    /// Whether the node is in contact with its cluster; see [`Node::contact`](crate::Node::contact).
+    pub contact: Result<(), NoContact>,
+    /// Why the node's view of the shared state is incomplete, if it is; see
+    /// [`State::incomplete`](crate::State::incomplete).
+    pub state_incomplete: Option<Incomplete>,
     /// True if the node is leaving the cluster, has left it, or was shut down.
     pub leaving: bool,
     /// The number of members with each status, including this node.

@@ -16,7 +16,7 @@ pub struct StateStats {
     pub capacity_bytes: usize,
     /// The members whose state this node does not hold, because it would exceed `capacity_bytes`.
     pub omitted: Vec<NodeId>,
-    /// The number of members of which a peer offers a newer version than this node has.
+    /// The number of members that have a newer version than this node, or whose changes no peer can pass on.
     pub behind: usize,
     /// The longest time for which this node has been waiting for one of those versions.
     pub lag: Duration,

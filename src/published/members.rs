@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Snapshot, Stage};
+use super::Snapshot;
 use crate::{
     mesh::PeerView,
     names::NodeId,
@@ -103,13 +103,18 @@ impl Snapshot {
 
     /// Returns the other members that are alive or suspect, and all connected peers.
     pub(crate) fn others(&self) -> BTreeSet<NodeId> {
-        let mut others: BTreeSet<NodeId> = self.peers().into_keys().collect();
-        for (node, row) in self.rows().iter() {
-            if row.is_member(|member| !member.is_self && member.status.is_here()) {
-                others.insert(node.clone());
-            }
-        }
+        let mut others = self.living_others();
+        others.extend(self.peers().into_keys());
         others
+    }
+
+    /// Returns the other members that are alive or suspect.
+    pub(crate) fn living_others(&self) -> BTreeSet<NodeId> {
+        self.rows()
+            .iter()
+            .filter(|(_, row)| row.is_member(|member| !member.is_self && member.status.is_here()))
+            .map(|(node, _)| node.clone())
+            .collect()
     }
 
     /// Returns all members.
@@ -149,54 +154,6 @@ impl Snapshot {
             }
         }
         counts
-    }
-
-    /// Returns true if more than half of all nodes are alive and in contact with this node. Always false while this node
-    /// is joining. Nodes that have left do not count at all. Nodes that this node knows only from its state directory
-    /// count towards the total, but not as alive.
-    ///
-    /// A node that is cut off needs long to declare the others dead, because it doubts its own probes. Its connections
-    /// show the truth much sooner. Members that have none yet, or only on demand, count in the same proportion as those
-    /// that have one.
-    pub(crate) fn has_majority(&self) -> bool {
-        if self.stage() == Stage::Joining {
-            return false;
-        }
-
-        let peers = self.peers();
-        let mut all = 0;
-        let mut own = 0;
-        let mut others_alive = 0;
-        let mut heard = 0;
-        let mut silent = 0;
-        for (node, row) in self.rows().iter() {
-            if row.is_member(|member| member.status == MemberStatus::Left) {
-                continue;
-            }
-            all += 1;
-            if !row.is_alive() {
-                continue;
-            }
-            if row.is_member(|member| member.is_self) {
-                own = 1;
-                continue;
-            }
-
-            others_alive += 1;
-            let is_failing = row
-                .peer
-                .as_ref()
-                .is_some_and(|it| it.is_kept && it.is_failing);
-            match peers.get(node) {
-                Some(connection) if connection.is_in_contact() => heard += 1,
-                Some(_) => silent += 1,
-                None if is_failing => silent += 1,
-                None => {}
-            }
-        }
-
-        let others_in_contact = others_alive * heard / usize::max(heard + silent, 1);
-        2 * (own + others_in_contact) > all
     }
 
     /// Returns the members to which this node wants a connection but has none. Stops after the first `limit`.

@@ -6,6 +6,8 @@
 
 mod closed;
 mod connections;
+mod contact;
+pub(crate) mod grace;
 mod members;
 mod ready;
 mod routing;
@@ -26,7 +28,10 @@ use parking_lot::{Condvar, Mutex, RwLock};
 pub use self::ready::Ready;
 #[cfg(feature = "http")]
 pub(crate) use self::ready::seeds_in_words;
-use self::{closed::ClosedLog, members::MemberTable, state::StateStore, traffic::Totals};
+use self::{
+    closed::ClosedLog, contact::PublishedStanding, members::MemberTable, state::StateStore,
+    traffic::Totals,
+};
 pub(crate) use self::{connections::add_dials, members::Row, routing::ConnectionLimits};
 use crate::{
     delivery::inbox::Registry,
@@ -71,6 +76,7 @@ pub(crate) struct Snapshot {
     /// number with the value that it saw earlier.
     changes: AtomicU64,
     members: RwLock<MemberTable>,
+    standing: Mutex<PublishedStanding>,
     seeds: Mutex<Vec<SeedInfo>>,
     links: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
     /// The connection on which this node sends to each peer.

@@ -6,7 +6,10 @@ use super::{Snapshot, Stage};
 use crate::{
     error::NotReady,
     names::NodeId,
-    observe::rows::{MemberInfo, MemberStatus, SeedInfo},
+    observe::{
+        contact::NoContact,
+        rows::{MemberInfo, MemberStatus, SeedInfo},
+    },
     sys::waker::{deadline_after, now},
 };
 
@@ -15,7 +18,8 @@ use crate::{
 #[non_exhaustive]
 pub enum Ready {
     /// The node has tried to join the cluster: a seed has answered, or all seeds have failed. After an answer, the node
-    /// has also waited a short time for the list of members.
+    /// has also waited a short time for the list of members. The node may be alone; [`InContact`](Self::InContact) is
+    /// the stricter condition.
     Started,
     /// The node is connected to at least this number of peers. In a cluster with more members than
     /// [`max_connections`](crate::Builder::max_connections), a node keeps only a few connections, so use
@@ -29,6 +33,9 @@ pub enum Ready {
     /// In a cluster with more members than [`max_connections`](crate::Builder::max_connections), the
     /// node does not wait for the members to which it connects only on demand.
     FullMesh,
+    /// The node is in contact with its cluster; see [`Node::contact`](crate::Node::contact). Wait for this before you
+    /// rely on the list of members.
+    InContact,
 }
 
 impl fmt::Display for Ready {
@@ -39,6 +46,7 @@ impl fmt::Display for Ready {
             Self::Peers(count) => write!(f, "{count} peers connected"),
             Self::Members(count) => write!(f, "{count} members alive"),
             Self::FullMesh => f.write_str("full mesh"),
+            Self::InContact => f.write_str("in contact"),
         }
     }
 }
@@ -126,6 +134,7 @@ impl Snapshot {
         let connected = self.peers.read().len();
         match ready {
             Ready::Started => self.stage() != Stage::Joining,
+            Ready::InContact => self.has_reached(Ready::Started) && self.standing().contact.is_ok(),
             Ready::Peers(count) => connected >= count,
             Ready::Members(count) => self.alive_count() >= count,
             Ready::FullMesh => {
@@ -142,6 +151,11 @@ impl Snapshot {
 
         let mut missing = match ready {
             Ready::Started | Ready::FullMesh => Vec::new(),
+            Ready::InContact => {
+                // The node may have made contact just after the timeout.
+                let why = self.standing().contact.err().unwrap_or(NoContact::Joining);
+                return self.explain_no_contact(why);
+            }
             Ready::Peers(count) => vec![format!("{connected} of {count} peers connected")],
             Ready::Members(count) => vec![format!("{alive} of {count} members alive")],
         };
@@ -177,7 +191,7 @@ impl Snapshot {
 
     /// If this node is joining the cluster or has no peer, returns one sentence about each seed, for an error message.
     /// Otherwise, returns an empty list.
-    pub(crate) fn why_alone(&self) -> Vec<String> {
+    fn why_alone(&self) -> Vec<String> {
         let seeds = self.seeds();
         let is_alone = self.peers.read().is_empty() && !seeds.is_empty();
         if is_alone || self.stage() == Stage::Joining {

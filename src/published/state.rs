@@ -14,15 +14,40 @@ use std::{
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
+use super::grace::{Grace, Kept};
 use crate::{
-    names::NodeId,
-    observe::state::{MemberState, StateStats},
+    names::{BootId, NodeId},
+    observe::{
+        contact::{Incomplete, NoContact},
+        state::{MemberState, StateStats},
+    },
     state::{Counters, Map},
     sys::waker::now,
 };
 
 /// The maps of all nodes that have one.
 pub(crate) type View = Arc<BTreeMap<NodeId, Arc<Map>>>;
+
+/// What has become of the map of another node.
+#[derive(Debug)]
+pub(crate) enum Change {
+    Arrived {
+        boot: BootId,
+        map: Arc<Map>,
+    },
+    /// The member has left or restarted.
+    Retired,
+    /// The member is dead or no longer trusted, or its map does not fit.
+    Dropped,
+}
+
+/// Everything that a watch reports, at one moment.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Moment {
+    pub(crate) view: View,
+    pub(crate) kept: Kept,
+    pub(crate) incomplete: Option<Incomplete>,
+}
 
 /// What only the reactor knows about the replication.
 #[derive(Debug, Clone, Default)]
@@ -47,12 +72,30 @@ pub(crate) struct StateStore {
     progress: Mutex<Progress>,
 }
 
-#[derive(Default)]
 struct Inner {
     view: View,
+    /// The process of each other node in `view`.
+    processes: BTreeMap<NodeId, BootId>,
+    incomplete: Option<Incomplete>,
     watchers: BTreeMap<WatcherId, Sender<()>>,
+    /// Has an entry for each watcher with a grace period.
+    graces: BTreeMap<WatcherId, Grace>,
     next_watcher: u64,
     is_closed: bool,
+}
+
+impl Default for Inner {
+    fn default() -> Self {
+        Self {
+            view: View::default(),
+            processes: BTreeMap::new(),
+            incomplete: Some(Incomplete::NoContact(NoContact::Joining)),
+            watchers: BTreeMap::new(),
+            graces: BTreeMap::new(),
+            next_watcher: 0,
+            is_closed: false,
+        }
+    }
 }
 
 impl Inner {
@@ -60,6 +103,27 @@ impl Inner {
         for watcher in self.watchers.values() {
             // A full channel wakes its watcher too.
             let _ = watcher.try_send(());
+        }
+    }
+
+    fn apply(&mut self, now: Instant, node: NodeId, change: Change) {
+        let view = Arc::make_mut(&mut self.view);
+        if let Change::Arrived { boot, map } = change {
+            for grace in self.graces.values_mut() {
+                grace.hand_over(&node, &map);
+            }
+            self.processes.insert(node.clone(), boot);
+            view.insert(node, map);
+            return;
+        }
+
+        self.processes.remove(&node);
+        if let Some(last) = view.remove(&node)
+            && matches!(change, Change::Retired)
+        {
+            for grace in self.graces.values_mut() {
+                grace.keep(now, &node, &last);
+            }
         }
     }
 }
@@ -71,6 +135,29 @@ impl StateStore {
 
     pub(crate) fn map(&self, node: &NodeId) -> Option<Arc<Map>> {
         self.inner.lock().view.get(node).cloned()
+    }
+
+    /// Returns the version that readers see of one process of `node`, or 0.
+    pub(crate) fn version_of(&self, node: &NodeId, boot: BootId) -> u64 {
+        let inner = self.inner.lock();
+        if inner.processes.get(node) != Some(&boot) {
+            return 0;
+        }
+        inner.view[node].version()
+    }
+
+    pub(crate) fn incomplete(&self) -> Option<Incomplete> {
+        self.inner.lock().incomplete.clone()
+    }
+
+    pub(crate) fn moment(&self, watcher: WatcherId) -> Moment {
+        let inner = self.inner.lock();
+        let grace = inner.graces.get(&watcher);
+        Moment {
+            view: Arc::clone(&inner.view),
+            kept: grace.map(|it| Arc::clone(&it.kept)).unwrap_or_default(),
+            incomplete: inner.incomplete.clone(),
+        }
     }
 
     /// Changes the map of this node, `me`. Returns true if the caller must wake the reactor.
@@ -95,24 +182,28 @@ impl StateStore {
         inner.view.get(me).cloned()
     }
 
-    /// Replaces or removes the maps of other nodes, all at one moment.
+    /// Changes the maps of other nodes, and whether they are all, at one moment. Also ends the grace periods that are
+    /// over, and returns the end of the next.
     pub(crate) fn show(
         &self,
-        changed: Vec<(NodeId, Option<Arc<Map>>)>,
+        now: Instant,
+        changes: Vec<(NodeId, Change)>,
+        incomplete: Option<Incomplete>,
         omitted: &BTreeSet<NodeId>,
-    ) {
-        // A watcher that sees a map vanish must be able to tell whether it did not fit.
+    ) -> Option<Instant> {
+        // A reader that learns of omitted maps must find their names.
         self.progress.lock().omitted = omitted.iter().cloned().collect();
 
         let mut inner = self.inner.lock();
-        let view = Arc::make_mut(&mut inner.view);
-        for (node, map) in changed {
-            match map {
-                Some(map) => view.insert(node, map),
-                None => view.remove(&node),
-            };
+        inner.incomplete = incomplete;
+        for (node, change) in changes {
+            inner.apply(now, node, change);
+        }
+        for grace in inner.graces.values_mut() {
+            grace.expire(now);
         }
         inner.wake_watchers();
+        inner.graces.values().filter_map(Grace::next_expiry).min()
     }
 
     pub(crate) fn show_progress(&self, progress: Progress) {
@@ -133,14 +224,23 @@ impl StateStore {
         (id, receiver)
     }
 
+    /// Keeps for a watcher the entries under `prefix` of members that leave or restart from now on.
+    pub(crate) fn set_grace(&self, id: WatcherId, prefix: &str, period: Duration) {
+        let grace = Grace::new(prefix, period);
+        self.inner.lock().graces.insert(id, grace);
+    }
+
     pub(crate) fn unsubscribe(&self, id: WatcherId) {
-        self.inner.lock().watchers.remove(&id);
+        let mut inner = self.inner.lock();
+        inner.watchers.remove(&id);
+        inner.graces.remove(&id);
     }
 
     /// Ends all subscriptions, because the node has stopped.
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.is_closed = true;
+        inner.incomplete = Some(Incomplete::NoContact(NoContact::Left));
         inner.watchers.clear();
     }
 

@@ -84,7 +84,7 @@ impl Reactor {
                     self.endpoint.command(connection, WorkerCommand::Accept);
                     self.on_up(connection, &peer);
                     if shares_state {
-                        self.on_state_link(now, connection, &peer);
+                        self.on_state_link(connection, &peer);
                     }
                 }
             }

@@ -306,7 +306,7 @@ impl Reactor {
             .members()
             .any(|member| is_denied(&member.record.record.certificate));
         self.endpoint.close_denied(&DenyList::default(), &expelled);
-        self.publish_changes();
+        self.publish_changes(now);
 
         for node in expelled {
             if of_removed_ca.contains(&node) {

@@ -261,7 +261,7 @@ impl Reactor {
         };
 
         // Publishes this node's own row now, so that applications find it in the list of members from the start.
-        reactor.publish_changes();
+        reactor.publish_changes(Instant::now());
         reactor.publish_limits();
         reactor
     }
@@ -385,7 +385,7 @@ impl Reactor {
     fn execute_all_after_close(&mut self, now: Instant, mut unacknowledged: u64) -> u64 {
         loop {
             self.cluster.pass_on(now);
-            self.publish_changes();
+            self.publish_changes(now);
             if let Some(action) = self.cluster.poll_action() {
                 self.execute(now, action);
             } else if let Some(event) = self.cluster.poll_event() {

@@ -12,6 +12,7 @@ use crate::{
     membership,
     names::{Fingerprint, NodeId},
     observe::{
+        contact::NoContact,
         counts::{GossipStats, QueueStats, Stats},
         rows::{
             ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts, EventCounts,
@@ -61,8 +62,16 @@ impl Reactor {
 
     /// Publishes all members that have changed. The caller sends the events about these changes only afterwards. So an
     /// application that gets an event can already read the new state.
-    pub(super) fn publish_changes(&mut self) {
-        while let Some(node) = self.cluster.poll_changed() {
+    pub(super) fn publish_changes(&mut self, now: Instant) {
+        let changed: Vec<NodeId> = std::iter::from_fn(|| self.cluster.poll_changed()).collect();
+        for node in &changed {
+            let is_kept = self.cluster.mesh.peer(node).is_some_and(|it| it.is_kept);
+            self.on_state_owner_changed(node, is_kept);
+        }
+        // A reader that sees a member die must already be able to tell that this node is cut off.
+        self.show_contact_and_state(now);
+
+        for node in changed {
             self.note_issuer(&node);
             let cluster = &self.cluster;
             let own = &cluster.swim.me().record;
@@ -91,8 +100,6 @@ impl Reactor {
                 }
             });
             let peer = cluster.mesh.peer(&node);
-            self.on_state_owner_changed(&node, peer.as_ref().is_some_and(|it| it.is_kept));
-            self.show_state();
             self.shared.snapshot.show(&node, Row { member, peer });
         }
     }
@@ -148,6 +155,7 @@ impl Shared {
         let queries = &self.queries.counters;
         let (certificate_begins, certificate_ends) = *self.certificate.lock();
         let stage = snapshot.stage();
+        let contact = snapshot.standing().contact;
 
         Status {
             node: self.node.clone(),
@@ -155,7 +163,9 @@ impl Shared {
             version: env!("CARGO_PKG_VERSION"),
             quiche: QUICHE_VERSION,
             uptime: self.context.started_at.elapsed(),
-            ready: stage == Stage::Started,
+            ready: stage == Stage::Started && contact != Err(NoContact::Displaced),
+            contact,
+            state_incomplete: snapshot.state.incomplete(),
             leaving: matches!(stage, Stage::Leaving | Stage::Stopped),
             members: snapshot.member_counts(),
             connections: ConnectionCounts {

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 
 use crate::{
     apps::{
-        context::AppContext, leases::Leases, queries::Queries, rtts::Rtts, subscribers::Subscribers,
+        context::AppContext, leases::Leases, queries::Queries, receipts::Receipts, rtts::Rtts,
+        subscribers::Subscribers,
     },
     error::CommandError,
     membership,
@@ -68,6 +69,7 @@ pub(crate) struct Shared {
     pub(crate) queries: Arc<Queries>,
     /// Asks other nodes for the round-trip times that they have measured, and answers the same question from them.
     pub(crate) rtts: Rtts,
+    pub(crate) receipts: Receipts,
     /// `None` if the node has no list of voters.
     pub(crate) leases: Option<Arc<Leases>>,
     /// The most bytes of shared state that this node holds of other members.

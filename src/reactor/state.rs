@@ -4,20 +4,20 @@
 //! the use of one.
 
 use std::{
-    collections::BTreeSet,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use crate::{
     cluster::Cluster,
     names::{BootId, ConnectionId, NodeId},
-    observe::rows::MemberStatus,
-    published::state::Progress,
+    observe::contact::Incomplete,
+    published::state::{Change, Progress},
     reactor::{
         Reactor,
         rate_limit::{Rate, RateLimiter},
     },
-    state::{self, Members, Replica, Replicator, Signer, Unsynced},
+    state::{self, Members, Replica, Replicator, Signer},
     transport::Context,
     trust::Verifier,
     wire::{control::Control, record::Signed, state::StateFrame},
@@ -39,6 +39,10 @@ pub(super) struct Replication {
     /// The certificate with which this node has last signed its map.
     signed_with: Option<[u8; 32]>,
     omitted_lines: RateLimiter,
+    /// What readers have been told about the completeness of their view.
+    shown_incomplete: Option<Incomplete>,
+    /// When the next grace period of a watch ends.
+    grace_ends_at: Option<Instant>,
 }
 
 impl Replication {
@@ -51,6 +55,8 @@ impl Replication {
             publish_at: now,
             signed_with: None,
             omitted_lines: RateLimiter::new(OMITTED_LINES),
+            shown_incomplete: None,
+            grace_ends_at: None,
         }
     }
 }
@@ -74,8 +80,19 @@ impl<'a> KnownMembers<'a> {
 
 impl Members for KnownMembers<'_> {
     fn living(&self, node: &NodeId) -> Option<BootId> {
-        let member = self.cluster.swim.member(node)?;
-        member.status.is_here().then_some(member.record.record.boot)
+        self.cluster.living_process(node)
+    }
+
+    fn is_known(&self, node: &NodeId) -> bool {
+        self.cluster.swim.member(node).is_some()
+    }
+
+    fn announced(&self, node: &NodeId) -> Option<u64> {
+        self.cluster.announced_state(node)
+    }
+
+    fn expects_link(&self, node: &NodeId) -> bool {
+        self.cluster.expects_link(node)
     }
 
     fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {
@@ -88,9 +105,9 @@ impl Members for KnownMembers<'_> {
 }
 
 impl Reactor {
-    pub(super) fn on_state_link(&mut self, now: Instant, connection: ConnectionId, peer: &NodeId) {
+    pub(super) fn on_state_link(&mut self, connection: ConnectionId, peer: &NodeId) {
         let core = &mut self.replication.core;
-        core.handle_up(now, connection, peer.clone());
+        core.handle_up(connection, peer.clone());
         let is_kept = self.cluster.mesh.peer(peer).is_some_and(|it| it.is_kept);
         core.handle_kept(connection, is_kept);
     }
@@ -139,13 +156,46 @@ impl Reactor {
             .handle_distrust(now, &members, is_trusted);
     }
 
-    /// Lets applications see the maps that have changed.
-    pub(super) fn show_state(&mut self) {
-        let core = &mut self.replication.core;
-        let changed: Vec<_> = std::iter::from_fn(|| core.poll_changed()).collect();
-        if !changed.is_empty() {
-            self.shared.snapshot.state.show(changed, core.omitted());
+    /// Lets applications see whether this node is in contact, the maps that have changed, and whether those are all.
+    /// The cluster must have no changes left to report.
+    pub(super) fn show_contact_and_state(&mut self, now: Instant) {
+        let snapshot = &self.shared.snapshot;
+        let standing = self.cluster.standing(now);
+        let incomplete = self.replication.core.incomplete(standing.incomplete());
+        snapshot.show_standing(standing, self.cluster.standing_expires_at());
+
+        let mut changes = Vec::new();
+        while let Some((node, _)) = self.replication.core.poll_changed() {
+            let change = self.change_of(&node);
+            changes.push((node, change));
         }
+
+        let replication = &mut self.replication;
+        let has_grace_ended = replication.grace_ends_at.is_some_and(|at| at <= now);
+        if changes.is_empty() && incomplete == replication.shown_incomplete && !has_grace_ended {
+            return;
+        }
+        replication.shown_incomplete.clone_from(&incomplete);
+        let omitted = replication.core.omitted();
+        replication.grace_ends_at = snapshot.state.show(now, changes, incomplete, omitted);
+        snapshot.wake();
+    }
+
+    fn change_of(&self, node: &NodeId) -> Change {
+        let core = &self.replication.core;
+        if let Some(replica) = core.replica(node) {
+            let map = Arc::clone(&replica.map);
+            let boot = replica.boot;
+            return Change::Arrived { boot, map };
+        }
+
+        if let Some(boot) = core.dropped_process(node)
+            && let Some(member) = self.cluster.swim.member(node)
+            && (member.record.record.left || member.record.record.boot != boot)
+        {
+            return Change::Retired;
+        }
+        Change::Dropped
     }
 
     /// Takes the step of shared state in a turn of the reactor.
@@ -156,7 +206,7 @@ impl Reactor {
         let core = &mut self.replication.core;
         core.set_large(self.cluster.swim.is_large());
         core.handle_timeout(now, &members);
-        self.show_state();
+        self.execute_all(now);
         self.show_state_progress(now);
 
         while let Some((connection, frame)) = self.replication.core.poll_transmit() {
@@ -167,7 +217,11 @@ impl Reactor {
     pub(super) fn next_replication(&self) -> Option<Instant> {
         let is_unpublished = self.shared.snapshot.state.is_unpublished();
         let publish_at = is_unpublished.then_some(self.replication.publish_at);
-        let deadlines = [publish_at, self.replication.core.poll_timeout()];
+        let deadlines = [
+            publish_at,
+            self.replication.core.poll_timeout(),
+            self.replication.grace_ends_at,
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -198,6 +252,7 @@ impl Reactor {
             Ok(signature) => {
                 replication.signed_with = Some(certificate);
                 let head = Signed { payload, signature };
+                self.cluster.handle_state_published(map.version());
                 replication.core.publish(Replica { boot, map, head });
             }
             Err(error) => {
@@ -226,32 +281,5 @@ impl Reactor {
             behind_since: core.behind_since().min(),
             counters: core.counters(),
         });
-    }
-
-    /// Returns what this node lacks of the state that its peers had when they connected, and the members whose state
-    /// does not fit.
-    pub(crate) fn unsynced_state(&mut self, now: Instant) -> (BTreeSet<Unsynced>, Vec<NodeId>) {
-        self.show_state();
-        let members = KnownMembers::new(&self.cluster, &self.verifier);
-        let core = &self.replication.core;
-        let mut lacking = core.unsynced(now, &members);
-
-        // The first peer may know nothing: it may be old, or have just joined itself. So the peers that are about to
-        // connect count too.
-        let listed = core.listed_peers();
-        for member in self.cluster.swim.members() {
-            let record = &member.record.record;
-            let is_expected = member.status == MemberStatus::Alive
-                && record.shares_state()
-                && self
-                    .cluster
-                    .mesh
-                    .peer(&record.node)
-                    .is_some_and(|it| it.is_kept && !it.is_failing);
-            if is_expected && !listed.contains(&record.node) {
-                lacking.insert(Unsynced::Offers(record.node.clone()));
-            }
-        }
-        (lacking, core.omitted().iter().cloned().collect())
     }
 }

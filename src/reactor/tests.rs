@@ -77,6 +77,7 @@ fn record(identity: &Identity, left: bool) -> Arc<VerifiedRecord> {
         version: "0".into(),
         certificate: identity.fingerprint(),
         apps: None,
+        state_version: None,
     };
     identity.sign(record).unwrap()
 }

@@ -203,6 +203,17 @@ impl Roster {
             .map(|(node, _)| node)
     }
 
+    /// Returns true if the roster remembers `node` as dead.
+    pub fn is_dead(&self, node: &NodeId) -> bool {
+        self.gone.get(node).is_some_and(|gone| !gone.left)
+    }
+
+    /// Forgets a member that is gone.
+    pub fn forget(&mut self, node: &NodeId) {
+        self.gone.remove(node);
+        self.changed = true;
+    }
+
     /// Returns how many members the roster could not remember or save because it was full.
     pub fn dropped(&self) -> u64 {
         self.dropped
@@ -266,11 +277,15 @@ impl Roster {
     /// Returns the entries for a roster file: all members in `here`, and all members that are dead
     /// or have left. `here` must contain all members that are alive or suspect, except this node.
     /// `certificate` must return the certificate with the given fingerprint.
+    ///
+    /// A dead member for which `may_be_alive` returns true is saved as suspect, so that a restart does not make a node
+    /// forget that it is cut off.
     pub fn entries<'a>(
         &mut self,
         now: Instant,
         here: impl Iterator<Item = (&'a VerifiedRecord, MemberStatus)>,
         certificate: impl Fn(&[u8; 32]) -> Arc<[u8]>,
+        may_be_alive: impl Fn(&NodeId) -> bool,
     ) -> Vec<Entry> {
         self.handle_saved(now);
 
@@ -280,11 +295,13 @@ impl Roster {
             status,
             gone_for: Duration::ZERO,
         });
-        let gone = self.gone.values().map(|gone| Entry {
+        let gone = self.gone.iter().map(|(node, gone)| Entry {
             record: gone.last.signed().clone(),
             certificate: certificate(&gone.last.record().certificate),
             status: if gone.left {
                 MemberStatus::Left
+            } else if may_be_alive(node) {
+                MemberStatus::Suspect
             } else {
                 MemberStatus::Dead
             },
@@ -374,6 +391,7 @@ mod tests {
             version: "0.1.0".into(),
             certificate: [0; 32],
             apps: None,
+            state_version: None,
         };
         let signed = SignedRecord {
             payload: record.encode(),
@@ -397,7 +415,7 @@ mod tests {
 
     fn saved(roster: &mut Roster, now: Instant) -> Vec<Entry> {
         let none = std::iter::empty();
-        roster.entries(now, none, |_| Arc::from([5; 500]))
+        roster.entries(now, none, |_| Arc::from([5; 500]), |_| false)
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::{
 
 use super::{
     Behind, Members, Replica, Replicator, Signer, Version,
+    completeness::MAX_LAG,
     source::{Claim, OpenFetch},
 };
 use crate::{
@@ -35,13 +36,19 @@ struct Candidate {
 }
 
 impl Replicator {
-    /// Does whatever the map of `node` needs now: drops it, fetches it, or plans the next look at it.
+    /// Handles any change that concerns the map of `node`.
     pub(super) fn reconsider(&mut self, now: Instant, members: &impl Members, node: &NodeId) {
         if *node == self.me {
             return;
         }
         let since = self.behind.remove(node).map_or(now, |behind| behind.since);
         self.omitted.remove(node);
+        self.update_map(now, members, node, since);
+        self.review(now, members, node, since);
+    }
+
+    /// Does whatever the map of `node` needs now: drops it, fetches it, or plans the next look at it.
+    fn update_map(&mut self, now: Instant, members: &impl Members, node: &NodeId, since: Instant) {
         let Some(boot) = self.drop_if_gone(members, node) else {
             return;
         };
@@ -60,7 +67,11 @@ impl Replicator {
             }
         }
 
-        let check_at = self.fetch_if_due(now, node, boot, candidates);
+        let mut check_at = self.fetch_if_due(now, node, boot, candidates);
+        let stale_at = since + MAX_LAG;
+        if now < stale_at {
+            check_at = Some(check_at.map_or(stale_at, |at| at.min(stale_at)));
+        }
         self.behind.insert(node.clone(), Behind { since, check_at });
         self.check_at = [self.check_at, check_at].into_iter().flatten().min();
     }

@@ -14,9 +14,11 @@
 //! - `map` has the entries of one node, and `delta` the difference between two versions.
 //! - `source` has what a peer offers, and `fetching` chooses whom to ask.
 //! - `outgoing` packs the frames for a peer, and `relay` decides when offers are passed on.
+//! - `completeness` knows which maps this node lacks.
 //!
 //! This module has no socket, clock or key. The caller signs and verifies.
 
+mod completeness;
 mod delta;
 mod fetching;
 mod map;
@@ -29,17 +31,17 @@ mod tests;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use prost::Message as _;
 
+use self::{completeness::CatchUp, outgoing::Outgoing, relay::Relay, source::Source};
 pub use self::{
     delta::{Replica, head},
     map::{Changes, Edit, MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS, Map},
     outgoing::WINDOW,
 };
-use self::{outgoing::Outgoing, relay::Relay, source::Source};
 use crate::{
     names::{BootId, ConnectionId, NodeId},
     wire::{record::Signed, state::StateFrame},
@@ -49,10 +51,6 @@ use crate::{
 /// because a withdrawal can come later than the offer for a new member.
 const MAX_OFFERS: usize = 2 * 16_384;
 
-/// A peer's first offers can arrive before its list of members. For this long, [`Replicator::unsynced`] also waits for
-/// the maps of unknown processes. It cannot wait for ever, because this node may have denied them.
-const MEMBERSHIP_GRACE: Duration = Duration::from_secs(5);
-
 /// The fingerprint of a certificate.
 pub type Signer = [u8; 32];
 
@@ -60,6 +58,16 @@ pub type Signer = [u8; 32];
 pub trait Members {
     /// Returns the process of `node`, if `node` is alive or suspect.
     fn living(&self, node: &NodeId) -> Option<BootId>;
+
+    /// Returns true if `node` is in the table of members, with any status.
+    fn is_known(&self, node: &NodeId) -> bool;
+
+    /// Returns the version that the map of `node` has at least, by its record. 0 means that it has no map, and `None`
+    /// that its record does not say.
+    fn announced(&self, node: &NodeId) -> Option<u64>;
+
+    /// Returns true if `node` has a connection that works, or is about to get one.
+    fn expects_link(&self, node: &NodeId) -> bool;
 
     /// Returns the certificate with which `node` has signed `head`, or `None` if the signature is invalid.
     fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer>;
@@ -85,7 +93,6 @@ impl Version {
 #[derive(Debug)]
 struct Link {
     peer: NodeId,
-    up_at: Instant,
     /// True if this node keeps the peer connected, also while no application needs it.
     is_kept: bool,
     source: Source,
@@ -100,7 +107,7 @@ impl Link {
     }
 }
 
-/// A member of which some peer offers a newer version than this node has.
+/// A member that has a newer version than this node holds, by an offer or by its record.
 #[derive(Debug, Clone, Copy)]
 struct Behind {
     since: Instant,
@@ -117,15 +124,6 @@ pub struct Counters {
     pub received_bytes: u64,
     /// The offers, fetches and answers that were malformed, beyond a limit, or not signed by their owner.
     pub refused: u64,
-}
-
-/// Something that a node lacks to have what its peers had when they connected.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unsynced {
-    /// The first list of offers of this peer.
-    Offers(NodeId),
-    /// The map of this member.
-    Map(NodeId),
 }
 
 /// The shared state of one node.
@@ -146,6 +144,10 @@ pub struct Replicator {
     /// The members whose maps do not fit.
     omitted: BTreeSet<NodeId>,
     behind: BTreeMap<NodeId, Behind>,
+    /// Those of `behind` for lack of which the view is incomplete.
+    lacking: BTreeSet<NodeId>,
+    /// `None` once the view has been complete.
+    catch_up: Option<CatchUp>,
     /// Not later than any `check_at` in `behind`.
     check_at: Option<Instant>,
     /// The nodes that the current call must still reconsider.
@@ -170,6 +172,8 @@ impl Replicator {
             capacity_bytes,
             omitted: BTreeSet::new(),
             behind: BTreeMap::new(),
+            lacking: BTreeSet::new(),
+            catch_up: Some(CatchUp::default()),
             check_at: None,
             unsettled: BTreeSet::new(),
             links: BTreeMap::new(),
@@ -201,10 +205,9 @@ impl Replicator {
     }
 
     /// Handles a new connection to a peer that knows shared state.
-    pub fn handle_up(&mut self, now: Instant, connection: ConnectionId, peer: NodeId) {
+    pub fn handle_up(&mut self, connection: ConnectionId, peer: NodeId) {
         let link = Link {
             peer,
-            up_at: now,
             is_kept: false,
             source: Source::default(),
             outgoing: None,
@@ -236,7 +239,10 @@ impl Replicator {
         self.ready.remove(&connection);
 
         for node in link.source.into_nodes() {
-            if self.behind.contains_key(&node) || self.omitted.contains(&node) {
+            if self.behind.contains_key(&node)
+                || self.omitted.contains(&node)
+                || !self.is_offered(&node)
+            {
                 self.unsettled.insert(node);
             }
         }
@@ -309,6 +315,13 @@ impl Replicator {
                 self.counters.refused += 1;
                 continue;
             };
+            if let Some(catch_up) = &mut self.catch_up
+                && let Some(claim) = link.source.claim(&node)
+                && !link.source.has_listed_all
+            {
+                catch_up.note_offer(now, members, &node, claim.version.boot);
+            }
+
             // In a full mesh, nearly all offers are old news, and each look at a node costs a pass over all links.
             let is_held = self.replicas.get(&node).is_some_and(|replica| {
                 offer.boot == replica.boot.0 && offer.version <= replica.map.version()
@@ -319,6 +332,10 @@ impl Replicator {
         }
         if frame.ends_first_offers {
             link.source.has_listed_all = true;
+            if let Some(catch_up) = &mut self.catch_up {
+                catch_up.note_list(&link.peer, link.source.claim(&link.peer).is_some());
+                self.unsettled.insert(link.peer.clone());
+            }
         }
 
         let mut answers = Vec::new();
@@ -343,6 +360,9 @@ impl Replicator {
 
     /// Does what is due. An early call does nothing.
     pub fn handle_timeout(&mut self, now: Instant, members: &impl Members) {
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.handle_timeout(now);
+        }
         if self.check_at.is_some_and(|at| at <= now) {
             let times = self.behind.values().filter_map(|behind| behind.check_at);
             self.check_at = times.filter(|at| *at > now).min();
@@ -366,7 +386,8 @@ impl Replicator {
 
     /// Returns the deadline by which the caller must call [`handle_timeout`](Self::handle_timeout).
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let deadlines = [self.check_at, self.relay.poll_timeout()];
+        let catch_up = self.catch_up.as_ref().and_then(CatchUp::poll_timeout);
+        let deadlines = [self.check_at, self.relay.poll_timeout(), catch_up];
         deadlines.into_iter().flatten().min()
     }
 
@@ -410,7 +431,7 @@ impl Replicator {
         &self.omitted
     }
 
-    /// Returns, for each member of which a newer version is on offer, since when this node has been waiting for it.
+    /// Returns, for each member that has a newer version, since when this node has been waiting for it.
     pub fn behind_since(&self) -> impl ExactSizeIterator<Item = Instant> {
         self.behind.values().map(|behind| behind.since)
     }
@@ -420,42 +441,23 @@ impl Replicator {
         self.counters
     }
 
-    /// Returns the peers whose first list of offers has arrived.
-    pub fn listed_peers(&self) -> BTreeSet<&NodeId> {
-        self.links
-            .values()
-            .filter(|link| link.source.has_listed_all)
-            .map(|link| &link.peer)
-            .collect()
-    }
-
-    /// Returns what this node lacks of what its peers had when they connected. Omitted maps are not listed.
-    pub fn unsynced(&self, now: Instant, members: &impl Members) -> BTreeSet<Unsynced> {
-        let mut lacking = BTreeSet::new();
-        for link in self.links.values().filter(|link| link.outgoing.is_some()) {
-            if !link.source.has_listed_all {
-                lacking.insert(Unsynced::Offers(link.peer.clone()));
-            }
-
-            for (node, claim) in link.source.claims() {
-                if claim.first_number == 0 || *node == self.me || self.omitted.contains(node) {
-                    continue;
-                }
-                let is_lacking = if members.living(node) == Some(claim.version.boot) {
-                    let held = self.replicas.get(node).map_or(0, |it| it.map.version());
-                    held < claim.first_number
-                } else {
-                    now < link.up_at + MEMBERSHIP_GRACE
-                };
-                if is_lacking {
-                    lacking.insert(Unsynced::Map(node.clone()));
-                }
-            }
-        }
-        lacking
+    /// Returns the process of `node` whose map this node has dropped, unless it was distrusted.
+    pub fn dropped_process(&self, node: &NodeId) -> Option<BootId> {
+        self.floors.get(node).map(|floor| floor.boot)
     }
 
     // ---- helpers
+
+    /// Returns true if some peer offers the map that this node holds of `node`, in any version.
+    fn is_offered(&self, node: &NodeId) -> bool {
+        let Some(replica) = self.replicas.get(node) else {
+            return false;
+        };
+        self.links
+            .values()
+            .filter_map(|link| link.source.claim(node))
+            .any(|claim| claim.version.boot == replica.boot)
+    }
 
     fn link(&mut self, connection: ConnectionId) -> &mut Link {
         self.links.get_mut(&connection).expect("the link is up")

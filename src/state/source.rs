@@ -78,10 +78,6 @@ impl Source {
         self.claims.get(node)
     }
 
-    pub(super) fn claims(&self) -> impl Iterator<Item = (&NodeId, &Claim)> {
-        self.claims.iter()
-    }
-
     /// Notes an offer, and returns its node. Returns `None` if the offer is malformed, or one too many.
     pub(super) fn handle_offer(&mut self, offer: &Offer) -> Option<NodeId> {
         let node = NodeId::new(&offer.node).ok()?;

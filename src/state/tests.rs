@@ -49,6 +49,18 @@ impl Members for Everybody {
         Some(BOOT)
     }
 
+    fn is_known(&self, _: &NodeId) -> bool {
+        true
+    }
+
+    fn announced(&self, _: &NodeId) -> Option<u64> {
+        None
+    }
+
+    fn expects_link(&self, _: &NodeId) -> bool {
+        false
+    }
+
     fn verify(&mut self, _: &NodeId, head: &Signed) -> Option<Signer> {
         (head.signature == b"valid").then_some([0; 32])
     }
@@ -79,7 +91,7 @@ fn answering(bytes: Vec<u8>) -> StateFrame {
 fn with_two_peers(now: Instant, capacity_bytes: usize) -> Replicator {
     let mut node = Replicator::new(now, id("me"), capacity_bytes, 1);
     for (connection, peer) in [(FIRST, "first"), (SECOND, "second")] {
-        node.handle_up(now, connection, id(peer));
+        node.handle_up(connection, id(peer));
         node.handle_kept(connection, true);
     }
     assert!(asked(&mut node).is_empty());
@@ -233,7 +245,7 @@ fn an_offered_size_cannot_push_out_a_map_but_a_signed_size_does() {
 fn a_peer_that_acknowledges_nothing_gets_one_window_of_frames() {
     let now = Instant::now();
     let mut node = Replicator::new(now, id("owner"), 0, 1);
-    node.handle_up(now, FIRST, id("first"));
+    node.handle_up(FIRST, id("first"));
     let mut map = Map::default();
     let mut frames = 0;
     for number in 0..1_000_u32 {
@@ -300,4 +312,108 @@ fn a_version_of_a_stolen_key_gives_way_to_a_lower_one_when_the_key_is_denied() {
     node.handle_distrust(now, &Everybody, |_| false);
     assert!(node.replica(&id("owner")).is_none());
     assert_eq!(asked(&mut node), [SECOND]);
+}
+
+/// Only `owner` is a member. Its record announces `announced`.
+struct Owner {
+    announced: Option<u64>,
+}
+
+impl Members for Owner {
+    fn living(&self, node: &NodeId) -> Option<BootId> {
+        self.is_known(node).then_some(BOOT)
+    }
+
+    fn is_known(&self, node: &NodeId) -> bool {
+        node.as_str() == "owner"
+    }
+
+    fn announced(&self, _: &NodeId) -> Option<u64> {
+        self.announced
+    }
+
+    fn expects_link(&self, _: &NodeId) -> bool {
+        false
+    }
+
+    fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {
+        Everybody.verify(node, head)
+    }
+}
+
+fn is_complete(node: &mut Replicator) -> bool {
+    node.incomplete(None).is_none()
+}
+
+/// Returns a node that has fetched the first version of the owner's map from its first peer.
+fn caught_up(now: Instant, members: &mut Owner) -> Replicator {
+    let mut map = Map::default();
+    write(&mut map, "k", Some(b"v")).unwrap();
+    let mut node = with_two_peers(now, 1 << 20);
+    assert!(!is_complete(&mut node), "no peer has sent its list");
+
+    node.handle_frame(now, members, FIRST, offering(1, map.bytes()));
+    assert_eq!(asked(&mut node), [FIRST]);
+    assert!(!is_complete(&mut node));
+    node.handle_frame(now, members, FIRST, answering(delta(&map, 0)));
+    assert!(is_complete(&mut node), "the other peer need not answer");
+    node
+}
+
+#[test]
+fn a_map_is_still_missing_when_its_only_source_has_gone_away() {
+    for announced in [Some(1), None] {
+        let now = Instant::now();
+        let mut members = Owner { announced };
+        let mut node = with_two_peers(now, 1 << 20);
+        node.handle_frame(now, &mut members, FIRST, offering(1, 200));
+        node.handle_down(now, &members, FIRST);
+        assert!(!is_complete(&mut node));
+        assert_eq!(node.behind_since().len(), 1);
+    }
+}
+
+#[test]
+fn a_map_is_stale_if_no_peer_offers_it_or_its_owner_announces_a_newer_one() {
+    let now = Instant::now();
+    let mut members = Owner { announced: Some(1) };
+    let mut node = caught_up(now, &mut members);
+    node.handle_frame(now, &mut members, FIRST, offering(0, 0));
+    assert!(!is_complete(&mut node));
+    node.handle_frame(now, &mut members, SECOND, offering(1, 200));
+    assert!(is_complete(&mut node));
+
+    members.announced = Some(2);
+    node.handle_member(now, &members, &id("owner"));
+    assert!(!is_complete(&mut node));
+}
+
+#[test]
+fn a_newer_version_on_offer_is_ordinary_lag_only_for_a_while() {
+    let now = Instant::now();
+    let mut members = Owner { announced: Some(1) };
+    let mut node = caught_up(now, &mut members);
+    node.handle_frame(now, &mut members, FIRST, offering(2, 200));
+
+    let mut last_at = now;
+    while is_complete(&mut node) {
+        last_at = node.poll_timeout().unwrap();
+        node.handle_timeout(last_at, &members);
+    }
+    assert_eq!(last_at, now + completeness::MAX_LAG);
+}
+
+#[test]
+fn a_joiner_waits_for_the_owner_of_an_offered_map_to_become_a_member_but_not_for_ever() {
+    let now = Instant::now();
+    let mut members = Owner { announced: Some(0) };
+    let mut node = with_two_peers(now, 1 << 20);
+    let mut frame = offering(1, 200);
+    frame.offers[0].node = "stranger".to_owned();
+    node.handle_frame(now, &mut members, FIRST, frame);
+    node.handle_down(now, &members, FIRST);
+    assert!(!is_complete(&mut node));
+
+    node.handle_timeout(now + completeness::STRANGER_TIMEOUT, &members);
+    assert!(is_complete(&mut node));
 }

@@ -60,10 +60,6 @@ pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// calls.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How late a ping may be before the peer counts as out of contact. This covers several retransmissions, and is shorter
-/// than any suspicion, so that a node notices its isolation before the others declare it dead.
-const CONTACT_SLACK: Duration = Duration::from_secs(2);
-
 pub(super) fn clock() -> Instant {
     Instant::now()
 }
@@ -261,14 +257,6 @@ impl Connection {
         if self.unused_for.load(Relaxed) > 0 {
             self.unused_for.store(0, Relaxed);
         }
-    }
-
-    /// Returns true if the peer was heard recently. On a healthy connection, a ping or its answer arrives in each ping
-    /// interval, which can be a quarter longer than the node's.
-    pub(crate) fn is_in_contact(&self) -> bool {
-        let expected = self.context.ping_interval() * 5 / 4;
-        let silence = self.info().idle.unwrap_or(Duration::MAX);
-        silence <= expected + CONTACT_SLACK
     }
 
     /// Returns true if this connection has a worker thread of its own.

@@ -69,6 +69,9 @@ pub struct Record {
     /// The names of the node's applications. A member with no connection to the node learns them here. `None` if the
     /// names do not fit into the record (see [`fitting_apps`]), or if the node runs a version without this field.
     pub apps: Option<Vec<String>>,
+    /// A version that the node's shared state has reached, or 0 if it has none. Later versions are rarely announced
+    /// here. `None` if the node runs a version without this field.
+    pub state_version: Option<u64>,
 }
 
 /// The maximum total size of the application names in a record, in bytes. The limit leaves room for
@@ -140,6 +143,8 @@ struct RecordWire {
     certificate: Vec<u8>,
     #[prost(message, optional, tag = "13")]
     apps: Option<Apps>,
+    #[prost(uint64, optional, tag = "14")]
+    state_version: Option<u64>,
 }
 
 impl Record {
@@ -164,6 +169,7 @@ impl Record {
             version: self.version.clone(),
             certificate: self.certificate.to_vec(),
             apps: self.apps.clone().map(|names| Apps { names }),
+            state_version: self.state_version,
         }
         .encode_to_vec()
     }
@@ -201,6 +207,7 @@ impl Record {
                 .try_into()
                 .map_err(|_| wrong("certificate"))?,
             apps: wire.apps.map(|apps| apps.names),
+            state_version: wire.state_version,
         })
     }
 }
@@ -263,6 +270,7 @@ mod tests {
             version: "1".repeat(32),
             certificate: [9; 32],
             apps: None,
+            state_version: None,
         }
     }
 

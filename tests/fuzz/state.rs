@@ -27,6 +27,18 @@ impl Members for Credulous {
         Some(BOOT)
     }
 
+    fn is_known(&self, _: &NodeId) -> bool {
+        true
+    }
+
+    fn announced(&self, _: &NodeId) -> Option<u64> {
+        None
+    }
+
+    fn expects_link(&self, _: &NodeId) -> bool {
+        false
+    }
+
     fn verify(&mut self, _: &NodeId, _: &Signed) -> Option<Signer> {
         Some(Signer::default())
     }
@@ -56,7 +68,7 @@ pub fn play(data: &[u8]) {
         },
         map: Arc::new(base),
     });
-    node.handle_up(now, PEER, owner);
+    node.handle_up(PEER, owner);
 
     for frame in frames(data) {
         node.handle_frame(now, &mut Credulous, PEER, frame);

@@ -385,6 +385,7 @@ impl World {
             version: "1".to_owned(),
             certificate: [boot[0]; 32],
             apps: None,
+            state_version: None,
         }
     }
 

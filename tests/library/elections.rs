@@ -12,6 +12,11 @@ use nodosum::{
     testing::{Cluster, TIMEOUT, eventually},
 };
 
+use crate::support::{
+    cluster::{Lab, free_addr},
+    path::Path,
+};
+
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 /// No voter votes within a test with this lease time.
@@ -251,4 +256,28 @@ fn a_watch_beyond_the_limit_is_refused() {
 
     watches.pop();
     assert!(watch(4_096).is_ok());
+}
+
+#[test]
+fn a_call_that_does_not_wait_for_a_lease_still_waits_for_the_dial_of_a_distant_voter() {
+    let lab = Lab::new("distant-voter");
+    let addr = free_addr();
+    let path = Path::to(addr);
+    let start = |builder: Builder| {
+        let builder = builder.voters(["n1"]).lease_time(Duration::from_secs(5));
+        builder.start().unwrap()
+    };
+    let voter = start(lab.builder("n1").bind(addr).advertise(path.addr));
+    let relay = start(lab.builder("n2").seed(addr.to_string()));
+    voter.wait_voting(TIMEOUT).unwrap();
+
+    // The voter cannot dial this node, and the handshake in the other direction takes more than a second.
+    path.set_delay(Duration::from_millis(300));
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let builder = lab.builder("a").seed(relay.quic_addr().to_string());
+    let asker = start(builder.advertise(silent.local_addr().unwrap()));
+    asker
+        .wait_ready(nodosum::Ready::Members(3), TIMEOUT)
+        .unwrap();
+    drop(asker.lease("job", Duration::ZERO).unwrap());
 }

@@ -429,6 +429,7 @@ impl World {
             version: "0".into(),
             certificate: [0; 32],
             apps: None,
+            state_version: None,
         };
         Swim::new(self.config.clone(), sign(record), self.rng.u64(), self.now)
     }

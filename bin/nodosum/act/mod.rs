@@ -39,7 +39,7 @@ pub(crate) fn run(command: &Act) -> Result<Exit, Failure> {
         Act::State(State::Set(args)) => state::set(args),
         Act::State(State::Get { key, reading }) => state::get(key, reading),
         Act::State(State::List { prefix, reading }) => state::list(prefix, reading),
-        Act::State(State::Delete { keys, admin }) => state::delete(keys, admin),
+        Act::State(State::Delete { keys, writing }) => state::delete(keys, writing),
         Act::State(State::Hold(args)) => hold::run(args),
     }
 }

@@ -1,5 +1,7 @@
 //! What `nodosum watch` knows at present, and the JSON that its command gets.
 
+use std::time::Duration;
+
 use nodosum::program::json;
 
 use crate::{
@@ -10,6 +12,7 @@ use crate::{
     },
     args::act::Watch,
     ask::state::Replica,
+    print::note,
 };
 
 pub(super) enum View<'a> {
@@ -19,6 +22,7 @@ pub(super) enum View<'a> {
     },
     State {
         prefix: &'a str,
+        grace: Option<Duration>,
         replica: Replica,
     },
     Lease {
@@ -30,8 +34,11 @@ pub(super) enum View<'a> {
 impl<'a> View<'a> {
     pub(super) fn new(args: &'a Watch) -> Self {
         if let Some(prefix) = &args.state {
-            let replica = Replica::default();
-            return Self::State { prefix, replica };
+            return Self::State {
+                prefix,
+                grace: args.grace,
+                replica: Replica::default(),
+            };
         }
         if let Some(name) = &args.lease {
             return Self::Lease { name, latest: None };
@@ -46,10 +53,11 @@ impl<'a> View<'a> {
     pub(super) fn request(&self) -> Command {
         match *self {
             Self::Members { .. } => Command::WatchMembers,
-            Self::State { prefix, .. } => Command::State(StateSelection {
+            Self::State { prefix, grace, .. } => Command::State(StateSelection {
                 prefix: prefix.to_owned(),
                 exact: false,
                 follow: true,
+                grace_seconds: grace.map(|it| it.as_secs_f64()),
             }),
             Self::Lease { name, .. } => Command::Holder {
                 name: name.to_owned(),
@@ -65,7 +73,15 @@ impl<'a> View<'a> {
                 view.members.retain(|member| passes(filters, member));
                 replace(latest, view)
             }
-            (Self::State { replica, .. }, reply) => replica.apply(reply),
+            (Self::State { replica, grace, .. }, reply) => {
+                let is_ignored = matches!(reply, Reply::Consistent { grace: false, .. });
+                if grace.is_some() && is_ignored && !replica.is_following() {
+                    note(
+                        "warning: the node is too old for --grace; entries go when their member does",
+                    );
+                }
+                replica.apply(reply)
+            }
             (Self::Lease { latest, .. }, Reply::Holder(holder)) => replace(latest, holder),
             _ => false,
         }

@@ -60,6 +60,7 @@ pub(super) fn execute(
             wait(node, client, &conditions, timeout()?)?;
             Reply::Done {
                 voting: conditions.voting,
+                in_contact: conditions.in_contact,
             }
         }
         Command::Ping { node: peer } => Reply::Pong {
@@ -140,6 +141,10 @@ pub(super) fn execute(
         Command::State(selection) => return state::write(node, client, &selection),
         Command::UpdateState(edit) => {
             state::update(node, held, &edit, &payload)?;
+            Reply::DONE
+        }
+        Command::WaitReplicated => {
+            node.state().wait_replicated(timeout()?)?;
             Reply::DONE
         }
         Command::HoldState { key, ttl_seconds } => {
@@ -323,7 +328,7 @@ fn log(node: &Node) -> Result<Reply, Failure> {
         .ok_or_else(|| Failure::failed("this node has no logger"))
 }
 
-fn duration(seconds: f64) -> Result<Duration, Failure> {
+pub(super) fn duration(seconds: f64) -> Result<Duration, Failure> {
     Duration::try_from_secs_f64(seconds)
         .ok()
         .filter(|duration| *duration <= MAX_TIMEOUT)

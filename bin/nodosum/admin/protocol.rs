@@ -121,6 +121,8 @@ pub(crate) enum Command {
     Register(Registration),
     State(StateSelection),
     UpdateState(StateEdit),
+    /// Waits until the living members have all that the node has written.
+    WaitReplicated,
     HoldState {
         key: String,
         /// The node deletes the entry and disconnects if the client says nothing for this long.
@@ -227,6 +229,9 @@ pub(crate) struct StateSelection {
     /// True if `prefix` is the whole key.
     pub(crate) exact: bool,
     pub(crate) follow: bool,
+    /// With `follow`, how long the entries of a member stay after it has left or restarted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) grace_seconds: Option<f64>,
 }
 
 /// Changes entries of the node, all or none. The payload of the request is the values of `set`, one after the other.
@@ -390,6 +395,7 @@ mod tests {
                 connected: None,
                 ready: true,
                 voting: true,
+                in_contact: true,
             }),
             Command::Ping { node: node("n2") },
             Command::Send {

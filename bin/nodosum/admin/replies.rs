@@ -26,6 +26,9 @@ pub(crate) enum Reply {
         /// True if the node has checked the condition `--voting`. An older node ignores that condition.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         voting: bool,
+        /// The same for `--in-contact`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        in_contact: bool,
     },
     Members(json::Members),
     Conns(json::Connections),
@@ -76,8 +79,11 @@ pub(crate) enum Reply {
     /// The entries so far are a view that the node has had. None of them is half of an update.
     Consistent {
         node: NodeId,
-        /// In the first view of a connection: why the node lacks state that its peers have, if it does.
+        /// Why entries may be missing or stale, if they may.
         incomplete: Option<String>,
+        /// True if the node keeps entries for the grace period that the client has asked for. An older node does not.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        grace: bool,
     },
     Request(Call),
     Query(Call),
@@ -98,7 +104,10 @@ pub(crate) enum Reply {
 
 impl Reply {
     /// The reply to a command that returns no data.
-    pub(crate) const DONE: Self = Self::Done { voting: false };
+    pub(crate) const DONE: Self = Self::Done {
+        voting: false,
+        in_contact: false,
+    };
 
     /// Returns the number of bytes that follow this line.
     pub(crate) fn payload_bytes(&self) -> u64 {
@@ -128,6 +137,8 @@ pub(crate) struct MemberView {
     pub(crate) schema: u32,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterName,
+    /// Why living members may be missing, if they may.
+    pub(crate) incomplete: Option<String>,
     pub(crate) members: Vec<WatchedMember>,
 }
 

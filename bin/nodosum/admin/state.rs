@@ -8,24 +8,31 @@ use std::{
     time::Duration,
 };
 
-use crossbeam_channel::{RecvTimeoutError, TryRecvError};
-use nodosum::{Node, StateChange, StateError, program::json};
+use crossbeam_channel::TryRecvError;
+use nodosum::{
+    Incomplete, NoContact, Node, NodeId, StateChange, StateError, StateWatch, program::json,
+};
 use parking_lot::{Condvar, Mutex};
 
 use super::{
     application::HANDOVER_TIMEOUT,
+    commands::duration,
     protocol::{HoldCommand, StateEdit, StateSelection, read_command, read_payload},
     replies::{Entry, Reply},
     socket::is_gone,
     streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
     watch::{MIN_VIEW_INTERVAL, await_join, check_membership, stopped},
 };
-use crate::print::{Failure, cannot};
+use crate::print::{Deadline, Exit, Failure, cannot};
 
-/// How long a client waits for a node that has just joined to get the state of the others. After that, it gets what
-/// the node has. A follower acts on what it gets, and so waits longer than a person does.
+/// How long a client waits for a complete view. After that, it gets what the node has. A follower acts on its first view,
+/// and so waits longer than a person does.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const FOLLOWER_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a follower's next view waits if it has become incomplete. That passes within a few round trips when a member
+/// joins, restarts or dies.
+pub(super) const FLICKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes the selected entries. With `follow`, also writes each change, until the node leaves or the client
 /// disconnects.
@@ -34,64 +41,97 @@ pub(super) fn write(
     client: &UnixStream,
     selection: &StateSelection,
 ) -> Result<io::Result<()>, Failure> {
-    let mut timeout = SYNC_TIMEOUT;
-    if selection.follow {
-        await_join(node, client)?;
-        timeout = FOLLOWER_SYNC_TIMEOUT;
-    }
-    let synced = node.state().wait_synced(timeout);
-    let mut incomplete = synced.err().map(|error| error.to_string());
-
-    let watch = node.state().watch(&selection.prefix);
-    let mut changes = match watch.try_recv() {
-        Ok(present) => present,
-        Err(TryRecvError::Empty) => Vec::new(),
-        Err(TryRecvError::Disconnected) => return Err(stopped()),
-    };
+    let mut watch = node.state().watch(&selection.prefix);
     if !selection.follow {
+        let mut changes = read_when_complete(&watch, SYNC_TIMEOUT)?;
+        changes.retain(is_set);
+        let incomplete = watch.incomplete().map(|why| why.to_string());
         return Ok(write_changes(node, client, selection, changes, incomplete));
     }
 
+    if let Some(seconds) = selection.grace_seconds {
+        watch = watch.with_grace(duration(seconds)?);
+    }
+    await_join(node, client)?;
+    let mut changes = read_when_complete(&watch, FOLLOWER_SYNC_TIMEOUT)?;
+    changes.retain(is_set);
+    let mut incomplete = None;
     loop {
         check_membership(node)?;
+        incomplete = in_steady_words(incomplete, watch.incomplete());
         if let Err(error) = write_changes(node, client, selection, changes, incomplete.clone()) {
             return Ok(Err(error));
         }
 
         thread::sleep(MIN_VIEW_INTERVAL);
-        let was_incomplete = incomplete.is_some();
-        loop {
-            changes = match watch.recv_timeout(DISCONNECT_CHECK_INTERVAL) {
-                Ok(changes) => changes,
-                Err(RecvTimeoutError::Timeout) if is_gone(client) => return Ok(Ok(())),
-                Err(RecvTimeoutError::Timeout) => Vec::new(),
-                Err(RecvTimeoutError::Disconnected) => return Err(stopped()),
-            };
-            incomplete = why_incomplete(node, incomplete);
-            if !changes.is_empty() || incomplete.is_some() != was_incomplete {
-                break;
+        let was_complete = incomplete.is_none();
+        changes = Vec::new();
+        while changes.is_empty() && watch.incomplete().is_none() == was_complete {
+            let is_quiet = watch
+                .ready()
+                .recv_timeout(DISCONNECT_CHECK_INTERVAL)
+                .is_err();
+            if is_quiet && is_gone(client) {
+                return Ok(Ok(()));
             }
-        }
-        if was_incomplete && incomplete.is_none() {
-            // The last missing entries may have arrived since the watch was read.
-            changes.extend(watch.try_recv().unwrap_or_default());
+            let timeout = if was_complete {
+                FLICKER_TIMEOUT
+            } else {
+                Duration::ZERO
+            };
+            changes = read_when_complete(&watch, timeout)?;
         }
     }
 }
 
-/// Returns why entries may be missing now. An earlier reason keeps its words, because new ones would make a new view.
-fn why_incomplete(node: &Node, earlier: Option<String>) -> Option<String> {
-    let state = node.state();
-    if earlier.is_some() && state.wait_synced(Duration::ZERO).is_err() {
-        return earlier;
-    }
+/// Returns the next changes. While the view is incomplete, collects further ones for up to `timeout`.
+fn read_when_complete(watch: &StateWatch, timeout: Duration) -> Result<Vec<StateChange>, Failure> {
+    let deadline = Deadline::after(timeout);
+    let mut changes = Vec::new();
+    loop {
+        match watch.try_recv() {
+            Ok(batch) => changes = merge(changes, batch),
+            Err(TryRecvError::Empty) => {}
+            Err(TryRecvError::Disconnected) => return Err(stopped()),
+        }
 
-    // Once the node was synced, a member that has just joined is ordinary lag.
-    let omitted = state.stats().omitted;
-    if omitted.is_empty() {
-        return None;
+        let may_pass = match watch.incomplete() {
+            None | Some(Incomplete::Omitted(_) | Incomplete::NoContact(NoContact::Left)) => false,
+            Some(_) => true,
+        };
+        if !may_pass || deadline.is_over() {
+            return Ok(changes);
+        }
+        // The signal and the timeout both mean that it is time to look again.
+        let _ = watch.ready().recv_timeout(deadline.remaining());
     }
-    Some(StateError::Incomplete { omitted }.to_string())
+}
+
+/// Returns the changes of both batches, but only the last for each entry.
+fn merge(mut earlier: Vec<StateChange>, mut later: Vec<StateChange>) -> Vec<StateChange> {
+    if !earlier.is_empty() {
+        let replaced: BTreeSet<(&NodeId, &str)> = later.iter().map(place_of).collect();
+        earlier.retain(|change| !replaced.contains(&place_of(change)));
+    }
+    earlier.append(&mut later);
+    earlier
+}
+
+fn is_set(change: &StateChange) -> bool {
+    matches!(change, StateChange::Set(_))
+}
+
+fn place_of(change: &StateChange) -> (&NodeId, &str) {
+    match change {
+        StateChange::Set(entry) => (&entry.node, &entry.key),
+        StateChange::Removed { node, key } => (node, key),
+    }
+}
+
+/// Returns why a view is incomplete. An earlier reason keeps its words, because new ones would make a new view.
+pub(super) fn in_steady_words(earlier: Option<String>, now: Option<Incomplete>) -> Option<String> {
+    let why = now?;
+    Some(earlier.unwrap_or_else(|| why.to_string()))
 }
 
 fn write_changes(
@@ -117,6 +157,7 @@ fn write_changes(
     let end = Reply::Consistent {
         node: node.id().clone(),
         incomplete,
+        grace: selection.follow && selection.grace_seconds.is_some(),
     };
     writer.write_all(json::line(&end).as_bytes())?;
     writer.flush()
@@ -257,6 +298,9 @@ impl From<StateError> for Failure {
         use StateError as E;
         match error {
             E::InvalidKey { .. } | E::TooManyKeys { .. } | E::TooLarge { .. } => Self::usage(error),
+            E::Unconfirmed { .. } | E::MembersUnknown(_) => {
+                Self::new(Exit::Unmet, error.to_string())
+            }
             E::Left => Self::unreachable(error),
             E::Stopped => stopped(),
             // The arm `_` also handles variants that later versions of the library add.

@@ -49,11 +49,22 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     let connected = node.peers().len();
     missing.extend(shortfall(wanted.connected, connected, "peers connected"));
 
-    if wanted.ready && !status.ready {
+    let voter_state = if wanted.voting {
+        node.voter_state()
+    } else {
+        None
+    };
+
+    let is_unready = wanted.ready && !status.ready;
+    if is_unready {
         missing.push("not ready".to_owned());
     }
-    if wanted.voting
-        && let Some(state) = node.voter_state()
+    if let Err(why) = status.contact
+        && (is_unready || wanted.in_contact || voter_state.is_some())
+    {
+        missing.push(why.to_string());
+    }
+    if let Some(state) = voter_state
         && state != VoterState::Voting
     {
         missing.push(format!("not voting: {state}"));

@@ -3,7 +3,7 @@
 use std::{io, ops::ControlFlow, os::unix::net::UnixStream, thread, time::Duration};
 
 use nodosum::{
-    EventKind, Events, Node, NotReady, Ready,
+    EventKind, Events, Incomplete, NoContact, Node, NotReady, Ready,
     program::json::{self, SCHEMA},
 };
 
@@ -11,11 +11,11 @@ use super::{
     protocol::Senders,
     replies::{MemberView, Reply, WatchedMember},
     socket::is_gone,
-    state::FOLLOWER_SYNC_TIMEOUT,
+    state::{FLICKER_TIMEOUT, FOLLOWER_SYNC_TIMEOUT, in_steady_words},
     streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
 };
 use crate::{
-    print::{Failure, cannot},
+    print::{Deadline, Failure, cannot},
     serve::run::has_stopped,
 };
 
@@ -25,18 +25,21 @@ pub(super) const MIN_VIEW_INTERVAL: Duration = Duration::from_millis(10);
 /// Some changes of the members have no event, such as new tags of this node, or a dead member that is forgotten.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+const DOUBT_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
 /// Writes the members, and again after each change, until the node leaves or the client disconnects.
 pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>, Failure> {
     await_join(node, client)?;
     check_membership(node)?;
-    // On a busy host, a node reports its start before its peers have told it anything. If the wait fails, the client
-    // gets the members that the node knows.
-    let _ = node.state().wait_synced(FOLLOWER_SYNC_TIMEOUT);
     let events = subscribe(node)?;
 
-    let mut written = None;
+    let mut written: Option<MemberView> = None;
     while !is_gone(client) {
-        let view = member_view(node);
+        let view = match &written {
+            None => member_view(node, FOLLOWER_SYNC_TIMEOUT, None),
+            Some(last) if last.incomplete.is_none() => member_view(node, FLICKER_TIMEOUT, None),
+            Some(last) => member_view(node, Duration::ZERO, last.incomplete.clone()),
+        };
         check_membership(node)?;
         if written.as_ref() != Some(&view) {
             if let Err(error) = write_reply(client, &Reply::MemberView(view.clone())) {
@@ -56,8 +59,23 @@ pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>
     Ok(Ok(()))
 }
 
-fn member_view(node: &Node) -> MemberView {
-    let members = node.members().into_iter().map(|member| WatchedMember {
+/// Returns the members, after waiting up to `timeout` for the node to be sure of them. `earlier` is the reason why the
+/// last view was incomplete.
+fn member_view(node: &Node, timeout: Duration, earlier: Option<String>) -> MemberView {
+    let deadline = Deadline::after(timeout);
+    let (members, doubt) = loop {
+        // The answer can change in either direction while the members are read.
+        let before = doubt_about_members(node);
+        let members = node.members();
+        let doubt = before.or_else(|| doubt_about_members(node));
+        let is_final = matches!(doubt, None | Some(Incomplete::NoContact(NoContact::Left)));
+        if is_final || deadline.is_over() {
+            break (members, doubt);
+        }
+        thread::sleep(DOUBT_CHECK_INTERVAL);
+    };
+
+    let members = members.into_iter().map(|member| WatchedMember {
         node: member.node,
         status: member.status,
         quic_addr: member.quic_addr,
@@ -70,8 +88,15 @@ fn member_view(node: &Node) -> MemberView {
         schema: SCHEMA,
         node: node.id().clone(),
         cluster: node.cluster().clone(),
+        incomplete: in_steady_words(earlier, doubt),
         members: members.collect(),
     }
+}
+
+fn doubt_about_members(node: &Node) -> Option<Incomplete> {
+    node.state()
+        .incomplete()
+        .filter(Incomplete::concerns_members)
 }
 
 /// Writes the user events that arrive from now on, and reports gaps. Never writes an event from the past.

@@ -22,7 +22,7 @@ pub(crate) enum Act {
     #[command(after_help = "\
 Example:
   nodosum watch --tag role=web -- ./write-hosts-file
-  nodosum watch --state services/ -- ./update-proxy
+  nodosum watch --state services/ --grace 10s -- ./update-proxy
 
 COMMAND runs at the start and after each change, with the whole present view as JSON on standard \
 input. Runs never overlap, and a failed run is repeated. Without COMMAND, the views are printed.")]
@@ -67,6 +67,9 @@ pub(crate) struct Watch {
     /// Watch the entries of the shared state whose keys begin with PREFIX
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["lease", "status", "name", "tags"])]
     pub(crate) state: Option<String>,
+    /// With --state, keep the entries of a member for this long after it has left or restarted
+    #[arg(long, value_name = "DURATION", requires = "state", value_parser = timeout)]
+    pub(crate) grace: Option<Duration>,
     /// Watch the holder of this lease
     #[arg(long, value_name = "NAME", conflicts_with_all = ["status", "name", "tags"])]
     pub(crate) lease: Option<String>,
@@ -222,13 +225,14 @@ Exits with 4 when a filter is given and nothing matches.")]
     /// Delete entries of this node, if they are there
     #[command(after_help = "\
 Example:
-  nodosum state delete colour size")]
+  nodosum state delete colour size
+  nodosum state delete services/web --wait 10s && systemctl stop web")]
     Delete {
         /// The keys
         #[arg(value_name = "KEY", required = true)]
         keys: Vec<String>,
         #[command(flatten)]
-        admin: Admin,
+        writing: Writing,
     },
 
     /// Publish an entry for as long as a health check passes
@@ -249,6 +253,16 @@ pub(crate) struct Set {
     /// Delete this entry in the same step; may be repeated
     #[arg(long, value_name = "KEY")]
     pub(crate) delete: Vec<String>,
+    #[command(flatten)]
+    pub(crate) writing: Writing,
+}
+
+/// The flags of the commands that write the shared state.
+#[derive(Debug, Args)]
+pub(crate) struct Writing {
+    /// Wait at most this long until all living members have the change; exit with 4 if some have not
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    pub(crate) wait: Option<Duration>,
     #[command(flatten)]
     pub(crate) admin: Admin,
 }

@@ -137,7 +137,11 @@ pub(crate) struct Conditions {
     /// The node has finished its first attempt to join; this is the default condition
     #[arg(long)]
     pub(crate) ready: bool,
-    /// The node votes on leases, if it is a voter; that begins one lease time after its start
+    /// The node has joined its cluster, and most members answer it; stricter than --ready
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) in_contact: bool,
+    /// If the node is a voter, it is in contact and votes; that begins one lease time after its start
     #[arg(long)]
     #[serde(default)]
     pub(crate) voting: bool,

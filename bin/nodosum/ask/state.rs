@@ -13,10 +13,7 @@ use crate::{
         replies::{Entry, bytes_of},
         unexpected,
     },
-    args::{
-        Admin,
-        act::{Reading, Set},
-    },
+    args::act::{Reading, Set, Writing},
     print::{
         self, Cell, Exit, Failure, Format, bytes, cell, clean, is_terminal, note, print, render,
         watch,
@@ -80,19 +77,23 @@ pub(crate) fn set(args: &Set) -> Result<Exit, Failure> {
         });
         values.extend(value);
     }
-    update(&args.admin, edit, &values)
+    update(&args.writing, edit, &values)
 }
 
-pub(crate) fn delete(keys: &[String], admin: &Admin) -> Result<Exit, Failure> {
+pub(crate) fn delete(keys: &[String], writing: &Writing) -> Result<Exit, Failure> {
     let edit = StateEdit {
         set: Vec::new(),
         delete: keys.to_vec(),
     };
-    update(admin, edit, &[])
+    update(writing, edit, &[])
 }
 
-fn update(admin: &Admin, edit: StateEdit, values: &[u8]) -> Result<Exit, Failure> {
+fn update(writing: &Writing, edit: StateEdit, values: &[u8]) -> Result<Exit, Failure> {
+    let admin = &writing.admin;
     Client::ask(admin, Command::UpdateState(edit), values, None)?.reply()?;
+    if writing.wait.is_some() {
+        Client::ask(admin, Command::WaitReplicated, &[], writing.wait)?.reply()?;
+    }
     Ok(Exit::Done)
 }
 
@@ -172,6 +173,7 @@ impl<'a> Reader<'a> {
             prefix: prefix.to_owned(),
             exact,
             follow: args.watch,
+            grace_seconds: None,
         });
         Ok(Self {
             args,
@@ -248,7 +250,9 @@ impl Replica {
             Reply::Removed { node, key } => {
                 self.pending.insert((key, node), None);
             }
-            Reply::Consistent { node, incomplete } => {
+            Reply::Consistent {
+                node, incomplete, ..
+            } => {
                 self.complete(node, incomplete);
                 return true;
             }
@@ -276,6 +280,11 @@ impl Replica {
                 None => self.entries.remove(&place),
             };
         }
+    }
+
+    /// Returns false until the first view of a connection is complete.
+    pub(crate) fn is_following(&self) -> bool {
+        self.is_following
     }
 
     /// Prepares for the replies of a new connection. The entries stay until its first view is complete.

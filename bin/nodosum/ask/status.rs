@@ -78,6 +78,8 @@ fn page(status: &Status) -> String {
         ("pid", status.pid.to_string()),
         ("uptime", status.uptime_seconds.to_string()),
         ("ready", ready.to_owned()),
+        ("in contact", contact(status)),
+        ("shared state", shared_state(status)),
         ("members", in_words(status.members.by_name())),
         ("connections", in_words(status.connections.by_name())),
         ("seeds", seeds_in_words(&status.seeds)),
@@ -102,6 +104,23 @@ fn page(status: &Status) -> String {
         .iter()
         .map(|(name, value)| format!("{name:<14}{}\n", clean(value)))
         .collect()
+}
+
+fn contact(status: &Status) -> String {
+    match (&status.no_contact, status.in_contact) {
+        (Some(why), _) => format!("NO: {why}"),
+        (None, Some(_)) => "yes".to_owned(),
+        (None, None) => "unknown".to_owned(),
+    }
+}
+
+fn shared_state(status: &Status) -> String {
+    match (&status.state_incomplete, status.in_contact) {
+        (Some(_), Some(false)) => "INCOMPLETE without contact".to_owned(),
+        (Some(why), _) => format!("INCOMPLETE: {why}"),
+        (None, Some(_)) => "complete".to_owned(),
+        (None, None) => "unknown".to_owned(),
+    }
 }
 
 /// Returns the lines about a shared secret and about issuers. A cluster with neither has none.

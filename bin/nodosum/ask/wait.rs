@@ -38,10 +38,16 @@ fn attempt(admin: &Admin, conditions: &Conditions, deadline: Deadline) -> Result
     let mut client = Client::ask(admin, command, &[], Some(deadline.remaining()))?;
     let Reply::Done {
         voting: has_checked,
+        in_contact: has_checked_contact,
     } = client.reply()?
     else {
         return Err(unexpected());
     };
+
+    if conditions.in_contact && !has_checked_contact {
+        let failure = Failure::usage("the node is too old to know --in-contact");
+        return Err(failure.hint("restart it to run the installed version, or wait for --members"));
+    }
 
     // A node of an earlier version ignores this condition. But it lists the voters with their problems.
     if conditions.voting

@@ -1,18 +1,21 @@
 //! Waiting for a lease in the background.
 
-use std::{
-    fmt,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use super::{Lease, Leases, Phase, check_name, claims::CampaignId, clocks, deadline_for_lease};
+use super::{Lease, Leases, Phase, check_name, claims::CampaignId, clocks};
 use crate::{
     lease::{LeaseLoss, error::LeaseError},
-    sys::waker::now,
+    sys::waker::{deadline_after, now},
 };
+
+/// The time that the voters get for their answers if the timeout is zero. Such a call could otherwise never succeed.
+const ONE_ROUND: Duration = Duration::from_secs(1);
+
+/// The longest time by which dials to the voters delay that round: the timeout of a handshake.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const DIAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// News of a [`Campaign`].
 #[derive(Debug)]
@@ -62,10 +65,10 @@ impl Campaign {
     /// [`LeaseError::Taken`] or [`LeaseError::NoMajority`] at the timeout. The campaign goes on, and keeps its place in
     /// the queue. [`LeaseError::Stopped`] if the node has stopped.
     pub fn wait(&self, timeout: Duration) -> Result<Lease, LeaseError> {
-        let deadline = deadline_for_lease(timeout);
+        let deadline = deadline_after(now(), timeout);
         loop {
             let received = if timeout.is_zero() {
-                self.await_decision(deadline)?;
+                self.await_decision()?;
                 self.events.recv_timeout(Duration::ZERO)
             } else {
                 self.events.recv_deadline(deadline)
@@ -97,15 +100,24 @@ impl Campaign {
         }
     }
 
-    /// Waits until there is an event, or until `deadline`. Fails as soon as another node certainly holds the lease.
-    fn await_decision(&self, deadline: Instant) -> Result<(), LeaseError> {
+    /// Waits until there is an event, or until the voters have had the time to answer. Fails as soon as another node
+    /// certainly holds the lease.
+    fn await_decision(&self) -> Result<(), LeaseError> {
+        let dialled_by = now() + DIAL_TIMEOUT;
+        let mut deadline = now() + ONE_ROUND;
         let mut state = self.leases.state.lock();
         while self.events.is_empty() && now() < deadline {
+            // The round begins when the request can be sent.
+            if now() < dialled_by && self.leases.is_dialling_voters(&state) {
+                deadline = now() + ONE_ROUND;
+            }
+
             let claim = state.claims.claim_of(self.id).ok_or(LeaseError::Stopped)?;
             if let Some(holder) = state.core.certain_holder(clocks(), claim) {
                 return Err(LeaseError::Taken(holder));
             }
-            self.leases.changed.wait_until(&mut state, deadline);
+            let until = deadline.min(now() + DIAL_CHECK_INTERVAL);
+            self.leases.changed.wait_until(&mut state, until);
         }
         Ok(())
     }

@@ -13,12 +13,7 @@ mod outbox;
 mod views;
 mod watch;
 
-use std::{
-    collections::BTreeMap,
-    mem,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender, select};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -238,6 +233,15 @@ impl Leases {
         self.app.context()
     }
 
+    /// Returns true if a message waits for a connection to a voter, and that connection is likely to come.
+    fn is_dialling_voters(&self, state: &State) -> bool {
+        let snapshot = &self.context().snapshot;
+        let voters = &state.core.config().voters;
+        voters
+            .iter()
+            .any(|it| state.outbox.has_letters_for(it) && snapshot.expects_connection(it))
+    }
+
     fn run_timer(self: &Arc<Self>, woken: &Receiver<()>) {
         // The inline handler takes all messages. So this channel stays empty, and disconnects when the node stops.
         let stopped = self.app.messages();
@@ -384,16 +388,4 @@ fn check_name(name: &str) -> Result<(), LeaseError> {
         return Err(LeaseError::InvalidName);
     }
     Ok(())
-}
-
-/// Returns the deadline of a call that waits for a lease. A `timeout` of zero still allows for one round of answers,
-/// because such a call could otherwise never succeed.
-fn deadline_for_lease(timeout: Duration) -> Instant {
-    const ONE_ROUND: Duration = Duration::from_secs(1);
-    let timeout = if timeout.is_zero() {
-        ONE_ROUND
-    } else {
-        timeout
-    };
-    deadline_after(now(), timeout)
 }

@@ -5,7 +5,6 @@ mod watch;
 use std::{
     fmt,
     sync::{Arc, OnceLock, Weak},
-    thread,
     time::{Duration, Instant},
 };
 
@@ -14,22 +13,14 @@ use parking_lot::ReentrantMutex;
 
 pub use self::watch::{StateChange, StateWatch};
 use crate::{
-    error::{CommandError, StateError},
+    error::StateError,
     names::NodeId,
-    observe::{rows::SeedInfo, state::StateStats},
+    observe::{contact::Incomplete, state::StateStats},
     published::{Snapshot, Stage},
     reactor::shared::Shared,
-    state::{Changes, Map, Unsynced},
+    state::{Changes, Map},
     sys::waker::deadline_after,
 };
-
-/// The shortest time between two checks of [`State::wait_synced`]. It grows with the wait. A program calls that about
-/// once, so polling is cheaper than having the reactor track the condition all the time.
-const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The time that the reactor gets for one such check, even beyond the caller's timeout.
-const SYNC_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of reasons in [`StateError::Timeout`].
 const MAX_REASONS: usize = 8;
@@ -184,6 +175,8 @@ impl State {
     /// node wait while `change` runs, so it can also read and then write. Write only through its argument: a
     /// [`set`](Self::set) on this handle is a separate update, even inside `change`.
     ///
+    /// The changes are published whatever `change` returns. If it can fail, use [`try_update`](Self::try_update).
+    ///
     /// ```
     /// # use std::time::Duration;
     /// # use nodosum::{Node, ca::CertificateAuthority};
@@ -204,26 +197,96 @@ impl State {
     ///
     /// After an error, nothing has changed.
     pub fn update<T>(&self, change: impl FnOnce(&mut StateUpdate) -> T) -> Result<T, StateError> {
-        let snapshot = &self.0.snapshot;
+        self.try_update(|own| Ok(change(own)))
+    }
+
+    /// Like [`update`](Self::update), but changes nothing if `change` returns an error.
+    ///
+    /// ```
+    /// # use std::{error::Error, time::Duration};
+    /// # use nodosum::{Node, ca::CertificateAuthority};
+    /// # let hour = Duration::from_secs(3_600);
+    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
+    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
+    /// let outcome = node.state().try_update(|own| -> Result<(), Box<dyn Error>> {
+    ///     own.set("web/host", "10.0.0.7");
+    ///     let port: u16 = "eighty".parse()?;
+    ///     own.set("web/port", port.to_string());
+    ///     Ok(())
+    /// });
+    /// assert!(outcome.is_err() && node.state().scan("web/").is_empty());
+    /// # Ok::<(), Box<dyn Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The error of `change`, or one of [`update`](Self::update). After an error, nothing has changed.
+    pub fn try_update<T, E: From<StateError>>(
+        &self,
+        change: impl FnOnce(&mut StateUpdate) -> Result<T, E>,
+    ) -> Result<T, E> {
         let _writer = self.0.writer.lock();
         let mut update = StateUpdate {
             before: self.own_map(),
             changes: Changes::new(),
         };
-        let outcome = change(&mut update);
+        let outcome = change(&mut update)?;
+        self.commit(update)?;
+        Ok(outcome)
+    }
 
+    fn commit(&self, update: StateUpdate) -> Result<(), StateError> {
         // A reference to the map would make the write copy it.
         drop(update.before);
         let edit = self.own_map().prepare(update.changes)?;
-        match snapshot.stage() {
-            Stage::Joining | Stage::Started => {}
-            Stage::Leaving => return Err(StateError::Left),
-            Stage::Failed(_) | Stage::Stopped => return Err(StateError::Stopped),
-        }
+        self.check_membership()?;
+
+        let snapshot = &self.0.snapshot;
         if !edit.is_empty() && snapshot.state.write(&self.0.me, |map| map.commit(edit)) {
             snapshot.wake_reactor();
         }
-        Ok(outcome)
+        Ok(())
+    }
+
+    fn check_membership(&self) -> Result<(), StateError> {
+        match self.0.snapshot.stage() {
+            Stage::Joining | Stage::Started => Ok(()),
+            Stage::Leaving => Err(StateError::Left),
+            Stage::Failed(_) | Stage::Stopped => Err(StateError::Stopped),
+        }
+    }
+
+    /// Waits until every living member has all that this node has written so far. Use it before you act on a write, for
+    /// example before you stop a service that you have withdrawn. Do not call it in an inline handler.
+    ///
+    /// The call asks each member, so in a large cluster it opens a connection to each. Readers on a member that has
+    /// confirmed see the write, but a program that watches there may not have reacted yet.
+    ///
+    /// # Errors
+    ///
+    /// - [`StateError::Unconfirmed`], which names the members that have not confirmed within `timeout`.
+    /// - [`StateError::MembersUnknown`] if this node is not in contact with its cluster.
+    /// - [`StateError::Left`] or [`StateError::Stopped`].
+    ///
+    /// The write stands in any case.
+    pub fn wait_replicated(&self, timeout: Duration) -> Result<(), StateError> {
+        let deadline = deadline_after(Instant::now(), timeout);
+        let version = self.own_map().version();
+        self.check_membership()?;
+
+        let mut members = Vec::new();
+        if let Some(shared) = self.0.shared.get().and_then(Weak::upgrade) {
+            match shared.receipts.await_version(version, deadline) {
+                Ok(()) => return Ok(()),
+                Err(unconfirmed) => members = unconfirmed,
+            }
+        }
+
+        self.check_membership()?;
+        match self.0.snapshot.standing().incomplete() {
+            Some(why) if members.is_empty() => Err(StateError::MembersUnknown(why)),
+            Some(_) | None => Err(StateError::Unconfirmed { members }),
+        }
     }
 
     fn own_map(&self) -> Arc<Map> {
@@ -255,74 +318,54 @@ impl State {
         StateWatch::begin(Arc::clone(&self.0.snapshot), prefix)
     }
 
-    /// Waits until this node has joined the cluster, and has all state that its peers had when they connected. Call it
-    /// after the start, before you conclude anything from a missing key.
+    /// Returns why this node's view may lack entries or have stale ones, or `None` if the view is complete. Only in a
+    /// complete view does a missing key mean anything.
     ///
-    /// The call also waits for the members that are about to connect. A member that has just crashed can therefore
-    /// delay it by some seconds.
+    /// The view is complete if this node is in [contact](crate::Node::contact) with its cluster, and has the state of
+    /// every living member. A write that is on its way does not make it incomplete. A member that joins, restarts or
+    /// dies does so for a few round trips.
     ///
-    /// A node without seeds is synced at once. A node with seeds is not synced while it has no peer, unless it is its own
-    /// only seed.
+    /// The answer can change between this call and a read. [`StateWatch::incomplete`] is of the same moment as the
+    /// entries.
+    pub fn incomplete(&self) -> Option<Incomplete> {
+        let snapshot = &self.0.snapshot;
+        let members = snapshot.standing().incomplete();
+        members.or_else(|| snapshot.state.incomplete())
+    }
+
+    /// Waits until this node's view is [complete](Self::incomplete). Call it after the start, before you conclude
+    /// anything from a missing key.
+    ///
+    /// A seed that does not answer at all can delay the call by 5 s, unless a peer knows the member at its address.
     ///
     /// # Errors
     ///
     /// - [`StateError::Timeout`], which says what is missing. The node continues to fetch it.
     /// - [`StateError::Incomplete`] if the state of some members does not fit into
     ///   [`state_capacity`](crate::Builder::state_capacity).
-    /// - [`StateError::Stopped`] if the node has stopped.
+    /// - [`StateError::Left`] or [`StateError::Stopped`].
     pub fn wait_synced(&self, timeout: Duration) -> Result<(), StateError> {
-        let started_at = Instant::now();
-        let deadline = deadline_after(started_at, timeout);
-        loop {
-            let mut missing = self.unsynced()?;
-            if missing.is_empty() {
-                return Ok(());
-            }
-
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() {
-                missing.truncate(MAX_REASONS);
-                let waited = timeout;
-                return Err(StateError::Timeout { waited, missing });
-            }
-            let pause =
-                (started_at.elapsed() / 10).clamp(SYNC_CHECK_INTERVAL, MAX_SYNC_CHECK_INTERVAL);
-            thread::sleep(pause.min(remaining));
-        }
-    }
-
-    /// Returns the reasons why the node is not synced, one sentence for each.
-    fn unsynced(&self) -> Result<Vec<String>, StateError> {
         let snapshot = &self.0.snapshot;
-        if snapshot.is_stopped() {
-            return Err(StateError::Stopped);
-        }
-        let Some(shared) = self.0.shared.get().and_then(Weak::upgrade) else {
-            return Ok(vec!["the node has not started".to_owned()]);
-        };
-        let is_only_seed = snapshot.stage() != Stage::Joining
-            && snapshot.seeds().iter().all(SeedInfo::is_this_node);
-        let alone = snapshot.why_alone();
-        if !alone.is_empty() && !is_only_seed {
-            return Ok(alone);
-        }
-
-        let (lacking, omitted) = match shared.ask(SYNC_CHECK_TIMEOUT, |reactor, now| {
-            reactor.unsynced_state(now)
-        }) {
-            Ok(answer) => answer,
-            Err(CommandError::Stopped) => return Err(StateError::Stopped),
-            Err(error) => return Ok(vec![error.to_string()]),
-        };
-        if lacking.is_empty() && !omitted.is_empty() {
-            return Err(StateError::Incomplete { omitted });
-        }
-
-        let reasons = lacking.into_iter().map(|lack| match lack {
-            Unsynced::Offers(peer) => format!("{peer} has not said which state it has"),
-            Unsynced::Map(node) => format!("the state of {node} has not arrived"),
+        let mut incomplete = None;
+        snapshot.await_condition(deadline_after(Instant::now(), timeout), || {
+            incomplete = self.incomplete();
+            matches!(incomplete, None | Some(Incomplete::Omitted(_)))
+                || self.check_membership().is_err()
         });
-        Ok(reasons.collect())
+        self.check_membership()?;
+
+        let mut missing = match incomplete {
+            None => return Ok(()),
+            Some(Incomplete::Omitted(_)) => {
+                let omitted = self.stats().omitted;
+                return Err(StateError::Incomplete { omitted });
+            }
+            Some(Incomplete::NoContact(why)) => snapshot.explain_no_contact(why),
+            Some(why) => vec![why.to_string()],
+        };
+        missing.truncate(MAX_REASONS);
+        let waited = timeout;
+        Err(StateError::Timeout { waited, missing })
     }
 
     /// Returns the sizes of the members' state, and how far this node lags behind its peers.

@@ -3,20 +3,23 @@
 //! A watch has no queue. It keeps the view that it has last reported, and compares it with the present one.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
 use parking_lot::Mutex;
 
 use super::StateEntry;
 use crate::{
     names::NodeId,
+    observe::contact::{Incomplete, NoContact},
     published::{
         Snapshot,
-        state::{View, WatcherId},
+        state::{Moment, View, WatcherId},
     },
     state::Map,
     sys::waker::deadline_after,
@@ -42,6 +45,9 @@ pub enum StateChange {
 /// matches the prefix, the first batch comes only with the first entry. A batch never splits an
 /// [`update`](crate::State::update). A slow reader skips values in between, but cannot overflow a queue, and always
 /// ends at the present state. Until it reads, it keeps the old values in memory.
+///
+/// A node that is cut off sees the entries of all others vanish. So ask [`incomplete`](Self::incomplete) before you act
+/// on a removal.
 ///
 /// As an iterator, the watch waits for each batch, and ends when the node stops.
 ///
@@ -69,7 +75,7 @@ pub struct StateWatch {
     id: WatcherId,
     prefix: String,
     ready: Receiver<()>,
-    reported: Mutex<View>,
+    reported: Mutex<Moment>,
 }
 
 impl StateWatch {
@@ -80,8 +86,30 @@ impl StateWatch {
             id,
             prefix: prefix.to_owned(),
             ready,
-            reported: Mutex::default(),
+            reported: Mutex::new(Moment {
+                incomplete: Some(Incomplete::NoContact(NoContact::Joining)),
+                ..Moment::default()
+            }),
         }
+    }
+
+    /// Keeps the entries of a member that leaves or restarts for `period`, so that the restart of a node does not look
+    /// like an outage of its services. Choose more than a restart takes.
+    ///
+    /// A kept entry is replaced as soon as the next process sets its key. An entry that its owner removes still goes at
+    /// once, and so do the entries of a member that is declared dead.
+    pub fn with_grace(self, period: Duration) -> Self {
+        self.snapshot.state.set_grace(self.id, &self.prefix, period);
+        self
+    }
+
+    /// Returns why the entries that this watch has reported may not be all, or `None` if they are; see
+    /// [`State::incomplete`](crate::State::incomplete). The answer is of the moment of the last call that looked for a
+    /// batch, whether it found one or not.
+    ///
+    /// This can change while no entry does. [`ready`](Self::ready) signals that too.
+    pub fn incomplete(&self) -> Option<Incomplete> {
+        self.reported.lock().incomplete.clone()
     }
 
     /// Returns the next batch without waiting.
@@ -97,7 +125,7 @@ impl StateWatch {
         }
 
         let mut reported = self.reported.lock();
-        let present = self.snapshot.state.view();
+        let present = self.snapshot.state.moment(self.id);
         let changes = differences(&reported, &present, &self.prefix);
         *reported = present;
 
@@ -130,8 +158,8 @@ impl StateWatch {
         }
     }
 
-    /// Returns a channel for `crossbeam_channel::select!`. It is ready when there may be a batch, and when the node has
-    /// stopped. Call [`try_recv`](Self::try_recv) then.
+    /// Returns a channel for `crossbeam_channel::select!`. It is ready when there may be a batch or another answer of
+    /// [`incomplete`](Self::incomplete), and when the node has stopped. Call [`try_recv`](Self::try_recv) then.
     pub fn ready(&self) -> &Receiver<()> {
         &self.ready
     }
@@ -165,30 +193,60 @@ impl Drop for StateWatch {
 
 /// Returns the changes under `prefix` that turn `old` into `new`. The removals come first, so that an entry that moves
 /// between nodes is there in the end, even for a reader that ignores the nodes.
-fn differences(old: &View, new: &View, prefix: &str) -> Vec<StateChange> {
-    let mut changes = Vec::new();
-    for (node, before, after) in changed_maps(old, new) {
-        for (key, _) in before.scan(prefix) {
-            if after.and_then(|map| map.get(key)).is_none() {
+fn differences(old: &Moment, new: &Moment, prefix: &str) -> Vec<StateChange> {
+    let mut removed = Vec::new();
+    let mut set = Vec::new();
+    for (node, key) in keys_to_compare(old, new, prefix) {
+        match (value_at(old, node, key), value_at(new, node, key)) {
+            (Some(_), None) => {
                 let node = node.clone();
                 let key = key.to_owned();
-                changes.push(StateChange::Removed { node, key });
+                removed.push(StateChange::Removed { node, key });
             }
+            (before, Some(after)) if !is_same(before, after) => {
+                set.push(StateChange::Set(StateEntry::new(node, key, after)));
+            }
+            _ => {}
         }
     }
+    removed.append(&mut set);
+    removed
+}
 
-    for (node, after, before) in changed_maps(new, old) {
-        for (key, value) in after.scan(prefix) {
-            let old_value = before.and_then(|map| map.get(key));
-            // Versions share the values that have not changed, which saves the comparison.
-            let is_same =
-                old_value.is_some_and(|old| std::ptr::eq(&**old, &**value) || old == value);
-            if !is_same {
-                changes.push(StateChange::Set(StateEntry::new(node, key, value)));
+/// Returns the keys whose values may differ between two moments.
+fn keys_to_compare<'a>(
+    old: &'a Moment,
+    new: &'a Moment,
+    prefix: &'a str,
+) -> BTreeSet<(&'a NodeId, &'a str)> {
+    let mut keys = BTreeSet::new();
+    for (one, other) in [(old, new), (new, old)] {
+        for (node, map, counterpart) in changed_maps(&one.view, &other.view) {
+            for (key, value) in map.scan(prefix) {
+                if !is_same(counterpart.and_then(|it| it.get(key)), value) {
+                    keys.insert((node, key));
+                }
             }
         }
+        if !Arc::ptr_eq(&one.kept, &other.kept) {
+            keys.extend(one.kept.keys().map(|(node, key)| (node, key.as_str())));
+        }
     }
-    changes
+    keys
+}
+
+fn value_at<'a>(moment: &'a Moment, node: &NodeId, key: &str) -> Option<&'a Bytes> {
+    let living = moment.view.get(node).and_then(|map| map.get(key));
+    if living.is_some() || moment.kept.is_empty() {
+        return living;
+    }
+    let kept = moment.kept.get(&(node.clone(), key.to_owned()))?;
+    Some(&kept.value)
+}
+
+fn is_same(one: Option<&Bytes>, other: &Bytes) -> bool {
+    // Versions share the values that have not changed, which saves the comparison.
+    one.is_some_and(|one| std::ptr::eq(&**one, &**other) || one == other)
 }
 
 /// Returns each map of `view` that `other` does not have, with the map that `other` has of the same node.

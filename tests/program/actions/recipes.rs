@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crossbeam_channel::RecvTimeoutError;
 use nodosum::RequestError;
 use rustix::process::Signal;
 
@@ -221,23 +222,105 @@ fn served_by(proxy: SocketAddr) -> String {
     body.to_owned()
 }
 
+const LOAD_BALANCER: &str = "A load balancer that follows the cluster";
+
+/// Installs the configuration of nginx, and returns the address at which it will listen.
+fn install_site(site: &str, upstream: &str) -> SocketAddr {
+    let proxy = iter::repeat_with(free_addr)
+        .find(|addr| TcpListener::bind(addr).is_ok())
+        .unwrap();
+    install(&site.replace("listen 8000", &format!("listen {proxy}")));
+    install(upstream);
+    proxy
+}
+
+#[test]
+fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() {
+    let [Some(nginx), Some(_), Some(_)] = ["nginx", "jq", "curl"].map(find) else {
+        return;
+    };
+    let lab = Lab::new("recipe-steady");
+    let [hold, site, upstream, script, watch] = blocks(&lab, LOAD_BALANCER);
+    let mut lb = lab.node("lb").flags(&["--state-dir", "lb-state"]);
+    lb.start();
+    lb.keep_ports();
+    let [mut web, mut other] = ["web", "other"].map(|name| {
+        let mut node = lab.node(name).flags(&["--seed", &lb.quic]);
+        node.start();
+        node.keep_ports();
+        node
+    });
+    let backend = Backend::start(&lab, &web, &hold);
+
+    let proxy = install_site(&site, &upstream);
+    let _nginx = start_nginx(&lab, &lb, &nginx);
+    install(&script);
+    let watch = Running::start(typed(&lab, &lb, &watch));
+    follow(
+        &lb,
+        proxy,
+        "it has started",
+        &[("web", backend.addr)],
+        || {},
+    );
+
+    let (stop, stopped) = crossbeam_channel::bounded::<()>(0);
+    let client = thread::spawn(move || {
+        let mut answers = Vec::new();
+        while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+            answers.push(served_by(proxy));
+        }
+        answers
+    });
+    let await_entry = |lb: &Node<'_>| {
+        lb.text(&["wait", "--in-contact", "--members", "3", "--timeout", "60s"]);
+        eventually("the view is complete, and has the back end", || {
+            let listing = lb.json(&["state", "list"]);
+            listing["incomplete"].is_null() && listing["entries"][0]["node"] == "web"
+        });
+    };
+
+    await_entry(&lb);
+    restart(&mut web);
+    await_entry(&lb);
+    restart(&mut other);
+    await_entry(&lb);
+    restart(&mut lb);
+    await_entry(&lb);
+
+    // To the balancer's node, this looks like a cut.
+    web.signal(Signal::STOP);
+    other.signal(Signal::STOP);
+    eventually("all others are dead", || {
+        lb.json(&["status"])["members"]["dead"] == 2
+    });
+    watch.await_note("running it again");
+    restart(&mut lb);
+    assert!(lb.json(&["state", "list"])["incomplete"].is_string());
+    web.signal(Signal::CONT);
+    other.signal(Signal::CONT);
+    await_entry(&lb);
+
+    drop(stop);
+    let answers = client.join().unwrap();
+    let failed: Vec<&String> = answers.iter().filter(|it| *it != "web").collect();
+    assert!(!answers.is_empty() && failed.is_empty(), "{failed:?}");
+}
+
 #[test]
 fn a_load_balancer_follows_the_cluster() {
     let [Some(nginx), Some(_), Some(_)] = ["nginx", "jq", "curl"].map(find) else {
         return;
     };
     let lab = Lab::new("recipe-proxy");
-    let [hold, site, script, watch] = blocks(&lab, "A load balancer that follows the cluster");
+    let [hold, site, upstream, script, watch] = blocks(&lab, LOAD_BALANCER);
     let [lb, mut web1, web2] = cluster(&lab, ["lb", "web1", "web2"]);
     let one = Backend::start(&lab, &web1, &hold);
     let two = Backend::start(&lab, &web2, &hold);
     let first = ("web1", one.addr);
     let second = ("web2", two.addr);
 
-    let proxy = iter::repeat_with(free_addr)
-        .find(|addr| TcpListener::bind(addr).is_ok())
-        .unwrap();
-    install(&site.replace("listen 8000", &format!("listen {proxy}")));
+    let proxy = install_site(&site, &upstream);
     let _nginx = start_nginx(&lab, &lb, &nginx);
     install(&script);
     let invalid = [

@@ -247,3 +247,38 @@ fn shared_state_has_a_log_target() {
     let [n1] = cluster(&lab, ["n1"]);
     assert_eq!(n1.exit_code(&["log", "set", "state=debug"]), 0);
 }
+
+#[test]
+fn a_node_that_is_cut_off_says_so_in_status_waits_and_views() {
+    let lab = Lab::new("state-cut-off");
+    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    n1.text(&["wait", "--in-contact", "--timeout", "60s"]);
+    n1.text(&["state", "set", "web", "up", "--wait", "60s"]);
+    assert_eq!(n2.text(&["state", "get", "web"]), "up\n");
+    let members = Running::start(n1.command(&["watch"]));
+    assert!(members.json()["incomplete"].is_null());
+
+    n2.signal(Signal::STOP);
+    let error = error_of(
+        &n1.client(&["state", "delete", "web", "--wait", "100ms"]),
+        4,
+    );
+    assert!(error.contains("not confirmed by n2"), "{error}");
+    let alone = members.await_json(|view| view["members"][1].is_null());
+    assert!(alone["incomplete"].is_string(), "{alone}");
+
+    assert_eq!(n1.json(&["status"])["no_contact_reason"], "minority");
+    assert!(
+        n1.text(&["status"])
+            .contains("NO: this node reaches only 1 of 2")
+    );
+    assert_eq!(n1.exit_code(&["wait", "--ready", "--timeout", "1s"]), 0);
+    let error = error_of(
+        &n1.client(&["wait", "--in-contact", "--timeout", "100ms"]),
+        4,
+    );
+    assert!(error.contains("only 1 of 2"), "{error}");
+
+    n2.signal(Signal::CONT);
+    members.await_json(|view| view["incomplete"].is_null() && view["members"][1].is_object());
+}

@@ -14,6 +14,7 @@ use super::{
     check::Observer,
     connections::Phase,
     script::{BUSY_RUN_MS, Memory, Nodes, What},
+    sharing::Sharing,
     world::{Fate, Happening, MS, Process, SEC, World, gossip_addr, name_of, quic_addr},
 };
 
@@ -46,7 +47,8 @@ impl World {
         let boot = u128::from(self.rng.u64()) << 64 | u128::from(self.rng.u64());
         let boot = BootId(boot.to_be_bytes());
         let addr = self.nodes[node].addr;
-        let skewed = self.script.skewed.contains(node);
+        let identity = self.identity(node);
+        let skewed = self.script.skewed.contains(identity);
         if skewed {
             self.tally.fault("skew");
         }
@@ -54,7 +56,7 @@ impl World {
             self.tally.fault("clock_rate");
         }
         let (lowest, highest) = nodosum::wire::record::PROTOCOL_VERSIONS;
-        let protocol = if self.script.is_old(node) {
+        let protocol = if self.script.is_old(identity) {
             (lowest, lowest)
         } else if skewed {
             (lowest, highest + 1)
@@ -62,7 +64,7 @@ impl World {
             (lowest, highest)
         };
         let mut certificate = [0; 32];
-        certificate[..8].copy_from_slice(&(node as u64).to_be_bytes());
+        certificate[..8].copy_from_slice(&(identity as u64).to_be_bytes());
         let record = Record {
             cluster: self.cluster_name.clone(),
             node: self.nodes[node].name.clone(),
@@ -76,6 +78,7 @@ impl World {
             version: if skewed { "9.9.9-next" } else { "0.1.0" }.into(),
             certificate,
             apps: None,
+            state_version: self.script.announces_state(identity).then_some(0),
         };
         let me = self.registry.sign(record);
         let seed = self.rng.u64();
@@ -97,7 +100,7 @@ impl World {
         let certificates = if self.options.certificates_known {
             Nodes::of(0..total)
         } else {
-            Nodes::of([node])
+            Nodes::of([identity])
         };
         state.process = Some(Process {
             life: state.lives,
@@ -121,6 +124,7 @@ impl World {
             streams: 0,
             owed_sync: None,
             observer: Observer::new(self.now),
+            state: Sharing::new(now, me.record.node.clone(), seed),
             sent: 0,
         });
         self.truth.born(node, &me.record);
@@ -134,9 +138,11 @@ impl World {
                 name_of(node)
             )
         });
+        self.expect_maps(node, image.as_ref());
         if let Some(image) = image {
             self.restore(node, &image);
         }
+        self.write_before_start(node);
         let mut seeds: Vec<String> = via.iter().map(|seed| name_of(seed).to_string()).collect();
         if self.script.has_one_name() && !seeds.is_empty() {
             seeds = vec![seeds.join("|")];
@@ -158,6 +164,8 @@ impl World {
         for (conn, end) in &process.open {
             self.conns[*conn].ends[*end].phase = Phase::Over;
         }
+        self.expect_no_more(Some(node));
+        self.promote_twin(node);
     }
 
     /// Adds the counters of an ending process to the results of the run.
@@ -184,6 +192,24 @@ impl World {
                 self.tally.add(name, count);
             }
         }
+    }
+
+    /// Lets the running process of a node leave the cluster.
+    pub(super) fn leave(&mut self, node: usize) {
+        let now = self.local(node);
+        let process = self.nodes[node].process.as_mut().expect("it runs");
+        process.leaving = true;
+        process.cluster.leave(now);
+        let life = process.life;
+        self.nodes[node].fate = Fate::Left;
+
+        // `exit` removes the peers that have not confirmed. A peer that restarts in the meantime may forget the leave.
+        let peers = 0..self.nodes.len();
+        let lives = peers.filter_map(|peer| Some((peer, self.life(peer)?)));
+        self.nodes[node].confirmed_by = lives.collect();
+        self.tally.count("leaves");
+        self.settle(node);
+        self.later(LEAVE_TIMEOUT, Happening::LeaveDeadline { node, life });
     }
 
     /// Ends a process as a normal shutdown does: it closes all connections first.
@@ -224,6 +250,10 @@ impl World {
         self.disturb(&what, true);
         match what {
             What::Start { node, via } => self.start(node, via, Memory::Lost, false),
+            What::Overlap { node } => self.start_twin(act, node),
+            // The overlap ends this process.
+            What::Crash { node, .. } | What::Leave { node, .. } | What::Stop { node, .. }
+                if self.nodes[node].twin.is_some() => {}
             What::Crash { node, host, .. } => {
                 if self.nodes[node].process.is_some() {
                     self.vanish(node);
@@ -234,24 +264,12 @@ impl World {
                 }
             }
             What::Leave { node, .. } => {
-                let now = self.local(node);
-                if let Some(process) = &mut self.nodes[node].process
-                    && !process.leaving
-                    && !process.exiting
+                if self
+                    .process(node)
+                    .is_some_and(|it| !it.leaving && !it.exiting)
                 {
-                    process.leaving = true;
-                    process.cluster.leave(now);
-                    let life = process.life;
-                    self.nodes[node].fate = Fate::Left;
                     self.nodes[node].ended_by = Some(act);
-                    // `exit` removes the peers that have not confirmed. A peer that restarts in the meantime may
-                    // forget the leave.
-                    let peers = 0..self.nodes.len();
-                    let lives = peers.filter_map(|peer| Some((peer, self.life(peer)?)));
-                    self.nodes[node].confirmed_by = lives.collect();
-                    self.tally.count("leaves");
-                    self.settle(node);
-                    self.later(LEAVE_TIMEOUT, Happening::LeaveDeadline { node, life });
+                    self.leave(node);
                 }
             }
             What::Stop { node, .. } => {
@@ -342,6 +360,7 @@ impl World {
             What::Leave { node, memory } | What::Stop { node, memory } => {
                 self.start_again(node, act, memory, false);
             }
+            What::Overlap { node } => self.end_overlap(act, node),
             What::Pause { node } => self.release(node, act, true),
             What::Stall { node } => self.release(node, act, false),
             What::Stress { node, .. } | What::Busy { node, .. } => {

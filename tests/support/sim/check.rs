@@ -299,13 +299,16 @@ impl Observer {
         }
     }
 
-    pub(crate) fn read_changes(&mut self, cluster: &mut Cluster) {
-        while let Some(node) = cluster.poll_changed() {
-            match cluster.swim.member(&node) {
-                Some(view) => self.read.insert(node, row(&view)),
-                None => self.read.remove(&node),
+    /// Copies the entries of the members that have changed, and returns their names.
+    pub(crate) fn read_changes(&mut self, cluster: &mut Cluster) -> Vec<NodeId> {
+        let changed: Vec<NodeId> = std::iter::from_fn(|| cluster.poll_changed()).collect();
+        for node in &changed {
+            match cluster.swim.member(node) {
+                Some(view) => self.read.insert(node.clone(), row(&view)),
+                None => self.read.remove(node),
             };
         }
+        changed
     }
 
     /// Returns when the node has declared this member dead, if that is its last word on it.
@@ -636,7 +639,7 @@ impl World {
                     && mine.id == id
                     && Some(mine.life) == self.process(node).map(|p| p.life)
                     && matches!(mine.phase, Phase::Up | Phase::Over);
-                is_it.then(|| conn.ends[1 - end].node)
+                is_it.then(|| self.identity(conn.ends[1 - end].node))
             })
         })
     }
@@ -801,8 +804,7 @@ impl World {
                 seen.gone_at = None;
                 seen.incarnation = 0;
             }
-            // Two running processes never share a name or an address here. But a node may report a
-            // conflict with a process that has ended.
+            // A node may also report a conflict with a process that has ended.
             membership::Event::NameConflict { .. } | membership::Event::AddressConflict { .. } => {}
         }
         Ok(())

@@ -47,6 +47,7 @@ impl Conditions {
             | What::Crash { .. }
             | What::Leave { .. }
             | What::Stop { .. }
+            | What::Overlap { .. }
             | What::Pause { .. }
             | What::Stall { .. }
             | What::Stress { .. }

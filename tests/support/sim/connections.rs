@@ -12,7 +12,7 @@
 //!   the node may learn this from its next ping. The peer's host or the peer's new process then
 //!   answers that the connection does not exist.
 
-use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 use nodosum::{
     CloseCode, CloseReason, MemberStatus, NodeId, Side,
@@ -223,7 +223,7 @@ impl World {
         match leg {
             1 => self.on_first_flight(conn, acceptor, tries),
             2 => {
-                let name = name_of(acceptor);
+                let name = self.nodes[acceptor].name.clone();
                 let is_wanted = self.conns[conn]
                     .expected
                     .as_ref()
@@ -322,7 +322,9 @@ impl World {
         let node = self.conns[conn].ends[end].node;
         let peer = self.conns[conn].ends[1 - end].node;
         let id = self.conns[conn].ends[end].id;
-        let proven = self.learn_certificate(node, peer);
+        let identity = self.identity(peer);
+        let is_old = self.script.is_old(self.identity(node)) || self.script.is_old(identity);
+        let proven = self.learn_certificate(node, identity);
         // The peer has sent its boot id and its gossip keys in its first message. If the peer's
         // process has ended after that, `truth` still knows the boot id.
         let peer_life = self.conns[conn].ends[1 - end].life;
@@ -344,8 +346,7 @@ impl World {
             return false;
         };
         let rings_differ = process.keys != peer_keys;
-        let peer_name = name_of(peer);
-        let is_old = self.script.is_old(node) || self.script.is_old(peer);
+        let peer_name = name_of(identity);
         process.cluster.mesh.handle_version(&peer_name, is_old);
         let view = process.cluster.swim.member(&peer_name);
         let was_alive = view.is_some_and(|view| view.status == MemberStatus::Alive);
@@ -355,6 +356,9 @@ impl World {
                 .handle_up(now, id, &peer_name, boot, side, addr, rings_differ);
         for record in proven {
             process.cluster.swim.handle_heard(now, &peer_name, record);
+        }
+        if is_kept && !is_old && self.options.checked {
+            process.state.handle_up(&process.cluster, id, &peer_name);
         }
         if is_kept && side == Side::Dialed && !was_alive && !process.leaving {
             process.owed_sync.get_or_insert((id, self.now));
@@ -523,11 +527,15 @@ impl World {
                     .add("events_over_connections", after.saturating_sub(told));
             }
             Control::Record(signed) => {
-                if let Some(record) = self.registry.find(&signed) {
-                    let record = Arc::clone(record);
+                if let Some(record) = self.verify_record(node, &signed)
+                    && let Some(process) = &mut self.nodes[node].process
+                {
                     process.cluster.handle_record(now, id, record);
                 }
             }
+            Control::State(frame) => process
+                .state
+                .handle_frame(now, &process.cluster, id, *frame),
             frame => process.cluster.handle_frame(now, id, frame),
         }
     }
@@ -705,6 +713,7 @@ impl World {
         };
         let open: Vec<_> = process.open.iter().copied().collect();
         self.check_no_sync_is_owed(node);
+        self.write_now_and_then(node);
         for (conn, end) in open {
             if self.life(node) == Some(life) && self.conns[conn].ends[end].phase == Phase::Up {
                 self.ping(conn, end);
@@ -847,7 +856,7 @@ impl World {
 
     pub(super) fn doubt(&mut self, conn: usize, end: usize, doubt: Doubt) {
         let End { node, id, .. } = self.conns[conn].ends[end];
-        let peer = self.conns[conn].ends[1 - end].node;
+        let peer = self.identity(self.conns[conn].ends[1 - end].node);
         self.tally.count(match doubt {
             Doubt::Refused => "doubts_refused",
             Doubt::Lost => "doubts_lost",
@@ -912,6 +921,7 @@ impl World {
         if matches!(state.phase, Phase::Over | Phase::None) {
             return;
         }
+        let was_up = state.phase == Phase::Up;
         state.phase = Phase::Over;
         let (node, id) = (state.node, state.id);
         if !self.is_current(conn, end) {
@@ -924,8 +934,11 @@ impl World {
         let peer = if peer == usize::MAX {
             self.dialled_at_its_address(conn)
         } else {
-            Some(peer)
+            Some(self.identity(peer))
         };
+        if !was_up && end == 0 {
+            self.note_unreachable(node, self.owner_of(self.conns[conn].addr));
+        }
         if let Some(process) = &mut self.nodes[node].process {
             if matches!(reason, CloseReason::Refused | CloseReason::Reset)
                 && let Some(peer) = peer
@@ -934,6 +947,7 @@ impl World {
             }
             process.open.remove(&(conn, end));
             process.owed_sync.take_if(|(owed, _)| *owed == id);
+            process.state.handle_down(now, &process.cluster, id);
             process.cluster.handle_down(now, id, reason);
         }
         self.settle(node);

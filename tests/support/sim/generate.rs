@@ -119,6 +119,7 @@ pub(crate) fn generate(seed: u64, nodes: Option<(usize, usize)>) -> Script {
     let Draft {
         mut acts, mut rng, ..
     } = draft;
+    add_overlaps(seed, nodes, &mut acts);
     let ends = acts
         .iter()
         .map(|act| act.until_ms.unwrap_or(act.at_ms))
@@ -145,6 +146,32 @@ pub(crate) fn generate(seed: u64, nodes: Option<(usize, usize)>) -> Script {
         tombstone_s: [60, 600, 86_400, 86_400][rng.index(4)],
         faults_end_ms: ends + 1_000,
         acts,
+    }
+}
+
+/// Adds a rolling update with a surge to a fifth of the scripts: several nodes get their next process at about the same
+/// time, and the old ones leave some seconds later. Half of these scripts lose their other faults, so that the rule
+/// about the time applies.
+fn add_overlaps(seed: u64, nodes: usize, acts: &mut Vec<Act>) {
+    let mut rng = Rng::new(seed ^ 0x07e2_1a99_1ed0_5eed);
+    if rng.below(5) != 0 {
+        return;
+    }
+    if rng.below(2) == 0 {
+        acts.retain(|act| matches!(act.what, What::Start { .. }));
+    }
+
+    let begin_ms = 6_000 + rng.below(20_000);
+    let length_ms = 500 + rng.below(20_000);
+    for _ in 0..=rng.below(5) {
+        let at_ms = begin_ms + rng.below(1_000);
+        acts.push(Act {
+            at_ms,
+            until_ms: Some(at_ms + length_ms + rng.below(1_000)),
+            what: What::Overlap {
+                node: rng.index(nodes),
+            },
+        });
     }
 }
 

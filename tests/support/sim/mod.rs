@@ -4,6 +4,7 @@
 //! - `world` and the modules that it uses play a script.
 //! - `check` tests the safety rules after every step, and `mesh_rules` those for dials.
 //!   `run` tests that the nodes agree at the end.
+//! - `sharing` runs shared state on the nodes, and `completeness` tests what they say about their views.
 //! - `campaign` plays many scripts, `tally` counts what happened, and `shrink` makes a failing
 //!   script shorter.
 //! - `leases` and `state` are simulations of their own, for those two cores.
@@ -17,6 +18,7 @@ pub(crate) mod acts;
 pub(crate) mod applications;
 pub(crate) mod campaign;
 pub(crate) mod check;
+pub(crate) mod completeness;
 pub(crate) mod conditions;
 pub(crate) mod connections;
 pub(crate) mod generate;
@@ -24,11 +26,13 @@ pub(crate) mod hostile;
 pub(crate) mod leases;
 pub(crate) mod mesh_rules;
 pub(crate) mod network;
+pub(crate) mod overlap;
 pub(crate) mod planted;
 pub(crate) mod queue;
 pub(crate) mod registry;
 pub(crate) mod run;
 pub(crate) mod script;
+pub(crate) mod sharing;
 pub(crate) mod shrink;
 pub(crate) mod state;
 pub(crate) mod tally;

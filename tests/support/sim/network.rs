@@ -13,7 +13,7 @@ use nodosum::{
     BootId,
     unversioned::{
         membership::{self, ForcedLeave},
-        record::VerifiedRecord,
+        record::{SignedRecord, VerifiedRecord},
     },
 };
 
@@ -205,13 +205,13 @@ impl World {
         let Some(node) = self.at_address(datagram.to_addr) else {
             return;
         };
+        let sender = self.nodes[datagram.from].name.clone();
         let Some(process) = &mut self.nodes[node].process else {
             return;
         };
         if process.exiting || datagram.from == node {
             return;
         }
-        let sender = name_of(datagram.from);
         let known = process
             .cluster
             .swim
@@ -231,7 +231,8 @@ impl World {
 
     /// Gives a node the content of a datagram that it has decrypted.
     pub(crate) fn take_message(&mut self, node: usize, from: usize, payload: &[u8]) {
-        let Ok(message) = membership::Message::decode(&name_of(from), payload) else {
+        let sender = self.nodes[from].name.clone();
+        let Ok(message) = membership::Message::decode(&sender, payload) else {
             self.tally.count("undecodable");
             return;
         };
@@ -240,7 +241,6 @@ impl World {
         let forced: Vec<ForcedLeave> = message.forced_leaves().cloned().collect();
         let events = message.events.clone();
         let statements = message.statements.len();
-        let sender = name_of(from);
         let at = self.now;
         let Some(process) = &mut self.nodes[node].process else {
             return;
@@ -278,7 +278,6 @@ impl World {
         node: usize,
         message: &membership::Message,
     ) -> Vec<Arc<VerifiedRecord>> {
-        let now = self.local(node);
         let mut verified = Vec::new();
         for certificate in &message.certificates {
             let owner = certificate
@@ -287,39 +286,41 @@ impl World {
             verified.extend(self.learn_certificate(node, owner.unwrap_or(0) as usize));
         }
         for signed in &message.records {
-            let Some(record) = self.registry.find(signed) else {
-                self.tally.count("records_refused");
-                continue;
-            };
-            let record = Arc::clone(record);
-            let owner = self.index_of(&record.record.node);
-            let Some(process) = &mut self.nodes[node].process else {
-                continue;
-            };
-            let Some(owner) = owner else {
-                continue;
-            };
-            if process.certificates.contains(owner) {
-                verified.push(record);
-                continue;
-            }
-            let (name, addr) = (record.record.node.clone(), record.record.quic_addr);
-            let is_left = record.record.left;
-            if !process
-                .waiting
-                .iter()
-                .any(|(_, waiting)| Arc::ptr_eq(waiting, &record))
-            {
-                if process.waiting.len() >= MAX_WAITING {
-                    process.waiting.pop_front();
-                }
-                process.waiting.push_back((owner, record));
-            }
-            if !is_left {
-                process.cluster.mesh.handle_hint(now, &name, addr);
-            }
+            verified.extend(self.verify_record(node, signed));
         }
         verified
+    }
+
+    /// Returns a record if it is signed, and the node has the certificate of its owner. Without that, the record waits.
+    pub(super) fn verify_record(
+        &mut self,
+        node: usize,
+        signed: &SignedRecord,
+    ) -> Option<Arc<VerifiedRecord>> {
+        let Some(record) = self.registry.find(signed).cloned() else {
+            self.tally.count("records_refused");
+            return None;
+        };
+        let now = self.local(node);
+        let owner = self.index_of(&record.record.node)?;
+        let process = self.nodes[node].process.as_mut()?;
+        if process.certificates.contains(owner) {
+            return Some(record);
+        }
+
+        let claim = &record.record;
+        if !claim.left {
+            let mesh = &mut process.cluster.mesh;
+            mesh.handle_hint(now, &claim.node, claim.quic_addr);
+        }
+        let mut waiting = process.waiting.iter();
+        if !waiting.any(|(_, waiting)| Arc::ptr_eq(waiting, &record)) {
+            if process.waiting.len() >= MAX_WAITING {
+                process.waiting.pop_front();
+            }
+            process.waiting.push_back((owner, record));
+        }
+        None
     }
 
     /// Notes that a node has seen a certificate. Returns the records that waited for it.

@@ -59,6 +59,10 @@ impl Planted {
 
     /// Returns the flag of `./run bench sim` for the simulation that must find the bug. `None` means membership.
     pub(crate) fn simulation(&self) -> Option<&'static str> {
+        // Completeness depends on the real membership.
+        if self.file.ends_with("completeness.rs") {
+            return None;
+        }
         self.file.iter().find_map(|part| match part.to_str()? {
             "lease" | "leases" | "leases.rs" => Some("--leases"),
             "state" => Some("--state"),

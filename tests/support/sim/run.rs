@@ -142,6 +142,7 @@ fn play(script: Script, options: Options, bound: Duration) -> Outcome {
         if agreed_after.is_none() {
             world.violation = Some(format!("no agreement within {bound:?}: {why}"));
         } else {
+            world.await_complete_views();
             world.watch();
         }
     }
@@ -172,7 +173,7 @@ impl World {
             .collect()
     }
 
-    fn is_impaired(&self, a: usize, b: usize) -> bool {
+    pub(super) fn is_impaired(&self, a: usize, b: usize) -> bool {
         self.conditions.is_blocked(a, b) || self.conditions.is_blocked(b, a)
     }
 
@@ -481,6 +482,9 @@ impl World {
 
     /// Watches the cluster after the nodes have agreed. Almost nothing may happen.
     fn watch(&mut self) {
+        if self.violation.is_some() {
+            return;
+        }
         let swim = self.options.swim.clone();
         // Waits until the cluster is calm. A ping that began during the faults can still fail now.
         // The nodes then spread this news by gossip.

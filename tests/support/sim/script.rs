@@ -154,6 +154,10 @@ pub(crate) enum What {
         node: usize,
         memory: Memory,
     },
+    /// Starts a second process of the node. The first one leaves when the act ends.
+    Overlap {
+        node: usize,
+    },
     /// Stops the process. Everything that arrives must wait.
     Pause {
         node: usize,
@@ -304,6 +308,12 @@ impl Script {
     pub(crate) fn is_old(&self, node: usize) -> bool {
         self.seed % 9 == 2 && node.is_multiple_of(2)
     }
+
+    /// Returns whether a node announces its shared state in its record. In a ninth of all scripts, some do not.
+    pub(crate) fn announces_state(&self, node: usize) -> bool {
+        let is_silent = self.seed % 9 == 5 && node.is_multiple_of(2);
+        !self.is_old(node) && !is_silent
+    }
 }
 
 impl What {
@@ -316,6 +326,7 @@ impl What {
             Self::Crash { .. } => "crash",
             Self::Leave { .. } => "leave",
             Self::Stop { .. } => "stop",
+            Self::Overlap { .. } => "overlap",
             Self::Pause { .. } => "pause",
             Self::Stall { .. } => "stall",
             Self::Stress { .. } => "stress",
@@ -352,6 +363,7 @@ impl What {
             | Self::Crash { .. }
             | Self::Leave { .. }
             | Self::Stop { .. }
+            | Self::Overlap { .. }
             | Self::Pause { .. }
             | Self::Stall { .. }
             | Self::Stress { .. }
@@ -379,6 +391,7 @@ impl What {
             | Self::Leave { node: other, .. }
             | Self::Stop { node: other, .. }
             | Self::Start { node: other, .. }
+            | Self::Overlap { node: other }
             | Self::Pause { node: other }
             | Self::Stall { node: other }
             | Self::Stress { node: other, .. }
@@ -424,6 +437,7 @@ impl What {
             | Self::Crash { .. }
             | Self::Leave { .. }
             | Self::Stop { .. }
+            | Self::Overlap { .. }
             | Self::Pause { .. }
             | Self::Stall { .. }
             | Self::Stress { .. }
@@ -433,6 +447,11 @@ impl What {
             | Self::Sever { .. }
             | Self::ForceLeave { .. } => self.concerns(node),
         }
+    }
+
+    /// Returns whether the act runs a process beside those of the nodes.
+    pub(crate) fn needs_slot(&self) -> bool {
+        matches!(self, Self::Overlap { .. })
     }
 
     /// Returns whether the act takes time, so that it needs an end.
@@ -494,6 +513,7 @@ impl fmt::Display for What {
             ),
             Self::Leave { node, memory } => write!(f, "leave n{} memory {memory}", node + 1),
             Self::Stop { node, memory } => write!(f, "stop n{} memory {memory}", node + 1),
+            Self::Overlap { node } => write!(f, "overlap n{}", node + 1),
             Self::Pause { node } => write!(f, "pause n{}", node + 1),
             Self::Stall { node } => write!(f, "stall n{}", node + 1),
             Self::Busy { node, still_ms } => write!(f, "busy n{} still {still_ms}ms", node + 1),
@@ -573,6 +593,7 @@ impl FromStr for What {
                 node: node(name)?,
                 memory: memory.parse()?,
             },
+            ["overlap", name] => Self::Overlap { node: node(name)? },
             ["pause", name] => Self::Pause { node: node(name)? },
             ["stall", name] => Self::Stall { node: node(name)? },
             ["stress", name, "still", still, "run", run] => Self::Stress {

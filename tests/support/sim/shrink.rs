@@ -204,6 +204,7 @@ fn without(what: &mut What, node: usize) {
         What::Crash { .. }
         | What::Leave { .. }
         | What::Stop { .. }
+        | What::Overlap { .. }
         | What::Pause { .. }
         | What::Stall { .. }
         | What::Stress { .. }

@@ -39,6 +39,7 @@ use super::{
     queue::Queue,
     registry::Registry,
     script::{Nodes, Profile, Script},
+    sharing::Sharing,
     tally::Tally,
 };
 
@@ -131,6 +132,11 @@ pub(crate) enum Happening {
         node: usize,
         life: u32,
     },
+    /// This process has replaced another one some time ago.
+    Replaced {
+        node: usize,
+        life: u32,
+    },
     /// The process has closed its connections and ends now.
     Exit {
         node: usize,
@@ -175,6 +181,7 @@ pub(crate) struct Process {
     /// began.
     pub(crate) owed_sync: Option<(ConnectionId, u64)>,
     pub(crate) observer: Observer,
+    pub(crate) state: Sharing,
     pub(crate) sent: u64,
 }
 
@@ -197,6 +204,8 @@ pub(crate) enum Fate {
 pub(crate) struct Node {
     pub(crate) name: NodeId,
     pub(crate) process: Option<Process>,
+    /// The slot in which the node's next process runs already.
+    pub(super) twin: Option<usize>,
     pub(crate) addr: u32,
     pub(super) host_up: bool,
     pub(super) clock_ppm: i64,
@@ -315,10 +324,12 @@ impl World {
         let mut rng = Rng::new(script.seed);
         let queue = Queue::new(rng.u64());
         let clocks = script.clocks_ppm;
-        let nodes = (0..script.nodes)
+        let slots = script.nodes + script.acts.iter().filter(|it| it.what.needs_slot()).count();
+        let nodes = (0..slots)
             .map(|index| Node {
                 name: name_of(index),
                 process: None,
+                twin: None,
                 addr: index as u32,
                 host_up: true,
                 clock_ppm: rng.below(2 * clocks + 1) as i64 - clocks as i64,
@@ -340,7 +351,7 @@ impl World {
             queue,
             nodes,
             conns: Vec::new(),
-            addresses: (0..script.nodes).collect(),
+            addresses: (0..slots).collect(),
             options,
             conditions: Conditions::default(),
             registry: Registry::default(),
@@ -501,6 +512,7 @@ impl World {
             | Happening::End(_)
             | Happening::Stress { .. }
             | Happening::Hostile { .. }
+            | Happening::Replaced { .. }
             | Happening::Exit { .. } => None,
         }
     }
@@ -561,6 +573,7 @@ impl World {
                     self.exit(node);
                 }
             }
+            Happening::Replaced { node, life } => self.check_replaced(node, life),
             Happening::Exit { node, life } => {
                 if self.life(node) == Some(life) {
                     self.save(node);
@@ -682,14 +695,15 @@ impl World {
                 return;
             };
             process.cluster.pass_on(now);
-            process.observer.read_changes(&mut process.cluster);
+            let changed = process.observer.read_changes(&mut process.cluster);
+            process.state.review(now, &mut process.cluster, &changed);
             if let Some(action) = process.cluster.poll_action() {
                 self.on_action(node, action);
             } else if let Some(event) = process.cluster.poll_event() {
                 self.on_event(node, &event);
             } else if let Some(transmit) = process.cluster.swim.poll_transmit() {
                 self.on_transmit(node, transmit);
-            } else {
+            } else if !self.send_state(node) {
                 break;
             }
             if round > 1_000_000 {
@@ -703,6 +717,7 @@ impl World {
         }
         if self.options.checked {
             self.check(node);
+            self.check_view(node);
         }
         self.watch_leave(node);
         self.arm(node);
@@ -712,7 +727,11 @@ impl World {
         let Some(process) = &self.nodes[node].process else {
             return;
         };
-        let Some(at) = process.cluster.poll_timeout() else {
+        let deadlines = [
+            process.cluster.poll_timeout(),
+            process.state.core.poll_timeout(),
+        ];
+        let Some(at) = deadlines.into_iter().flatten().min() else {
             return;
         };
         if process.is_frozen() {
@@ -930,6 +949,7 @@ impl World {
         self.tally.event(event);
         if self.options.checked {
             self.check_event(node, event);
+            self.adapt_expectations(node, event);
         }
     }
 

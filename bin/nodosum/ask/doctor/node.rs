@@ -77,6 +77,9 @@ pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Findi
 
 fn health(status: &Status) -> Finding {
     const OUR_VERSION: &str = env!("CARGO_PKG_VERSION");
+    const MINORITY: &str = "check the network; 'nodosum conns' lists the missing members, and 'nodosum force-leave' \
+                            removes one that is gone for good";
+
     let summary = format!(
         "{} of {}, version {}, {} alive",
         status.node,
@@ -88,6 +91,14 @@ fn health(status: &Status) -> Finding {
     if status.leaving {
         let message = summary + ", has left the cluster";
         return warn("node", message, "restart it to bring it back");
+    }
+    if let Some(why) = &status.no_contact {
+        let hint = match status.no_contact_reason.as_deref() {
+            Some("minority") => MINORITY,
+            Some("displaced") => "give each process a name and a state directory of its own",
+            _ => "'nodosum conns' shows what is missing",
+        };
+        return warn("node", format!("{summary}, but {why}"), hint);
     }
     if !status.ready {
         let message = summary + ", not ready";
@@ -107,6 +118,11 @@ fn health(status: &Status) -> Finding {
     if status.health_score >= UNHEALTHY_SCORE {
         let message = format!("{summary}, health score {}", status.health_score);
         let hint = format!("look for a lack of CPU or for packet loss; {GOSSIP_PORT}");
+        return warn("node", message, hint);
+    }
+    if let Some(why) = &status.state_incomplete {
+        let message = format!("{summary}; its shared state is incomplete: {why}");
+        let hint = "if this lasts, check that the QUIC port of that member is open, and state_capacity on all nodes";
         return warn("node", message, hint);
     }
     if status.version != OUR_VERSION {

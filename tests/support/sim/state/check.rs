@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use nodosum::{
-    NodeId,
+    Incomplete, NodeId,
     state::{Map, Members as _, WINDOW},
     unversioned::ConnectionId,
     wire::state::StateFrame,
@@ -99,7 +99,13 @@ impl World {
     pub(super) fn check_agreement(&mut self) -> Verdict {
         let mut omitted = 0;
         let mut refused = 0;
-        for host in &self.hosts {
+        let mut incomplete = Vec::new();
+        for host in &mut self.hosts {
+            let core = &mut host.process.as_mut().expect("all have started").core;
+            incomplete.push(core.incomplete(None));
+        }
+
+        for (host, incomplete) in self.hosts.iter().zip(incomplete) {
             let me = &host.name;
             let reader = host.process.as_ref().expect("all have started");
             refused += reader.core.counters().refused;
@@ -121,10 +127,10 @@ impl World {
                 }
             }
 
-            let unsynced = reader.core.unsynced(self.now(), &reader.view);
-            if !self.has_liars && (!unsynced.is_empty() || reader.core.behind_since().len() > 0) {
+            let is_lacking = matches!(incomplete, Some(Incomplete::NotArrived(_)));
+            if !self.has_liars && (is_lacking || reader.core.behind_since().len() > 0) {
                 return Err(format!(
-                    "in the end, {me} believes that it is behind: {unsynced:?}"
+                    "in the end, {me} believes that it is behind: {incomplete:?}"
                 ));
             }
         }

@@ -65,6 +65,18 @@ impl Members for View {
         self.members.get(node).copied().flatten()
     }
 
+    fn is_known(&self, node: &NodeId) -> bool {
+        self.members.contains_key(node)
+    }
+
+    fn announced(&self, _: &NodeId) -> Option<u64> {
+        None
+    }
+
+    fn expects_link(&self, _: &NodeId) -> bool {
+        false
+    }
+
     fn verify(&mut self, node: &NodeId, head: &Signed) -> Option<Signer> {
         let is_valid = !self.strangers.contains(node) && head.signature == signature(&head.payload);
         is_valid.then_some(Signer::default())
@@ -468,7 +480,7 @@ impl World {
         let end = &mut connection.ends[end];
         match end.arriving.pop_front() {
             Some(Item::Up) => {
-                process.core.handle_up(now, id, peer);
+                process.core.handle_up(id, peer);
                 process.core.handle_kept(id, connection.is_kept);
             }
             Some(Item::Frame(bytes)) => {

@@ -1,0 +1,146 @@
+//! Lets a writer of shared state find out which members have its present version.
+//!
+//! Replication has no acknowledgements, because most writers do not need them. One that does asks each member. On every
+//! node, the internal application [`internal::RECEIPTS`] answers with the version that it holds of the asking process.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use prost::Message as _;
+
+use crate::{
+    apps::{
+        app::{App, PendingReply},
+        context::AppContext,
+        internal,
+    },
+    error::RequestError,
+    names::{BootId, NodeId},
+    published::Snapshot,
+    sys::waker::now,
+};
+
+/// The pause between two questions to a member is a tenth of the time that the writer has waited, within these limits.
+const MIN_PAUSE: Duration = Duration::from_millis(2);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// The time that a member gets for one answer, including the dial of an on-demand connection.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Question {
+    /// The boot id of the asking process.
+    #[prost(bytes = "vec", tag = "1")]
+    boot: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Answer {
+    /// The version of the asking process that readers on this node see, or 0.
+    #[prost(uint64, tag = "1")]
+    version: u64,
+}
+
+/// What the writer knows about one member.
+enum Progress {
+    Asked(PendingReply),
+    Lacks,
+    Has,
+    /// The member runs a version that does not answer the question.
+    CannotTell,
+}
+
+/// Answers the questions of writers, and asks those of this node.
+pub(crate) struct Receipts {
+    app: App,
+    boot: BootId,
+}
+
+impl Receipts {
+    /// Registers the handler, which stays until the returned value is dropped.
+    pub(crate) fn serve(context: &Arc<AppContext>, boot: BootId) -> Self {
+        let app = App::register_internal(context, internal::RECEIPTS);
+        // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak, because the node drops
+        // the handler when it stops.
+        let snapshot = Arc::clone(&context.snapshot);
+        app.on_request_inline(move |request| {
+            let question = Question::decode(&request.payload[..]).ok();
+            let boot = question.and_then(|it| BootId::from_slice(&it.boot));
+            let version = boot.map_or(0, |boot| snapshot.state.version_of(&request.from, boot));
+            Ok(Answer { version }.encode_to_vec())
+        });
+        Self { app, boot }
+    }
+
+    /// Asks the living members until all have `version` of this node's map, and this node knows that they are all.
+    /// Gives up at `deadline`, and then returns those that have not confirmed it.
+    pub(crate) fn await_version(&self, version: u64, deadline: Instant) -> Result<(), Vec<NodeId>> {
+        let snapshot = &self.app.context().snapshot;
+        let started_at = now();
+        let mut members: BTreeMap<NodeId, Progress> = BTreeMap::new();
+        loop {
+            let was_sure = is_sure_of_members(snapshot);
+            let living = snapshot.living_others();
+            members.retain(|node, _| living.contains(node));
+            for node in &living {
+                let before = members.remove(node).unwrap_or(Progress::Lacks);
+                members.insert(node.clone(), self.advance(node, before, version));
+            }
+
+            let unconfirmed: BTreeSet<&NodeId> = members
+                .iter()
+                .filter(|(_, progress)| !matches!(progress, Progress::Has))
+                .map(|(node, _)| node)
+                .collect();
+            if unconfirmed.is_empty() && was_sure && is_sure_of_members(snapshot) {
+                return Ok(());
+            }
+            let remaining = deadline.saturating_duration_since(now());
+            if remaining.is_zero() || snapshot.is_stopped() {
+                return Err(unconfirmed.into_iter().cloned().collect());
+            }
+
+            let pause = ((now() - started_at) / 10).clamp(MIN_PAUSE, MAX_PAUSE);
+            thread::sleep(pause.min(remaining));
+        }
+    }
+
+    /// Takes the next step with one member, without waiting for it.
+    fn advance(&self, node: &NodeId, progress: Progress, version: u64) -> Progress {
+        match progress {
+            Progress::Lacks => self.ask(node),
+            Progress::Asked(reply) if reply.wait_ready(Duration::ZERO) => match reply.wait() {
+                Ok(bytes) if Answer::decode(&bytes[..]).is_ok_and(|it| it.version >= version) => {
+                    Progress::Has
+                }
+                Err(RequestError::NoHandler { .. }) => Progress::CannotTell,
+                Ok(_) | Err(_) => self.ask(node),
+            },
+            Progress::Asked(_) | Progress::Has | Progress::CannotTell => progress,
+        }
+    }
+
+    fn ask(&self, node: &NodeId) -> Progress {
+        // A request to a member that has lost its connection would wait for the next one, and hold up the others.
+        let snapshot = &self.app.context().snapshot;
+        if snapshot.peer(node).is_none() && !snapshot.is_on_demand(node) {
+            return Progress::Lacks;
+        }
+
+        let boot = self.boot.0.to_vec();
+        let question = Question { boot }.encode_to_vec();
+        match self.app.request_async(node, question, ANSWER_TIMEOUT) {
+            Ok(reply) => Progress::Asked(reply),
+            Err(RequestError::NoHandler { .. }) => Progress::CannotTell,
+            Err(_) => Progress::Lacks,
+        }
+    }
+}
+
+fn is_sure_of_members(snapshot: &Snapshot) -> bool {
+    snapshot.standing().incomplete().is_none()
+}

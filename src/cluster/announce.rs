@@ -1,0 +1,75 @@
+//! Announces the version of this node's shared state in its record.
+//!
+//! State travels over connections, and records by gossip too. So a member that gets no state can still learn that it
+//! lacks some. A record for each write would cost several times as much as the write, so this node announces only two
+//! things: that it has a map at all, and what it writes while some living member is out of its reach.
+
+use std::time::{Duration, Instant};
+
+use super::Cluster;
+use crate::{
+    names::{BootId, NodeId},
+    observe::rows::MemberStatus,
+};
+
+/// How long a living member must be out of reach before this node announces a later version. By then, one that has
+/// crashed is suspect. This is also the shortest time between two announcements.
+pub(super) const ANNOUNCE_AFTER: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Announcer {
+    published: u64,
+    announced: u64,
+    pub(super) due_at: Option<Instant>,
+}
+
+impl Cluster {
+    /// Handles a new version of this node's shared state.
+    pub fn handle_state_published(&mut self, version: u64) {
+        self.announcer.published = version;
+        if self.announcer.announced == 0 {
+            self.announce();
+        }
+    }
+
+    pub(super) fn announce_if_due(&mut self, now: Instant) {
+        let announcer = &mut self.announcer;
+        if announcer.published == announcer.announced || self.contact.hearing.unreachable() == 0 {
+            announcer.due_at = None;
+        } else if *announcer.due_at.get_or_insert(now + ANNOUNCE_AFTER) <= now {
+            self.announce();
+        }
+    }
+
+    fn announce(&mut self) {
+        self.announcer.announced = self.announcer.published;
+        self.announcer.due_at = None;
+        self.swim.set_state_version(self.announcer.published);
+    }
+
+    // ---- what shared state asks about other members
+
+    /// Returns the process of `node`, if `node` is alive or suspect.
+    pub fn living_process(&self, node: &NodeId) -> Option<BootId> {
+        let member = self.swim.member(node)?;
+        member.status.is_here().then_some(member.record.record.boot)
+    }
+
+    /// Returns the version that the state of `node` has at least, or `None` if the member does not announce it.
+    pub fn announced_state(&self, node: &NodeId) -> Option<u64> {
+        let record = &self.swim.member(node)?.record.record;
+        if !record.shares_state() {
+            return Some(0);
+        }
+        record.state_version
+    }
+
+    /// Returns true if `node` is alive, and has a connection that works or is about to get one.
+    pub fn expects_link(&self, node: &NodeId) -> bool {
+        self.status(node) == Some(MemberStatus::Alive)
+            && self
+                .mesh
+                .peer(node)
+                .is_some_and(|peer| peer.is_kept && !peer.is_failing)
+    }
+}

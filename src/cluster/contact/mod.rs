@@ -1,0 +1,154 @@
+//! Decides whether this node is in contact with its cluster. Every statement about readiness, a majority or a complete
+//! view derives from this one answer.
+//!
+//! A node that is cut off sees the others die one by one, just as if they had crashed. So its table of members proves
+//! nothing by itself. The node is in contact if two things hold:
+//!
+//! - It has *joined*: each seed has answered or failed, and those that answered have sent their members (`joining`).
+//! - More than half of the members answer on their connections (`hearing`). Members that have vanished without leaving
+//!   still count towards the total, until this node has made sure that the fault is theirs (`losses`).
+//!
+//! A node that knows no other member, and has no seed but itself, is a cluster of one, and is in contact.
+//!
+//! The counts follow each change of a member, so an answer takes the same time in a cluster of any size.
+
+mod hearing;
+mod joining;
+mod losses;
+#[cfg(test)]
+mod tests;
+
+use std::time::Instant;
+
+use self::{
+    hearing::{Hearing, PING_TIMEOUT},
+    joining::Joining,
+    losses::Losses,
+};
+use super::{Cluster, Start};
+use crate::{
+    names::NodeId,
+    observe::contact::{Incomplete, NoContact, SomeNodes},
+};
+
+/// What a node knows about its place in the cluster at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Standing {
+    /// Whether the node is in contact with its cluster.
+    pub contact: Result<(), NoContact>,
+    /// True if the members that answer outnumber all others, also those that died long ago. Unlike contact, this never
+    /// holds on both sides of a partition.
+    pub has_majority: bool,
+    /// The members that are not in the table as living, but may be.
+    pub unaccounted: Option<SomeNodes>,
+}
+
+impl Standing {
+    /// Returns the standing of a node that is not in contact.
+    pub fn without_contact(why: NoContact) -> Self {
+        Self {
+            contact: Err(why),
+            has_majority: false,
+            unaccounted: None,
+        }
+    }
+
+    /// Returns why the table of members may lack living ones.
+    pub fn incomplete(&self) -> Option<Incomplete> {
+        match self.contact {
+            Ok(()) => self.unaccounted.clone().map(Incomplete::Unaccounted),
+            Err(why) => Some(Incomplete::NoContact(why)),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Contact {
+    pub(super) hearing: Hearing,
+    pub(super) joining: Joining,
+    pub(super) losses: Losses,
+    /// True if a peer has closed a connection in favour of another process with this node's name, and this node has not
+    /// been in contact since.
+    pub(super) is_superseded: bool,
+}
+
+impl Contact {
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let deadlines = [self.hearing.poll_timeout(), self.losses.poll_timeout()];
+        deadlines.into_iter().flatten().min()
+    }
+}
+
+impl Cluster {
+    /// Returns whether this node is in contact with its cluster. Call it after each input, when
+    /// [`poll_changed`](Self::poll_changed) has nothing left.
+    pub fn standing(&mut self, now: Instant) -> Standing {
+        if self.leaving.is_some() {
+            return Standing::without_contact(NoContact::Left);
+        }
+        if self.start != Start::Over {
+            return Standing::without_contact(NoContact::Joining);
+        }
+        self.review_joining();
+        self.review_losses(now);
+
+        let has_met = self.contact.hearing.has_met_a_member();
+        let reached = self.reached();
+        let members = self.counted_members();
+        let mut isolation = None;
+        if !has_met && self.mesh.has_other_seeds() {
+            isolation = Some(NoContact::NoSeedReached);
+        } else if !is_majority(reached, members) {
+            isolation = Some(NoContact::Minority { reached, members });
+        }
+        match isolation {
+            Some(_) if self.contact.is_superseded => {
+                return Standing::without_contact(NoContact::Displaced);
+            }
+            Some(why) => return Standing::without_contact(why),
+            None => self.contact.is_superseded = false,
+        }
+
+        let mut contact = Ok(());
+        if has_met && !self.contact.joining.is_over() {
+            contact = Err(NoContact::Joining);
+        }
+        let all = self.swim.live_count() + self.contact.hearing.dead();
+        Standing {
+            contact,
+            has_majority: is_majority(reached, all),
+            unaccounted: self.contact.losses.unaccounted(),
+        }
+    }
+
+    /// Returns the time after which the last [`standing`](Self::standing) is outdated, unless this node has run again.
+    pub fn standing_expires_at(&self) -> Option<Instant> {
+        if self.swim.live_count() <= 1 {
+            return None;
+        }
+        Some(self.swim.poll_timeout()? + PING_TIMEOUT)
+    }
+
+    /// Handles a change of a member, or of its connections.
+    pub(super) fn recount(&mut self, node: &NodeId) {
+        self.classify(node);
+        self.settle_loss(node);
+    }
+
+    pub(super) fn handle_contact_timeout(&mut self, now: Instant) {
+        if self.standing_expires_at().is_some_and(|at| at <= now) {
+            self.distrust_all_answers(now);
+        }
+        self.expire_pings(now);
+        self.contact.losses.handle_timeout(now);
+    }
+
+    /// Returns the number of members of which more than half must answer.
+    fn counted_members(&self) -> usize {
+        self.swim.live_count() + self.contact.losses.counted()
+    }
+}
+
+fn is_majority(part: usize, all: usize) -> bool {
+    2 * part > all
+}

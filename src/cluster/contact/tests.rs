@@ -1,0 +1,315 @@
+//! Transcripts of one node, `n1`, with hand-made peers. `tests/support/sim/completeness.rs` has the rules for whole
+//! clusters.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use super::{losses::RECOVERY, *};
+use crate::{
+    cluster::{
+        Action,
+        announce::ANNOUNCE_AFTER,
+        tests::{addr, first_of_two, name, record},
+    },
+    membership::{Doubt, SyncEntry},
+    mesh,
+    names::{BootId, ConnectionId},
+    observe::rows::{MemberStatus, Side},
+    roster,
+    wire::{
+        close::{CloseCode, CloseReason},
+        record::VerifiedRecord,
+    },
+};
+
+const TICK: Duration = Duration::from_millis(50);
+
+struct Transcript {
+    cluster: Cluster,
+    now: Instant,
+    /// The peers that answer pings.
+    answering: Vec<ConnectionId>,
+    dials: Vec<(ConnectionId, SocketAddr)>,
+}
+
+impl Transcript {
+    fn new(remembered: &[u8], seeds: &[u8]) -> Self {
+        let (mut cluster, now) = first_of_two();
+        for &number in remembered {
+            let saved = record(number, 1, number);
+            let entry = roster::Entry {
+                record: saved.signed.clone(),
+                certificate: Arc::default(),
+                status: MemberStatus::Alive,
+                gone_for: Duration::ZERO,
+            };
+            cluster.remember(now, &saved.record, &entry);
+        }
+        cluster.start(now, seeds.iter().map(|it| addr(*it).to_string()).collect());
+
+        let mut transcript = Self {
+            cluster,
+            now,
+            answering: Vec::new(),
+            dials: Vec::new(),
+        };
+        transcript.standing();
+        transcript
+    }
+
+    /// Carries out what the node wants, and returns its standing then.
+    fn standing(&mut self) -> Standing {
+        let now = self.now;
+        loop {
+            self.cluster.pass_on(now);
+            while self.cluster.poll_changed().is_some() {}
+            match self.cluster.poll_action() {
+                Some(Action::Mesh(mesh::Action::Resolve { seed })) => {
+                    let addrs = vec![seed.parse().unwrap()];
+                    self.cluster.mesh.handle_resolved(now, &seed, Ok(addrs));
+                }
+                Some(Action::Mesh(mesh::Action::Dial {
+                    connection, addr, ..
+                })) => self.dials.push((connection, addr)),
+                Some(Action::Sign(own)) => {
+                    let signed = VerifiedRecord {
+                        record: own,
+                        ..VerifiedRecord::clone(self.cluster.swim.me())
+                    };
+                    self.cluster.handle_signed(now, Arc::new(signed));
+                }
+                Some(_) => {}
+                None => return self.cluster.standing(now),
+            }
+        }
+    }
+
+    fn wait(&mut self, time: Duration) -> Standing {
+        let until = self.now + time;
+        while self.now < until {
+            self.now += TICK;
+            self.cluster.handle_timeout(self.now);
+            self.standing();
+            for connection in self.answering.clone() {
+                self.cluster.handle_answered(self.now, connection, self.now);
+            }
+        }
+        self.standing()
+    }
+
+    fn take_dial(&mut self, number: u8) -> Option<ConnectionId> {
+        let index = self.dials.iter().position(|it| it.1 == addr(number))?;
+        Some(self.dials.remove(index).0)
+    }
+
+    /// Connects a peer, which answers the dial if there is one, and sends its record.
+    fn connect(&mut self, number: u8, incarnation: u64) -> ConnectionId {
+        let (connection, side) = match self.take_dial(number) {
+            Some(dial) => (dial, Side::Dialed),
+            None => (self.cluster.mesh.allocate(), Side::Accepted),
+        };
+        let boot = BootId([number; 16]);
+        let peer = name(number);
+        self.cluster
+            .handle_up(self.now, connection, &peer, boot, side, addr(number), false);
+        self.cluster
+            .handle_record(self.now, connection, record(number, incarnation, number));
+        self.answering.push(connection);
+        self.standing();
+        connection
+    }
+
+    fn sync(&mut self, connection: ConnectionId, members: &[(u8, MemberStatus)]) -> Standing {
+        let entries = members.iter().map(|&(number, status)| SyncEntry {
+            record: record(number, 1, number),
+            status,
+            forced: None,
+        });
+        self.cluster
+            .handle_entries(self.now, connection, entries.collect());
+        self.cluster.handle_sync_response(self.now, connection);
+        self.standing()
+    }
+
+    fn silence(&mut self, connection: ConnectionId) {
+        self.answering.retain(|it| *it != connection);
+        self.cluster
+            .handle_doubted(self.now, connection, Doubt::Stalled);
+    }
+
+    /// Returns a node that has joined a cluster of `size` members, and its connections.
+    fn joined(size: u8) -> (Self, Vec<ConnectionId>) {
+        let mut node = Self::new(&[], &[]);
+        let links: Vec<_> = (2..=size).map(|number| node.connect(number, 1)).collect();
+        assert_eq!(node.sync(links[0], &[]).incomplete(), None);
+        (node, links)
+    }
+
+    /// Waits until `count` members are dead. Panics if the view is complete meanwhile and lacks a member.
+    fn await_deaths_without_contact(&mut self, count: usize) {
+        let living = self.cluster.swim.live_count();
+        while self.cluster.swim.live_count() > living - count {
+            let is_complete = self.wait(TICK).incomplete().is_none();
+            assert!(!is_complete || self.cluster.swim.live_count() == living);
+        }
+    }
+}
+
+fn minority(reached: usize, members: usize) -> Result<(), NoContact> {
+    Err(NoContact::Minority { reached, members })
+}
+
+#[test]
+fn a_node_without_seeds_or_memory_is_in_contact_at_once() {
+    let standing = Transcript::new(&[], &[]).standing();
+    assert!(standing.incomplete().is_none() && standing.has_majority);
+}
+
+#[test]
+fn a_joiner_waits_for_each_seed_unless_a_peer_knows_who_is_there() {
+    let mut node = Transcript::new(&[], &[2, 3, 4, 5]);
+    let fresh = node.connect(2, 1);
+    assert_eq!(node.sync(fresh, &[]).contact, Err(NoContact::Joining));
+
+    let refused = node.take_dial(5).unwrap();
+    node.cluster
+        .handle_down(node.now, refused, &CloseReason::Refused);
+    let distant = node.connect(3, 1);
+    assert_eq!(node.standing().contact, Err(NoContact::Joining));
+
+    let standing = node.sync(distant, &[(4, MemberStatus::Dead)]);
+    assert_eq!(standing.incomplete(), None);
+}
+
+#[test]
+fn a_joiner_that_hears_both_dead_and_alive_of_a_member_waits_for_it() {
+    let mut node = Transcript::new(&[], &[2, 3]);
+    let links = [node.connect(2, 1), node.connect(3, 1)];
+    node.sync(links[0], &[(4, MemberStatus::Dead)]);
+    let standing = node.sync(links[1], &[(4, MemberStatus::Alive)]);
+    assert_eq!(standing.unaccounted.unwrap().first, name(4));
+
+    node.connect(4, 1);
+    assert_eq!(node.standing().incomplete(), None);
+}
+
+#[test]
+fn the_death_of_a_minority_is_accepted_as_soon_as_the_others_answer() {
+    let (mut node, links) = Transcript::joined(3);
+    node.silence(links[1]);
+    while node.cluster.swim.live_count() == 3 {
+        assert_eq!(node.wait(TICK).incomplete(), None);
+    }
+    assert!(node.standing().has_majority);
+}
+
+#[test]
+fn a_node_that_was_cut_off_waits_for_the_rest_when_the_majority_is_back() {
+    let (mut node, links) = Transcript::joined(5);
+    for link in &links {
+        node.silence(*link);
+    }
+    node.await_deaths_without_contact(4);
+    assert_eq!(node.wait(RECOVERY * 3).contact, minority(1, 5));
+
+    node.connect(2, 2);
+    assert_eq!(node.standing().contact, minority(2, 5));
+    node.connect(3, 2);
+    let standing = node.wait(RECOVERY - TICK);
+    assert_eq!(standing.contact, Ok(()));
+    assert_eq!(standing.unaccounted.unwrap().count, 2);
+
+    node.connect(4, 2);
+    assert!(node.wait(RECOVERY - TICK).unaccounted.is_some());
+    assert_eq!(node.wait(TICK * 2).incomplete(), None);
+}
+
+#[test]
+fn the_roster_keeps_only_the_losses_that_are_not_accepted_as_living() {
+    let (mut node, links) = Transcript::joined(3);
+    node.silence(links[1]);
+    while node.cluster.swim.live_count() == 3 {
+        node.wait(TICK);
+    }
+    node.silence(links[0]);
+    node.await_deaths_without_contact(1);
+
+    let image = node.cluster.image(node.now, |_| Arc::default());
+    let saved: Vec<_> = image.entries.iter().map(|entry| entry.status).collect();
+    assert_eq!(saved, [MemberStatus::Suspect, MemberStatus::Dead]);
+}
+
+#[test]
+fn a_restarted_node_counts_whom_it_remembers_unless_all_seeds_know_better() {
+    let mut seedless = Transcript::new(&[2, 3, 4, 5], &[]);
+    let link = seedless.connect(2, 1);
+    seedless.sync(link, &[]);
+    assert_eq!(seedless.wait(RECOVERY * 3).contact, minority(2, 5));
+
+    let mut node = Transcript::new(&[2, 3, 4, 5], &[2]);
+    let link = node.connect(2, 1);
+    let standing = node.sync(link, &[]);
+    assert_eq!(standing.contact, Ok(()));
+    assert_eq!(standing.unaccounted.unwrap().count, 3);
+    let standing = node.wait(RECOVERY + TICK);
+    assert!(standing.incomplete().is_none() && !standing.has_majority);
+}
+
+#[test]
+fn a_paused_node_is_out_of_contact_until_its_peers_answer_again() {
+    let (mut node, _) = Transcript::joined(3);
+    node.now += Duration::from_secs(30);
+    assert!(node.cluster.standing_expires_at().unwrap() < node.now);
+    node.cluster.handle_timeout(node.now);
+    assert_eq!(node.standing().contact, minority(1, 3));
+    assert_eq!(node.wait(TICK).contact, Ok(()));
+}
+
+#[test]
+fn a_handshake_that_the_peer_then_refuses_is_no_contact() {
+    let (mut node, links) = Transcript::joined(2);
+    let superseded = CloseReason::Peer(CloseCode::Superseded);
+    node.cluster.handle_down(node.now, links[0], &superseded);
+    assert_eq!(node.standing().contact, Err(NoContact::Displaced));
+
+    let again = node.cluster.mesh.allocate();
+    let boot = BootId([2; 16]);
+    node.cluster.handle_up(
+        node.now,
+        again,
+        &name(2),
+        boot,
+        Side::Dialed,
+        addr(2),
+        false,
+    );
+    assert_eq!(node.standing().contact, Err(NoContact::Displaced));
+
+    node.cluster.handle_record(node.now, again, record(2, 1, 2));
+    assert_eq!(node.standing().contact, Ok(()));
+}
+
+#[test]
+fn later_versions_of_the_state_are_announced_only_while_a_member_is_out_of_reach() {
+    let (mut node, links) = Transcript::joined(3);
+    let announced = |node: &Transcript| node.cluster.swim.me().record.state_version;
+    node.cluster.handle_state_published(1);
+    node.cluster.handle_state_published(2);
+    node.wait(ANNOUNCE_AFTER * 2);
+    assert_eq!(announced(&node), Some(1));
+
+    node.cluster.handle_down(
+        node.now,
+        links[1],
+        &CloseReason::Local(CloseCode::Overloaded),
+    );
+    node.answering.truncate(1);
+    // Gossip still passes, so the member refutes each suspicion.
+    for incarnation in 2..2 * ANNOUNCE_AFTER.as_millis() as u64 / 50 {
+        let refutation = record(3, incarnation, 3);
+        node.cluster
+            .swim
+            .handle_heard(node.now, &name(2), refutation);
+        node.wait(TICK);
+    }
+    assert_eq!(announced(&node), Some(2));
+}

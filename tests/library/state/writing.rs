@@ -1,0 +1,128 @@
+//! What a writer can find out, and what watchers see when its process ends.
+
+use std::time::Duration;
+
+use nodosum::{
+    StateChange, StateError, StateWatch,
+    crossbeam_channel::TryRecvError,
+    testing::{Cluster, TIMEOUT, eventually},
+};
+
+use crate::support::cluster::{SMALLEST_LIMIT, id};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Returns the next batch as `+node:key=value` and `-node:key`.
+fn next_batch(watch: &StateWatch) -> Vec<String> {
+    let changes = watch.recv_timeout(TIMEOUT).unwrap();
+    changes
+        .into_iter()
+        .map(|change| match change {
+            StateChange::Set(it) => format!("+{}:{}={}", it.node, it.key, it.text().unwrap()),
+            StateChange::Removed { node, key } => format!("-{node}:{key}"),
+        })
+        .collect()
+}
+
+#[test]
+fn an_update_that_fails_publishes_nothing() {
+    let cluster = Cluster::start(1);
+    let state = cluster.node("n1").state();
+    let write = |port: &str| {
+        state.try_update(|own| -> Result<(), Box<dyn std::error::Error>> {
+            own.set("host", "web1");
+            own.set("port", port.parse::<u16>()?.to_string());
+            Ok(())
+        })
+    };
+
+    assert!(write("eighty").is_err());
+    assert!(state.scan("").is_empty());
+    write("80").unwrap();
+    assert_eq!(state.scan("").len(), 2);
+}
+
+#[test]
+fn every_member_has_a_write_once_the_writer_has_waited_also_beyond_max_connections() {
+    let cluster = Cluster::start_with(7, |_, builder| builder.max_connections(SMALLEST_LIMIT));
+    let writer = cluster.node("n3").state();
+    for round in 0..5_u8 {
+        writer.set("round", vec![round; 200_000]).unwrap();
+        writer.wait_replicated(TIMEOUT).unwrap();
+        for node in cluster.nodes() {
+            assert_eq!(node.state().get(&id("n3"), "round").unwrap()[0], round);
+        }
+    }
+}
+
+#[test]
+fn a_writer_learns_who_lacks_its_write_and_that_it_is_cut_off() {
+    let cluster = Cluster::start_with(3, |name, builder| match name.as_str() {
+        "n2" => builder.state_capacity(1_000),
+        _ => builder,
+    });
+    let writer = cluster.node("n1").state();
+    writer.set("large", [0; 2_000]).unwrap();
+    let only_n2 = Err(StateError::Unconfirmed {
+        members: vec![id("n2")],
+    });
+    eventually("only n2 lacks it", || {
+        writer.wait_replicated(Duration::from_millis(200)) == only_n2
+    });
+
+    cluster.partition(&["n1"]);
+    cluster.wait_converged();
+    let outcome = writer.wait_replicated(Duration::ZERO);
+    assert!(
+        matches!(outcome, Err(StateError::MembersUnknown(_))),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn a_grace_period_bridges_a_restart_but_not_a_removal_or_a_death() {
+    let mut cluster = Cluster::start(3);
+    let watch = cluster.node("n1").state().watch("web").with_grace(HOUR);
+    let write = |cluster: &Cluster, key: &str, value: Option<&str>| {
+        let state = cluster.node("n3").state();
+        match value {
+            Some(value) => state.set(key, value).unwrap(),
+            None => assert!(state.remove(key).unwrap()),
+        }
+        state.wait_replicated(TIMEOUT).unwrap();
+    };
+    write(&cluster, "web1", Some("a"));
+    write(&cluster, "web2", Some("b"));
+    assert_eq!(next_batch(&watch), ["+n3:web1=a", "+n3:web2=b"]);
+
+    // The watcher looks only after the member has left.
+    write(&cluster, "web2", None);
+    cluster.stop("n3");
+    cluster.wait_converged();
+    assert!(cluster.node("n1").state().scan("web").is_empty());
+    assert_eq!(next_batch(&watch), ["-n3:web2"]);
+
+    cluster.restart("n3");
+    write(&cluster, "other", Some("c"));
+    write(&cluster, "web1", Some("a"));
+    assert_eq!(watch.try_recv(), Err(TryRecvError::Empty));
+    write(&cluster, "web1", None);
+    assert_eq!(next_batch(&watch), ["-n3:web1"]);
+
+    write(&cluster, "web3", Some("d"));
+    assert_eq!(next_batch(&watch), ["+n3:web3=d"]);
+    cluster.crash("n3");
+    assert_eq!(next_batch(&watch), ["-n3:web3"]);
+}
+
+#[test]
+fn kept_entries_go_when_the_grace_period_ends() {
+    let mut cluster = Cluster::start(2);
+    let watch = cluster.node("n1").state().watch("");
+    let watch = watch.with_grace(Duration::from_millis(300));
+    cluster.node("n2").state().set("web", "up").unwrap();
+    assert_eq!(next_batch(&watch), ["+n2:web=up"]);
+
+    cluster.stop("n2");
+    assert_eq!(next_batch(&watch), ["-n2:web"]);
+}

@@ -1,0 +1,177 @@
+//! Runs the real shared state on the simulated nodes, above their real membership. `completeness` has the rules.
+//!
+//! A few nodes of each cluster write: most of them before their start, and then now and then until the faults end.
+
+use std::{sync::Arc, time::Instant};
+
+use nodosum::{
+    BootId, Bytes, Incomplete, NodeId,
+    state::{Map, Members, Replica, Replicator, Signer, head},
+    unversioned::{ConnectionId, cluster::Cluster, record::Signed},
+    wire::{control::Control, state::StateFrame},
+};
+
+use super::{
+    check::index_of,
+    completeness::Expectations,
+    connections::Wire,
+    world::{MS, World},
+};
+
+/// The number of nodes that write. Each map costs every node of the cluster a fetch.
+const WRITERS: usize = 4;
+
+/// A writer writes at this percentage of its pings.
+const WRITE_PERCENT: u64 = 10;
+
+/// The shared state of one process.
+pub(crate) struct Sharing {
+    pub(super) core: Replicator,
+    pub(super) own: Map,
+    /// What the process last said about its view.
+    pub(super) incomplete: Option<Incomplete>,
+    pub(super) expected: Expectations,
+}
+
+impl Sharing {
+    pub(super) fn new(now: Instant, me: NodeId, seed: u64) -> Self {
+        Self {
+            core: Replicator::new(now, me, usize::MAX / 2, seed),
+            own: Map::default(),
+            incomplete: Some(Incomplete::NoContact(nodosum::NoContact::Joining)),
+            expected: Expectations::default(),
+        }
+    }
+
+    pub(super) fn handle_up(&mut self, cluster: &Cluster, connection: ConnectionId, peer: &NodeId) {
+        self.core.handle_up(connection, peer.clone());
+        self.core.handle_kept(connection, is_kept(cluster, peer));
+    }
+
+    pub(super) fn handle_down(&mut self, now: Instant, cluster: &Cluster, id: ConnectionId) {
+        self.core.handle_down(now, &Table(cluster), id);
+    }
+
+    pub(super) fn handle_frame(
+        &mut self,
+        now: Instant,
+        cluster: &Cluster,
+        connection: ConnectionId,
+        frame: StateFrame,
+    ) {
+        self.core
+            .handle_frame(now, &mut Table(cluster), connection, frame);
+    }
+
+    /// Does what the reactor does after the cluster has reported the `changed` members.
+    pub(super) fn review(&mut self, now: Instant, cluster: &mut Cluster, changed: &[NodeId]) {
+        for node in changed {
+            for connection in cluster.mesh.links(node) {
+                self.core.handle_kept(*connection, is_kept(cluster, node));
+            }
+            self.core.handle_member(now, &Table(cluster), node);
+            if cluster.swim.member(node).is_none() {
+                self.core.forget(node);
+            }
+        }
+
+        self.core.set_large(cluster.swim.is_large());
+        self.core.handle_timeout(now, &Table(cluster));
+        self.incomplete = self.core.incomplete(cluster.standing(now).incomplete());
+        while let Some((node, _)) = self.core.poll_changed() {
+            if let (Some(member), Some(replica)) = (index_of(&node), self.core.replica(&node)) {
+                self.expected.note_held(member, replica.boot);
+            }
+        }
+    }
+}
+
+fn is_kept(cluster: &Cluster, node: &NodeId) -> bool {
+    cluster.mesh.peer(node).is_some_and(|peer| peer.is_kept)
+}
+
+/// The members of a node, as shared state sees them. `sim/state` plays false signatures.
+struct Table<'a>(&'a Cluster);
+
+impl Members for Table<'_> {
+    fn living(&self, node: &NodeId) -> Option<BootId> {
+        self.0.living_process(node)
+    }
+
+    fn is_known(&self, node: &NodeId) -> bool {
+        self.0.swim.member(node).is_some()
+    }
+
+    fn announced(&self, node: &NodeId) -> Option<u64> {
+        self.0.announced_state(node)
+    }
+
+    fn expects_link(&self, node: &NodeId) -> bool {
+        self.0.expects_link(node)
+    }
+
+    fn verify(&mut self, _: &NodeId, _: &Signed) -> Option<Signer> {
+        Some(Signer::default())
+    }
+}
+
+impl World {
+    /// Returns true if the node with this name's index writes. These are the first seed, and nodes spread over the rest.
+    fn is_writer(&self, node: usize) -> bool {
+        let step = self.script.nodes.div_ceil(WRITERS);
+        self.options.checked && node.is_multiple_of(step) && !self.script.is_old(node)
+    }
+
+    /// Lets a new process write, unless it is one of those that begin without a map.
+    pub(super) fn write_before_start(&mut self, node: usize) {
+        if self.is_writer(self.identity(node)) && !self.chance(20) {
+            self.write(node);
+        }
+    }
+
+    pub(super) fn write_now_and_then(&mut self, node: usize) {
+        let has_faults = self.now < self.script.faults_end_ms * MS;
+        if has_faults && self.is_writer(self.identity(node)) && self.chance(WRITE_PERCENT) {
+            self.write(node);
+            self.settle(node);
+        }
+    }
+
+    fn write(&mut self, node: usize) {
+        let value = Bytes::from(self.now.to_string());
+        let Some(process) = &mut self.nodes[node].process else {
+            return;
+        };
+        if process.leaving || process.exiting {
+            return;
+        }
+
+        let own = &mut process.state.own;
+        let edit = own.prepare([("written at".to_owned(), Some(value))].into());
+        own.commit(edit.expect("a small entry"));
+
+        let boot = process.boot;
+        let head = Signed {
+            payload: head(&process.cluster.swim.me().record.node, boot, own),
+            signature: Vec::new(),
+        };
+        let map = Arc::new(own.clone());
+        let announces = process.cluster.swim.me().record.state_version.is_some();
+        if announces {
+            process.cluster.handle_state_published(map.version());
+        }
+        process.state.core.publish(Replica { boot, map, head });
+        self.tally.count("state_writes");
+    }
+
+    /// Sends the next frame of shared state. Returns false if there is none.
+    pub(super) fn send_state(&mut self, node: usize) -> bool {
+        let process = self.nodes[node].process.as_mut();
+        let Some((connection, frame)) = process.and_then(|it| it.state.core.poll_transmit()) else {
+            return false;
+        };
+        let frames = vec![Control::State(Box::new(frame))];
+        self.send_frame(node, connection, Wire::Frames(frames));
+        true
+    }
+}
