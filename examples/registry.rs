@@ -1,5 +1,6 @@
 //! A service registry. Each node publishes the services of its host, and a client follows the instances of `orders`.
-//! An instance disappears when its node withdraws it, stops, crashes or is cut off.
+//! An instance disappears when its node withdraws it or is declared dead, and some seconds after its node has stopped.
+//! A client that is itself cut off keeps the instances that it has.
 //!
 //! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal:
 //!
@@ -21,9 +22,11 @@ use std::{collections::BTreeMap, error::Error, io, net::SocketAddr, thread, time
 
 use nodosum::{Identity, Node, NodeId, State, StateChange, StateError, StateWatch};
 
+/// A node that restarts within this time keeps its instances.
+const GRACE: Duration = Duration::from_secs(5);
+
 fn key(service: &str) -> String {
-    // Without the last slash, a watch of `orders` would also get `orders-old`.
-    format!("services/{service}/")
+    format!("services/{service}")
 }
 
 pub(crate) fn register(state: &State, service: &str, addr: SocketAddr) -> Result<(), StateError> {
@@ -36,30 +39,53 @@ pub(crate) fn deregister(state: &State, service: &str) -> Result<bool, StateErro
 
 /// Follows the instances of one service.
 pub(crate) struct Client {
+    key: String,
     watch: StateWatch,
     instances: BTreeMap<NodeId, SocketAddr>,
+    reported: Option<Vec<SocketAddr>>,
 }
 
 impl Client {
     pub(crate) fn new(state: &State, service: &str) -> Self {
+        let key = key(service);
         Self {
-            watch: state.watch(&key(service)),
+            watch: state.watch(&key).with_grace(GRACE),
+            key,
             instances: BTreeMap::new(),
+            reported: None,
         }
     }
 
-    /// Waits for a change, and returns all instances then. Returns `None` when the node has stopped.
+    /// Waits until the instances have changed and the node is sure of them. Returns `None` when the node has stopped.
     pub(crate) fn next_instances(&mut self) -> Option<Vec<SocketAddr>> {
-        for change in self.watch.next()? {
-            match change {
-                StateChange::Set(entry) => match entry.text().and_then(|it| it.parse().ok()) {
+        loop {
+            self.watch.ready().recv().ok()?;
+            for change in self.watch.try_recv().unwrap_or_default() {
+                self.apply(change);
+            }
+
+            let instances: Vec<SocketAddr> = self.instances.values().copied().collect();
+            if self.watch.incomplete().is_none() && self.reported.as_ref() != Some(&instances) {
+                self.reported = Some(instances.clone());
+                return Some(instances);
+            }
+        }
+    }
+
+    fn apply(&mut self, change: StateChange) {
+        // A watch takes a prefix, so it also reports `orders-old` and `orders/v2`.
+        match change {
+            StateChange::Set(entry) if entry.key == self.key => {
+                match entry.text().and_then(|it| it.parse().ok()) {
                     Some(addr) => self.instances.insert(entry.node, addr),
                     None => self.instances.remove(&entry.node),
-                },
-                StateChange::Removed { node, .. } => self.instances.remove(&node),
-            };
+                };
+            }
+            StateChange::Removed { node, key } if key == self.key => {
+                self.instances.remove(&node);
+            }
+            StateChange::Set(_) | StateChange::Removed { .. } => {}
         }
-        Some(self.instances.values().copied().collect())
     }
 }
 

@@ -120,7 +120,7 @@ fn start(config: &Config) -> Result<(Node, App), Box<dyn Error>> {
     })?;
 
     let node = builder.start()?;
-    if let Err(error) = node.wait_ready(Ready::Started, JOIN_TIMEOUT) {
+    if let Err(error) = node.wait_ready(Ready::InContact, JOIN_TIMEOUT) {
         // No reason to exit: the node keeps dialling its seeds.
         log::warn!("{error}");
     }

@@ -22,10 +22,9 @@
 
 use std::{error::Error, io, thread, time::Duration};
 
-use nodosum::{Builder, Identity, Node, State, StateChange, StateError};
+use nodosum::{Builder, Identity, Node, State, StateChange, StateEntry, StateError};
 
-// The slash keeps a watch of this prefix from matching other keys.
-const KEY: &str = "setting/";
+const KEY: &str = "setting";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -35,6 +34,14 @@ struct Versioned {
 }
 
 impl Versioned {
+    /// Returns `None` for the other keys that begin with [`KEY`].
+    fn of(entry: &StateEntry) -> Option<Self> {
+        if entry.key != KEY {
+            return None;
+        }
+        Self::decode(&entry.value)
+    }
+
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (version, value) = str::from_utf8(bytes).ok()?.split_once(' ')?;
         Some(Self {
@@ -59,13 +66,15 @@ impl Versioned {
 /// Starts a node that keeps the setting.
 pub(crate) fn start(builder: Builder) -> Result<Node, Box<dyn Error>> {
     let state = builder.state();
+    // A writer may leave before the thread below has looked. The grace period keeps its value until then.
+    let watch = state.watch(KEY).with_grace(TIMEOUT);
     let node = builder.voters(["n1", "n2", "n3"]).start()?;
 
     // The watch ends when the node stops, and with it the thread.
     thread::spawn(move || {
-        for change in state.watch(KEY).flatten() {
+        for change in watch.flatten() {
             if let StateChange::Set(entry) = change
-                && let Some(theirs) = Versioned::decode(&entry.value)
+                && let Some(theirs) = Versioned::of(&entry)
                 && theirs.adopt(&state) == Ok(true)
             {
                 println!("{} has set {:?}", entry.node, theirs.value);
@@ -75,10 +84,15 @@ pub(crate) fn start(builder: Builder) -> Result<Node, Box<dyn Error>> {
     Ok(node)
 }
 
-/// Returns the setting as this node knows it.
+/// Returns the setting as this node knows it. `None` means that there is none only after `wait_synced`.
 pub(crate) fn get(node: &Node) -> Option<String> {
-    let bytes = node.state().get(node.id(), KEY)?;
-    Some(Versioned::decode(&bytes)?.value)
+    // The value of another member may have arrived, and not be republished yet.
+    let entries = node.state().scan(KEY);
+    let latest = entries
+        .iter()
+        .filter_map(Versioned::of)
+        .max_by_key(|it| it.version)?;
+    Some(latest.value)
 }
 
 /// Changes the setting. This needs a quorum of the voters. After `Ok`, the value survives the end of this node.
@@ -93,17 +107,8 @@ pub(crate) fn set(node: &Node, value: &str) -> Result<(), Box<dyn Error>> {
     }
 
     // A write does not wait for other nodes, and neither does a shutdown.
-    let watch = node.state().watch(KEY);
-    loop {
-        for change in watch.recv_timeout(TIMEOUT)? {
-            if let StateChange::Set(entry) = change
-                && entry.node != *node.id()
-                && Versioned::decode(&entry.value).is_some_and(|it| it.version >= new.version)
-            {
-                return Ok(());
-            }
-        }
-    }
+    node.state().wait_replicated(TIMEOUT)?;
+    Ok(())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {

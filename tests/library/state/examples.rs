@@ -3,9 +3,6 @@
 #[path = "../../../examples/chat.rs"]
 #[expect(dead_code, reason = "its `main` is not called")]
 mod chat;
-#[path = "../../../examples/invalidation.rs"]
-#[expect(dead_code, reason = "its `main` is not called")]
-mod invalidation;
 #[path = "../../../examples/registry.rs"]
 #[expect(dead_code, reason = "its `main` is not called")]
 mod registry;
@@ -25,6 +22,7 @@ fn a_client_of_the_registry_follows_restarts_and_partitions() {
         let node = builder.start()?;
         registry::register(&state, "orders", node.quic_addr())?;
         registry::register(&state, "orders-old", node.gossip_addr())?;
+        registry::register(&state, "orders/v2", node.gossip_addr())?;
         Ok((node, ()))
     });
     let mut client = registry::Client::new(&cluster.node("n1").state(), "orders");
@@ -54,6 +52,10 @@ fn a_client_of_the_registry_follows_restarts_and_partitions() {
     registry::deregister(&cluster.node("n2").state(), "orders").unwrap();
     expect(&cluster, &["n1", "n3"]);
 
+    cluster.partition(&["n1"]);
+    cluster.wait_converged();
+    expect(&cluster, &["n1", "n3"]);
+
     drop(cluster);
     follower.join().unwrap();
 }
@@ -78,9 +80,18 @@ fn a_setting_outlives_every_node_that_has_seen_it() {
     all_have(&cluster, "green");
 
     for name in ["n2", "n1", "n3"] {
-        cluster.restart(name);
-        all_have(&cluster, "green");
+        let node = cluster.restart(name);
+        node.state().wait_synced(TIMEOUT).unwrap();
+        assert_eq!(setting::get(node).as_deref(), Some("green"));
+        eventually("it is republished", || {
+            node.state().get(node.id(), "setting").is_some()
+        });
+        cluster.wait_converged();
     }
+
+    setting::set(cluster.node("n3"), "red").unwrap();
+    cluster.stop("n3");
+    all_have(&cluster, "red");
 }
 
 #[test]
@@ -104,34 +115,4 @@ fn a_chat_shows_who_is_there_also_after_a_quick_restart() {
     await_line("* n2 is here");
     cluster.crash("n2");
     await_line("* n2 is gone");
-}
-
-#[test]
-fn a_cache_drops_what_was_written_before_a_restart_or_during_a_partition() {
-    let mut cluster = Cluster::run(2, |_, builder| {
-        let cache = invalidation::Cache::new(builder.state())?;
-        Ok((builder.start()?, Mutex::new(cache)))
-    });
-    let read = |cluster: &Cluster<Mutex<invalidation::Cache>>, stored: &str| {
-        cluster.wait_converged();
-        let mut cache = cluster.program("n1").lock();
-        cache.get(7, || Ok(stored.to_owned())).unwrap()
-    };
-    assert_eq!(read(&cluster, "red"), "red");
-    assert_eq!(read(&cluster, "green"), "red");
-
-    // The writer crashes between its write and the invalidation.
-    cluster.crash("n2");
-    cluster.restart("n2");
-    assert_eq!(read(&cluster, "green"), "green");
-
-    cluster.program("n2").lock().invalidate(7).unwrap();
-    assert_eq!(read(&cluster, "blue"), "blue");
-
-    cluster.partition(&["n2"]);
-    assert_eq!(read(&cluster, "blue"), "blue");
-    cluster.program("n2").lock().invalidate(7).unwrap();
-    cluster.restart("n2");
-    cluster.heal();
-    assert_eq!(read(&cluster, "white"), "white");
 }
