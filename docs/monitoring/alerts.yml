@@ -28,7 +28,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "Its first join round is still in progress, or it is leaving. /readyz?verbose of the node says which."
+          description: "It is still joining, is leaving, or another process has its name. /readyz?verbose of the node says which."
 
       - alert: NodosumNodeAlone
         expr: nodosum_alone == 1
@@ -38,6 +38,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seeds but no connected peer"
           description: "It is a cluster of its own, and ready as such. `nodosum status` has a reason for each seed."
+
+      - alert: NodosumNodeOutOfContact
+        expr: nodosum_in_contact == 0 and nodosum_ready == 1 and nodosum_alone == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is not in contact with its cluster"
+          description: "It reaches at most half of the members, so its watchers keep their last view. `nodosum doctor` says what to do."
+
+      - alert: NodosumStateIncomplete
+        expr: nodosum_state_complete == 0 and nodosum_in_contact == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} lacks shared state"
+          description: "Its watchers keep their last view. `nodosum status` names the member whose state is missing."
 
       - alert: NodosumPeerDown
         expr: nodosum_quic_peer_up == 0
