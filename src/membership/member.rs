@@ -80,6 +80,8 @@ pub(super) struct Past {
     /// process is probably still running, so two processes use the same name.
     pub(super) superseded: Option<BootId>,
     pub(super) is_conflict_reported: bool,
+    /// When this node first refused a record of that process in favour of the stored record.
+    pub(super) refused_since: Option<Instant>,
     /// The boot id of an earlier process of the member that completed a handshake with this node. If
     /// the member's record returns to this boot id, [`Member::is_proven`] becomes true again.
     proven_before: Option<BootId>,
@@ -281,6 +283,10 @@ impl Member {
             } else {
                 self.is_proven = past.proven_before == Some(new);
             }
+        }
+        if let Some(past) = &mut self.past {
+            past.refused_since = None;
+            past.superseded.take_if(|boot| *boot == new);
         }
         self.signature_end = signature_end(&record);
         self.record = record;

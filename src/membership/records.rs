@@ -15,7 +15,8 @@
 //! trusts its own handshake with a process more than such a record.
 //!
 //! Other members may have accepted a record that this node refuses, and only the living process can outbid it. So this
-//! node passes the refused record on to that process.
+//! node passes the refused record on to that process. If that one does not outbid it in time, it has ended, and this
+//! node accepts the record. Probes would not show that, because the other process answers to the same name.
 //!
 //! **Limits.** A lying member could push another member's incarnation to the largest possible number. The victim could
 //! then never sign a newer record to show that it is alive. Three limits guard against this attack:
@@ -86,6 +87,10 @@ pub(super) const OUTBIDS_OF_A_RIVAL: u32 = 3;
 /// other's record with a newer one. Once this node has detected the conflict, it waits this long
 /// between two such records. Otherwise, the two processes would flood the cluster.
 const RIVAL_PAUSE: Duration = Duration::from_secs(10);
+
+/// How long this node refuses the newer record of a process that it takes for replaced. The process of the stored
+/// record outbids it within [`RIVAL_PAUSE`] if it is still running.
+const OUTBID_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source<'a> {
@@ -405,7 +410,7 @@ impl Swim {
 
     /// Handles a record that is newer than the stored record of the same member.
     fn on_newer(&mut self, now: Instant, record: Arc<VerifiedRecord>, source: Source<'_>) {
-        if !self.is_acceptable(&record, source) {
+        if !self.is_acceptable(now, &record, source) {
             return;
         }
 
@@ -517,7 +522,7 @@ impl Swim {
     }
 
     /// Returns whether a newer record of a member may replace the stored record.
-    fn is_acceptable(&mut self, record: &VerifiedRecord, source: Source<'_>) -> bool {
+    fn is_acceptable(&mut self, now: Instant, record: &VerifiedRecord, source: Source<'_>) -> bool {
         let claim = &record.record;
         let Some(member) = self.members.get_mut(&claim.node) else {
             return false;
@@ -533,11 +538,13 @@ impl Swim {
         };
 
         // The record is from an older process of the member, and both processes may be running. This node
-        // accepts the record only if the newer process seems to be gone. Either of these shows that:
+        // accepts the record only if the newer process seems to be gone. Each of these shows that:
         //
         // - The older process has connected. It cannot do so while the newer one is connected.
         // - The member table lists the member as dead or left.
-        if source == Source::Connection || !is_live {
+        // - The newer process has not outbid the record in time.
+        let refused_since = *past.refused_since.get_or_insert(now);
+        if source == Source::Connection || !is_live || now >= refused_since + OUTBID_TIMEOUT {
             return true;
         }
 
@@ -599,7 +606,7 @@ impl Swim {
                 // Stores the newer record but keeps the status, because this node and the sender agree that the member
                 // is gone.
                 if incarnation > member.incarnation()
-                    && self.is_acceptable(&record, Source::Sync(from))
+                    && self.is_acceptable(now, &record, Source::Sync(from))
                     && let Some(member) = self.members.replace_record(&node, record)
                 {
                     member.drop_forced();

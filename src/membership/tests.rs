@@ -698,6 +698,30 @@ fn an_earlier_life_returns_by_its_own_word_or_after_the_later_one() {
 }
 
 #[test]
+fn a_refused_record_is_accepted_once_nobody_outbids_it() {
+    let mut bench = Bench::new(Config::lan(), &["a", "b"]);
+    let tell_after = |bench: &mut Bench, seconds, incarnation, boot| {
+        bench.now += Duration::from_secs(seconds);
+        let entry = SyncEntry {
+            record: signed(record("a", incarnation, boot)),
+            status: MemberStatus::Alive,
+            forced: None,
+        };
+        bench.core.handle_sync(bench.now, &id("b"), vec![entry]);
+        bench.core.member(&id("a")).unwrap().record.record.boot
+    };
+    bench
+        .core
+        .handle_record(bench.now, signed(record("a", 2, 2)));
+
+    assert_eq!(tell_after(&mut bench, 0, 3, 1), BootId([2; 16]));
+    assert_eq!(tell_after(&mut bench, 10, 4, 2), BootId([2; 16]));
+    assert_eq!(tell_after(&mut bench, 10, 5, 1), BootId([2; 16]));
+    assert_eq!(tell_after(&mut bench, 14, 5, 1), BootId([2; 16]));
+    assert_eq!(tell_after(&mut bench, 1, 5, 1), BootId([1; 16]));
+}
+
+#[test]
 fn what_others_tell_of_an_earlier_life_does_not_end_the_one_that_was_met() {
     for by_handshake in [true, false] {
         let mut bench = Bench::new(Config::lan(), &["b"]);
