@@ -151,6 +151,16 @@ impl Core {
         self.asker.awaits_first_answers(now, id)
     }
 
+    /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would complete one.
+    pub fn expects_quorum(
+        &self,
+        now: Now,
+        id: ClaimId,
+        reachable: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        self.asker.expects_quorum(now, id, reachable)
+    }
+
     // ---- looking at leases and voters
 
     /// Returns false if one request has no room for a watch of this lease beside the others.

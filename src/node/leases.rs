@@ -22,8 +22,8 @@ impl Node {
     /// [voters](crate::Builder::voters), or if it stops.
     ///
     /// A `timeout` of zero means "only if it is free". The call then fails as soon as it learns that another node holds
-    /// the lease, and waits up to a second for the voters to answer. If this node must first connect to them, it waits up
-    /// to 5 s for that.
+    /// the lease, and waits up to a second for the voters to answer. While a quorum of them is connected or being dialled,
+    /// and has not answered, it waits up to 6 s.
     ///
     /// ```no_run
     /// # use std::time::Duration;

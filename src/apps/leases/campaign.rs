@@ -7,14 +7,18 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use super::{Lease, Leases, Phase, check_name, claims::CampaignId, clocks};
 use crate::{
     lease::{LeaseLoss, error::LeaseError},
+    names::NodeId,
     sys::waker::{deadline_after, now},
 };
 
 /// The time that the voters get for their answers if the timeout is zero. Such a call could otherwise never succeed.
 const ONE_ROUND: Duration = Duration::from_secs(1);
 
-/// The longest time by which dials to the voters delay that round: the timeout of a handshake.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that they get while this node has connections to a quorum, or is dialling them. It adds the timeout of a
+/// handshake.
+const DIAL_AND_ROUND: Duration = Duration::from_secs(6);
+
+/// How often such a call looks whether the dials have failed.
 const DIAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// News of a [`Campaign`].
@@ -103,21 +107,27 @@ impl Campaign {
     /// Waits until there is an event, or until the voters have had the time to answer. Fails as soon as another node
     /// certainly holds the lease.
     fn await_decision(&self) -> Result<(), LeaseError> {
-        let dialled_by = now() + DIAL_TIMEOUT;
-        let mut deadline = now() + ONE_ROUND;
+        let began = now();
+        let snapshot = &self.leases.context().snapshot;
         let mut state = self.leases.state.lock();
-        while self.events.is_empty() && now() < deadline {
-            // The round begins when the request can be sent.
-            if now() < dialled_by && self.leases.is_dialling_voters(&state) {
-                deadline = now() + ONE_ROUND;
-            }
-
+        while self.events.is_empty() {
             let claim = state.claims.claim_of(self.id).ok_or(LeaseError::Stopped)?;
             if let Some(holder) = state.core.certain_holder(clocks(), claim) {
                 return Err(LeaseError::Taken(holder));
             }
-            let until = deadline.min(now() + DIAL_CHECK_INTERVAL);
-            self.leases.changed.wait_until(&mut state, until);
+
+            let reachable = |voter: &NodeId| snapshot.expects_connection(voter);
+            let timeout = if state.core.expects_quorum(clocks(), claim, reachable) {
+                DIAL_AND_ROUND
+            } else {
+                ONE_ROUND
+            };
+            if now() >= began + timeout {
+                break;
+            }
+            self.leases
+                .changed
+                .wait_for(&mut state, DIAL_CHECK_INTERVAL);
         }
         Ok(())
     }

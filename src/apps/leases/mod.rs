@@ -233,15 +233,6 @@ impl Leases {
         self.app.context()
     }
 
-    /// Returns true if a message waits for a connection to a voter, and that connection is likely to come.
-    fn is_dialling_voters(&self, state: &State) -> bool {
-        let snapshot = &self.context().snapshot;
-        let voters = &state.core.config().voters;
-        voters
-            .iter()
-            .any(|it| state.outbox.has_letters_for(it) && snapshot.expects_connection(it))
-    }
-
     fn run_timer(self: &Arc<Self>, woken: &Receiver<()>) {
         // The inline handler takes all messages. So this channel stays empty, and disconnects when the node stops.
         let stopped = self.app.messages();

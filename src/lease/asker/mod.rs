@@ -244,6 +244,22 @@ impl Asker {
             && now.uptime.since(claim.requested_at) < self.config.straggler_timeout()
     }
 
+    /// Returns true if no quorum has answered a claim, but the voters that are `reachable` would complete one.
+    pub(super) fn expects_quorum(
+        &self,
+        now: Now,
+        id: ClaimId,
+        reachable: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        let Some(claim) = self.claims.get(&id) else {
+            return false;
+        };
+        let answers = claim.votes.recent(now.uptime, &self.config);
+        let voters = self.config.voters.iter();
+        let possible = voters.filter(|it| answers.contains_key(it) || reachable(it));
+        answers.len() < self.config.quorum() && possible.count() >= self.config.quorum()
+    }
+
     /// Makes a claim with a new fence, and asks all voters for it.
     fn place(&mut self, now: Now, id: ClaimId, name: String, bid: Bid, out: &mut Output) {
         let jitter = Duration::from_micros(1 + self.rng.below(JITTER));
