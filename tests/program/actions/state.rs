@@ -21,7 +21,8 @@ fn await_values(node: &Node<'_>, key: &str, values: &str) {
 #[test]
 fn entries_are_set_read_listed_and_deleted() {
     let lab = Lab::new("state-entries");
-    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    // One of two nodes could not tell the other's death from being cut off.
+    let [n1, mut n2, _n3] = cluster(&lab, ["n1", "n2", "n3"]);
     assert_eq!(n1.text(&["state", "list"]), "KEY  NODE  VALUE\n");
     assert_eq!(n1.exit_code(&["state", "list", "colour"]), 4);
 

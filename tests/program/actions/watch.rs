@@ -28,7 +28,7 @@ fn the_command_gets_the_matching_members_at_the_start_and_after_each_change() {
     let mut watch = Running::script(&n1, &["watch", "--tag", "role=web"], "cat");
     assert_eq!(
         watch.json(),
-        json!({"schema": 1, "node": "n1", "cluster": lab.cluster, "members": []})
+        json!({"schema": 1, "node": "n1", "cluster": lab.cluster, "incomplete": null, "members": []})
     );
 
     n1.text(&["tags", "--set", "role=web"]);
