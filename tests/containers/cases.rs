@@ -603,6 +603,13 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
             format!("{command:?} took {took:?}")
         })?;
     }
+    eventually(TIMEOUT, || {
+        let format = "--format={{.State.Health.Status}}";
+        let health = docker(&["inspect", format, &cluster.of("nodosum-0")])?;
+        must(health == "healthy", || {
+            format!("the health check of the image says {health}")
+        })
+    })?;
     let (begun, container) = (Instant::now(), cluster.of("nodosum-1"));
     docker(&["stop", "--time", &grace.to_string(), &container])?;
     let took = begun.elapsed().as_secs_f64();
