@@ -31,6 +31,10 @@ MAX_ERROR_CHARS = 4096
 # The node closes the connection of a client that sends a larger payload.
 MAX_PAYLOAD_BYTES = 16 << 20
 
+# How often a thread reads what has arrived while the handler works. Reading all calls there would
+# halve the rate of a fast handler.
+READ_AHEAD_SECONDS = 0.05
+
 # Where the nodes of root and of the Debian package have their sockets.
 SYSTEM_DIR = "/run/nodosum"
 
@@ -52,7 +56,7 @@ class Connection:
     def __init__(self, path: str, timeout: float | None = None) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(timeout)
-        self._reader = self._socket.makefile("rb")
+        self._buffer = bytearray()
         try:
             self._socket.connect(path)
         except OSError:
@@ -69,7 +73,6 @@ class Connection:
         # Wakes a thread that waits in `receive`. This fails if there is no connection any more.
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
-        self._reader.close()
         self._socket.close()
 
     def send(self, line: dict[str, Any], payload: bytes = b"") -> None:
@@ -80,18 +83,35 @@ class Connection:
 
     def receive(self) -> tuple[dict[str, Any], bytes]:
         """Returns the next reply and its payload."""
-        line = self._reader.readline()
-        if not line.endswith(b"\n"):
-            raise ConnectionError("the node closed the connection")
-        reply = json.loads(line)
+        while b"\n" not in self._buffer:
+            self._fill()
+        reply = json.loads(self._take(self._buffer.index(b"\n") + 1))
         if reply["reply"] == "error":
             raise NodeError(reply)
+        return reply, self._take(reply.get("payload_bytes", 0))
 
-        length = reply.get("payload_bytes", 0)
-        payload = self._reader.read(length)
-        if len(payload) < length:
+    def is_readable(self) -> bool:
+        """Returns true if a reply has begun to arrive, or the connection has closed."""
+        if self._buffer:
+            return True
+        try:
+            self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return False
+        return True
+
+    def _take(self, length: int) -> bytes:
+        while len(self._buffer) < length:
+            self._fill()
+        taken = bytes(self._buffer[:length])
+        del self._buffer[:length]
+        return taken
+
+    def _fill(self) -> None:
+        chunk = self._socket.recv(64 << 10)
+        if not chunk:
             raise ConnectionError("the node closed the connection")
-        return reply, payload
+        self._buffer += chunk
 
 
 class Node:
@@ -163,22 +183,23 @@ class _Call(NamedTuple):
 class _Calls:
     """The calls that wait for their turn. The node's inbox bounds their number.
 
-    A thread reads them while the handler works. In the socket, a call would hide its own
+    While the handler works, a thread reads what arrives. In the socket, a call would hide its own
     cancellation, and its timeout would seem to begin only when it is read.
     """
 
     def __init__(self, connection: Connection) -> None:
+        self._connection = connection
         self._waiting: OrderedDict[int, _Call] = OrderedDict()
         self._error: Exception | None = None
-        self._changed = threading.Condition()
-        threading.Thread(target=self._read, args=[connection], daemon=True).start()
+        self._reading = threading.Lock()
+        threading.Thread(target=self._read_ahead, daemon=True).start()
 
     def take(self) -> _Call:
         """Waits for a call whose sender still waits. Raises what has ended the connection."""
-        with self._changed:
+        with self._reading:
             while self._error is None:
                 if not self._waiting:
-                    self._changed.wait()
+                    self._read()
                     continue
                 _, call = self._waiting.popitem(last=False)
                 # The node cancels an expired call too, but a moment later.
@@ -186,23 +207,23 @@ class _Calls:
                     return call
             raise self._error
 
-    def _read(self, connection: Connection) -> None:
-        try:
-            while True:
-                self._note(*connection.receive())
-        except Exception as error:  # noqa: BLE001 - `take` raises it in the other thread
-            with self._changed:
-                self._error = error
-                self._changed.notify()
+    def _read_ahead(self) -> None:
+        while self._error is None:
+            time.sleep(READ_AHEAD_SECONDS)
+            with self._reading:
+                try:
+                    while self._connection.is_readable():
+                        self._read()
+                except (OSError, NodeError) as error:
+                    self._error = error
 
-    def _note(self, line: dict[str, Any], payload: bytes) -> None:
-        with self._changed:
-            if line["reply"] in ("request", "query"):
-                deadline = time.monotonic() + line["timeout_seconds"]
-                self._waiting[line["id"]] = _Call(line["id"], line["from"], payload, deadline)
-                self._changed.notify()
-            elif line["reply"] == "cancelled":
-                self._waiting.pop(line["id"], None)
+    def _read(self) -> None:
+        line, payload = self._connection.receive()
+        if line["reply"] in ("request", "query"):
+            deadline = time.monotonic() + line["timeout_seconds"]
+            self._waiting[line["id"]] = _Call(line["id"], line["from"], payload, deadline)
+        elif line["reply"] == "cancelled":
+            self._waiting.pop(line["id"], None)
 
 
 def _run(handler: Callable[[str, bytes], bytes], call: _Call) -> tuple[dict[str, Any], bytes]:
