@@ -460,6 +460,13 @@ fn a_node_that_stops_alone_terminates_its_job_and_starts_no_other() {
     assert_eq!(waiter.exit_code(), Some(3));
     assert_eq!(node.exit_code(&["lock", "other", "--", "true"]), 3);
 
+    // If `lock` is stopped too, the job gets no second SIGTERM.
+    running.signal(Signal::TERM);
+    for _ in 0..2 {
+        running.signal(Signal::WINCH);
+        assert_eq!(running.line(), "WINCH");
+    }
+
     running.close_stdin();
     assert_eq!(running.exit_code(), Some(69));
     assert!(node.ended(TIMEOUT).success());

@@ -70,7 +70,7 @@ impl Guard {
     /// Returns when the job is over, or must be killed now.
     fn watch(&mut self) -> io::Result<End> {
         let mut end = End::Finished;
-        let mut has_passed_sigterm_on = false;
+        let mut has_got_sigterm = false;
         loop {
             // Signals for the job arrive as orders. Those that reach the guard directly only wake it.
             self.signals.pending();
@@ -79,7 +79,7 @@ impl Guard {
             let phase = self.renewals.phase();
             let must_terminate = match phase {
                 // If the node and `nodosum lock` are stopped together, the job is already on its way out.
-                Phase::Safe => self.renewals.is_node_stopping() && !has_passed_sigterm_on,
+                Phase::Safe => self.renewals.is_node_stopping() && !has_got_sigterm,
                 Phase::Terminate => true,
                 Phase::Kill => return Ok(End::LeaseLost),
             };
@@ -95,8 +95,12 @@ impl Guard {
                 return Ok(end);
             };
             for order in orders {
-                if order == Order::Deliver(Signal::TERM) {
-                    has_passed_sigterm_on = true;
+                if order == Order::Deliver(Signal::TERM) && !has_got_sigterm {
+                    has_got_sigterm = true;
+                    // The node was stopped first, or the lease is lost. Either way, the job has had its SIGTERM.
+                    if end == End::LeaseLost {
+                        continue;
+                    }
                 }
                 self.keeper.send(order);
             }
