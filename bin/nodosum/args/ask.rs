@@ -218,7 +218,7 @@ pub(crate) struct Query {
     #[arg(value_name = "PAYLOAD")]
     first: Option<OsString>,
     /// Earlier versions have no `--app`. Their first word names the application, and this one is the payload.
-    #[arg(hide = true, value_name = "PAYLOAD", conflicts_with = "app")]
+    #[arg(hide = true, value_name = "PAYLOAD")]
     second: Option<OsString>,
     /// Fail unless every member with the tags answers, including those that are dead
     #[arg(long)]
@@ -243,6 +243,10 @@ impl Query {
         }
         let first = self.first.as_ref().expect("clap requires one of the two");
         first.to_string_lossy().into_owned()
+    }
+
+    pub(crate) fn has_two_payloads(&self) -> bool {
+        self.app.is_some() && self.second.is_some()
     }
 
     pub(crate) fn payload(&self) -> &OsStr {

@@ -75,7 +75,7 @@ fn list(read: &Read) -> Result<Exit, Failure> {
 fn holder(read: &Read, name: &str) -> Result<Exit, Failure> {
     let holder = next_holder(&mut ask_for_holder(read, name, false)?)?;
     if holder.state == HolderState::Held || !is_name_only(read.layout) {
-        print(&holder_text(read.layout, &holder))?;
+        print(&holder_text(read.layout, &holder)).or_else(Failure::unless_output_closed)?;
     }
 
     match holder.state {

@@ -100,7 +100,8 @@ fn deliver(read: &Read, message: &Message, command: Command) -> Result<Exit, Fai
         &OUTCOME_COLUMNS,
         &outcomes(&delivery),
         &delivery,
-    ))?;
+    ))
+    .or_else(Failure::unless_output_closed)?;
     if !delivery.failed.is_empty() {
         return Ok(Exit::Failed);
     }

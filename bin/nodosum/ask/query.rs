@@ -55,6 +55,10 @@ const COLUMNS: [Column; 3] = [
 ];
 
 pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
+    if args.has_two_payloads() {
+        let failure = Failure::usage("a query has only one payload");
+        return Err(failure.hint("put a payload with spaces in quotes"));
+    }
     check_tags(&args.tags)?;
     let payload = messages::payload(args.payload())?;
     let query = Command::Query(protocol::Query {
@@ -81,7 +85,8 @@ pub(crate) fn run(args: &Query) -> Result<Exit, Failure> {
     if args.read.layout.output.is_table() {
         rows = rows.into_iter().flat_map(split_lines).collect();
     }
-    print(&render(args.read.layout, &COLUMNS, &rows, &report))?;
+    print(&render(args.read.layout, &COLUMNS, &rows, &report))
+        .or_else(Failure::unless_output_closed)?;
     judge(args, &report)
 }
 
@@ -109,7 +114,11 @@ fn dead_members(args: &Query) -> Result<Vec<NodeId>, Failure> {
 /// count only if the user has asked for that.
 fn judge(args: &Query, report: &Report) -> Result<Exit, Failure> {
     if report.answers.is_empty() && report.missing.is_empty() {
-        return Ok(Exit::Unmet);
+        let why = match report.refused[..] {
+            [] => "no living member matches the filters",
+            _ => "no node has an answer",
+        };
+        return Err(Failure::new(Exit::Unmet, why));
     }
 
     let mut failed = Vec::from_iter(&report.missing);

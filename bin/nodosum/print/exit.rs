@@ -122,6 +122,15 @@ impl Failure {
             _ => cannot("write the output")(error),
         }
     }
+
+    /// Lets a command go on after its reader has closed the output. Use it where the exit code is a verdict, which a
+    /// reader such as `head` must not turn into 0.
+    pub(crate) fn unless_output_closed(self) -> Result<Exit, Self> {
+        match self.exit {
+            Exit::Done => Ok(Exit::Done),
+            _ => Err(self),
+        }
+    }
 }
 
 /// Returns a function that converts an error to a failure with the message `cannot {what}: {error}`.

@@ -124,6 +124,17 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
     }
     error_of(&query(&["bad", "--node=web2"]), 4);
 
+    // A reader such as `head` that has left does not turn a failure into a success.
+    let unread: [&[&str]; 2] = [
+        &["query", "--app", "job", "bad", "--strict"],
+        &["send", "--app", "nobody", "--to", "web1"],
+    ];
+    for args in unread {
+        let (_, output) = std::io::pipe().unwrap();
+        let mut command = ci.command(&[args, &LONG].concat());
+        error_of(&command.stdout(output).output().unwrap(), 1);
+    }
+
     web1.kill();
     ci.await_event("member_dead", "web1", 1);
     assert!(query(&["good", "--tag=role=web"]).status.success());
