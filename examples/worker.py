@@ -8,9 +8,11 @@ Start it beside one node, and ask from another:
 """
 
 import logging
+import signal
+import sys
 import threading
 
-from nodosum_admin import Node
+from nodosum_admin import Node, NodeError
 
 
 def upper(sender: str, payload: bytes) -> bytes:
@@ -25,12 +27,16 @@ def print_members(node: Node) -> None:
 
 def main() -> None:
     logging.basicConfig(format="%(message)s", level=logging.INFO)
+    # As process 1 of a container, a program without a handler would ignore SIGTERM.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     node = Node()
     threading.Thread(target=print_members, args=[node], daemon=True).start()
     try:
         node.answer("upper", upper)
     except KeyboardInterrupt:
         pass
+    except NodeError as error:
+        sys.exit(f"error: {error}")
 
 
 if __name__ == "__main__":

@@ -75,7 +75,7 @@ spec:
           image: nodosum:latest
           imagePullPolicy: IfNotPresent
           command: [nodosum, lock, leader, --]
-          args: [sh, -c, 'echo "leading with the fencing token $NODOSUM_FENCE"; while sleep 3600; do :; done']
+          args: [sh, -c, 'echo "leading with the fencing token $NODOSUM_FENCE"; while :; do sleep 3600 & wait; done']
           env:
             - {name: NODOSUM_ADMIN, value: /run/nodosum/node.sock}
           securityContext:

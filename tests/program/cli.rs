@@ -785,7 +785,7 @@ fn a_variable_without_effect_gets_a_warning_unless_kubernetes_has_made_it() {
     let node = node.env("NODOSUM_PORT", "7946").output().unwrap();
     let first = stderr(&node).lines().next().unwrap();
     assert!(
-        first.contains("\"WARN\"") && first.contains("NODOSUM_PORT is not a setting"),
+        first.contains("\"WARN\"") && first.contains("ignored; did you mean NODOSUM_BIND?"),
         "{first}"
     );
 }

@@ -60,7 +60,7 @@ pub(super) fn template(program: &Command) -> String {
         .max()
         .unwrap_or_default();
 
-    let mut text = String::from("{about-with-newline}{usage-heading} {usage}\n");
+    let mut text = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for group in &GROUPS {
         let _ = writeln!(text, "\n{heading}{}:{heading:#}", group.heading);
         for name in group.commands {

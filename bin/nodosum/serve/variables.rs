@@ -82,7 +82,13 @@ fn unknown(name: &str, known: &[String]) -> String {
     let warning = format!("{} is not a setting, and is ignored", clean(name));
     // With their common beginning, all names would look alike.
     let endings = known.iter().map(|it| it.trim_start_matches("NODOSUM_"));
-    match nearest(name.trim_start_matches("NODOSUM_"), endings) {
+    // Ports are part of the addresses to bind.
+    let ending = name.trim_start_matches("NODOSUM_");
+    let meant = match ending.strip_suffix("PORT") {
+        Some(kind) => format!("{kind}BIND"),
+        None => ending.to_owned(),
+    };
+    match nearest(&meant, endings) {
         Some(ending) => format!("{warning}; did you mean NODOSUM_{ending}?"),
         None => warning,
     }
