@@ -542,6 +542,13 @@ fn a_reader_that_goes_away_is_no_failure() {
 }
 
 #[test]
+fn a_reader_that_goes_away_hides_no_failed_check() {
+    let (_, output) = std::io::pipe().unwrap();
+    let mut doctor = nodosum(&["doctor", "--tls-dir", "nowhere", "--admin", "none.sock"]);
+    assert_eq!(code(&doctor.stdout(output).output().unwrap()), 1);
+}
+
+#[test]
 fn completions_and_the_manual_know_every_command() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(&["completions", shell]);

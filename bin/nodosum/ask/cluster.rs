@@ -70,6 +70,7 @@ pub(crate) fn owners(args: &Owners) -> Result<Exit, Failure> {
         .iter()
         .map(|node| Owner { node: node.clone() })
         .collect();
-    print(&render(args.read.layout, &OWNER_COLUMNS, &rows, &answer))?;
+    print(&render(args.read.layout, &OWNER_COLUMNS, &rows, &answer))
+        .or_else(Failure::unless_output_closed)?;
     Ok(Exit::found(&rows))
 }

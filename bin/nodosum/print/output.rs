@@ -30,10 +30,12 @@ pub(crate) fn watch(
     let mut before = if redraws { CLEAR } else { "" };
     loop {
         let (text, exit) = once()?;
-        print(&format!("{before}{text}"))?;
+        let printed = print(&format!("{before}{text}"));
         let Some(interval) = interval else {
+            printed.or_else(Failure::unless_output_closed)?;
             return Ok(exit);
         };
+        printed?;
 
         if format.is_table() && !redraws {
             before = "\n";

@@ -37,7 +37,8 @@ pub(crate) fn run(args: &Doctor) -> Result<Exit, Failure> {
     print(&match args.output {
         TextOrJson::Json => json::line(&report),
         TextOrJson::Text => report.page(Paint::stdout()),
-    })?;
+    })
+    .or_else(Failure::unless_output_closed)?;
     Ok(if report.has_failures() {
         Exit::Failed
     } else {
