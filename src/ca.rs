@@ -216,6 +216,7 @@ impl CertificateAuthority {
             issued.key_pem.as_bytes(),
             self.certificate_pem.as_bytes(),
         )
+        .map(|identity| identity.ephemeral())
         .map_err(crypto)
     }
 
@@ -232,7 +233,8 @@ impl CertificateAuthority {
     }
 
     /// Creates a token with which new nodes get their certificates from the cluster's [issuers](crate::Builder::issuer).
-    /// The token expires after `valid_for`, or with the CA.
+    /// The token expires after `valid_for`, or with the CA. It contains the CAs of
+    /// [`certificate_pem`](Self::certificate_pem). A new node trusts those of them that its issuer trusts too.
     ///
     /// # Errors
     ///
@@ -273,7 +275,9 @@ impl CertificateAuthority {
         issuer.issue(&approval, policy, &denied, now)
     }
 
-    pub(crate) fn to_issuer(&self) -> Result<trust::Issuer, String> {
+    /// Returns this CA in the form with which a node issues certificates.
+    #[doc(hidden)]
+    pub fn to_issuer(&self) -> Result<trust::Issuer, String> {
         trust::Issuer::from_pem(&self.cluster, &self.certificate_pem, &self.key_pem())
     }
 

@@ -661,6 +661,9 @@ pub enum RenewError {
     /// node or cluster; see [`IdentityError`].
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The node could not begin to answer requests for certificates.
+    #[error("cannot start the issuer: {0}")]
+    Issuer(String),
     /// The node could not set up TLS with the new certificate.
     #[error("cannot set up TLS: {0}")]
     Tls(String),

@@ -49,6 +49,8 @@
 mod apps;
 #[doc(hidden)]
 pub mod cluster;
+#[doc(hidden)]
+pub mod credentials;
 mod delivery;
 mod error;
 #[cfg(feature = "http")]
@@ -107,14 +109,15 @@ pub use error::{
 pub use lease::{LeaseLoss, LeaseWarning, VoterState, error::LeaseError};
 pub use membership::{MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, QueryFilter};
 pub use names::{
-    BootId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId, NodeId,
+    BootId, CaId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId,
+    NodeId,
 };
 pub use node::{
     Builder, Enrollment, LeaveReport, Node, Profile, ShutdownReport, State, StateChange,
     StateEntry, StateUpdate, StateWatch, WeakNode,
 };
 pub use observe::{
-    certificates::{CertificateSource, CertificateStatus, IssuerRefusal},
+    certificates::{CaExpiry, CertificateSource, CertificateStatus, IssuerRefusal},
     contact::{Incomplete, NoContact, SomeNodes},
     counts::{
         AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
@@ -134,6 +137,13 @@ pub use trust::{Identity, JoinToken, Secret, TokenScope};
 pub use wire::{
     close::{CloseCode, CloseReason},
     record::MAX_TAG_BYTES,
+};
+
+// What the hidden functions for the program take and return.
+#[doc(hidden)]
+pub use {
+    node::{StateLock, roster_in},
+    observe::certificates::TrustReport,
 };
 
 // Old names, which existing programs use.
@@ -173,6 +183,7 @@ pub mod program {
             address::{connected, is_here},
             clock::uptime,
             group,
+            peer::{Peer, peer_of},
             process::cpu_time,
             resolver::avoid_nss_modules,
             text_file,
@@ -180,8 +191,11 @@ pub mod program {
             udp::forbid_fragments,
         },
         transport::{MAX_WORKERS, Offload},
-        trust::{fingerprint, identity::read_file, pem, redact, split_name},
-        wire::framing::is_app_name,
+        trust::{
+            Bundle, Issuer, Policy, fingerprint, identity::read_file, ids_of, pem, read_renewed,
+            redact, split_name,
+        },
+        wire::{framing::is_app_name, trust::Question},
     };
 }
 

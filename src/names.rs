@@ -249,6 +249,27 @@ impl fmt::Display for Fingerprint {
 
 debug_as_display!(Fingerprint);
 
+/// Identifies a CA: the first eight bytes of its key identifier. The CAs of one cluster all have the same name, so
+/// people tell them apart by this id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CaId(pub [u8; 8]);
+
+impl CaId {
+    /// Reads an id as [`Display`](fmt::Display) writes it.
+    #[doc(hidden)]
+    pub fn from_hex(text: &str) -> Option<Self> {
+        read_hex(text).map(Self)
+    }
+}
+
+impl fmt::Display for CaId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_hex(&self.0, f)
+    }
+}
+
+debug_as_display!(CaId);
+
 /// The id of a connection on this node. A running node never uses the same id for two connections.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);

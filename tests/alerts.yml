@@ -115,6 +115,24 @@ tests:
         exp_samples: [{labels: '{alertname="NodosumCertificateEnds", instance="n1"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'nodosum_ca_expiry_timestamp_seconds{job="nodosum",instance="n1"}', values: '86400x1440'}
+      - {series: 'nodosum_ca_renewal_timestamp_seconds{job="nodosum",instance="n1"}', values: '57600x1440'}
+      - {series: 'nodosum_ca_expiry_timestamp_seconds{job="nodosum",instance="n2"}', values: '172800x1440'}
+      - {series: 'nodosum_ca_renewal_timestamp_seconds{job="nodosum",instance="n2"}', values: '115200x1440'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCaExpires", alertstate="firing"})'
+        eval_time: 18h
+        exp_samples: [{labels: '{alertname="NodosumCaExpires", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_certificate_unsaved{job="nodosum",instance="n1"}', values: '1x60'}
+      - {series: 'nodosum_certificate_unsaved{job="nodosum",instance="n2"}', values: '0x25 1 1 0x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumCertificateUnsaved", alertstate="firing"})'
+        eval_time: 27m
+        exp_samples: [{labels: '{alertname="NodosumCertificateUnsaved", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'nodosum_certificate_renewal_failing{job="nodosum",instance="n1"}', values: '1x60'}
       - {series: 'nodosum_certificate_renewal_failing{job="nodosum",instance="n2"}', values: '0x25 1 1 0x30'}
     promql_expr_test:

@@ -25,6 +25,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("ca", &["names", "observe", "wire", "trust"]),
     (
+        "credentials",
+        &["names", "observe", "wire", "error", "trust"],
+    ),
+    (
         "membership",
         &["names", "observe", "pure", "strain", "wire", "error"],
     ),
@@ -94,6 +98,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "delivery",
             "sys",
             "trust",
+            "credentials",
             "membership",
             "mesh",
             "state",
@@ -130,6 +135,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "sys",
             "trust",
             "ca",
+            "credentials",
             "membership",
             "lease",
             "mesh",
@@ -321,7 +327,15 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
     for file in source_files(&src()) {
         let is_pure = matches!(
             layer(&file).as_str(),
-            "membership" | "mesh" | "lease" | "state" | "cluster" | "pure" | "strain" | "wire"
+            "membership"
+                | "mesh"
+                | "lease"
+                | "state"
+                | "credentials"
+                | "cluster"
+                | "pure"
+                | "strain"
+                | "wire"
         );
         let is_session = file.starts_with(src().join("transport/session"));
         let is_locked = UNDER_LOCKS
@@ -336,7 +350,13 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
         if file.ends_with("tests.rs") {
             continue;
         }
-        let code = live_code(&file);
+        let mut code = live_code(&file);
+        if layer(&file) == "credentials" {
+            // Certificates have dates, so this core gets the wall clock's time as an argument. It must not read it.
+            code = code
+                .replace("SystemTime::now", "Instant::now")
+                .replace("SystemTime", "");
+        }
         for word in words {
             if code.contains(word) {
                 wrong.push(format!("{} mentions {word}", file.display()));

@@ -163,6 +163,26 @@ groups:
           summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Start an issuer, or issue a new one with `nodosum tls cert create`."
 
+      - alert: NodosumCaExpires
+        expr: |
+          nodosum_ca_expiry_timestamp_seconds - time()
+            and nodosum_ca_renewal_timestamp_seconds < time()
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "a CA above the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "No handshake succeeds after that. docs/IDENTITIES.md has the steps, under 'Replacing the CA'."
+
+      - alert: NodosumCertificateUnsaved
+        expr: nodosum_certificate_unsaved == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a restart of {{ $labels.instance }} would lose its renewed certificate"
+          description: "`nodosum status` on it shows why. Give it a state directory, or free space there."
+
       - alert: NodosumRenewalFails
         expr: nodosum_certificate_renewal_failing == 1
         for: 15m

@@ -114,6 +114,11 @@ impl App {
         Self::register_internal(context, internal::CERTIFICATES)
     }
 
+    /// Registers the application with which members ask each other about their certificates.
+    pub(crate) fn trust_reports(context: &Arc<AppContext>) -> Self {
+        Self::register_internal(context, internal::TRUST)
+    }
+
     /// Returns an application that can only ask issuers.
     pub(crate) fn certificate_client(context: &Arc<AppContext>) -> Self {
         let registry = &context.snapshot.registry;

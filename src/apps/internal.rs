@@ -6,6 +6,9 @@ pub(super) const QUERIES: &str = "nodosum.query";
 /// Issues certificates. Only issuers have it.
 pub(super) const CERTIFICATES: &str = "nodosum.certificates";
 
+/// Reports a node's certificate and CAs, and takes requests to renew.
+pub(super) const TRUST: &str = "nodosum.trust";
+
 /// Answers requests for round-trip times.
 pub(super) const RTTS: &str = "nodosum.rtts";
 
@@ -16,5 +19,5 @@ pub(super) const RECEIPTS: &str = "nodosum.receipts";
 pub(super) const LEASES: &str = "nodosum.lease";
 
 pub(super) fn is_reserved(name: &str) -> bool {
-    matches!(name, CERTIFICATES | QUERIES | RTTS | RECEIPTS | LEASES)
+    matches!(name, CERTIFICATES | TRUST | QUERIES | RTTS | RECEIPTS | LEASES)
 }

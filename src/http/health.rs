@@ -162,6 +162,24 @@ impl Page<'_> {
             let text = format!("This node cannot renew its certificate: {why}.");
             add(Warning, &text);
         }
+        if let Some(why) = &status.certificate.save_error {
+            let text = format!("A restart would lose the renewed certificate: {why}.");
+            add(Warning, &text);
+        }
+        if let Some(why) = &status.certificate.issuer_error {
+            add(Warning, &format!("This issuer cannot use its CA: {why}."));
+        }
+        if let Some(ca) = status.certificate.ca_expiry
+            && ca.due_at <= self.wall
+        {
+            match ca.expires_at.duration_since(self.wall).map(text::duration) {
+                Ok(left) => add(Warning, &format!("A CA of this node expires in {left}.")),
+                Err(_) => add(
+                    Bad,
+                    "A CA of this node has expired: no new connection is possible.",
+                ),
+            }
+        }
         if let Ok(left) = status.certificate_expires().duration_since(self.wall) {
             if status.renewal_due() <= self.wall {
                 let left = text::duration(left);
@@ -378,6 +396,8 @@ mod tests {
             tags: BTreeMap::new(),
             version: String::new(),
             certificate: Fingerprint([0; 32]),
+            key: None,
+            ca: None,
             is_self: name == "n1",
             connected: false,
             on_demand: false,

@@ -105,6 +105,8 @@ pub struct Member {
     pub rtt_seconds: Option<Seconds>,
     pub version: String,
     pub fingerprint_sha256: String,
+    pub key_sha256: Option<String>,
+    pub ca: Option<String>,
     pub apps: Option<Vec<String>>,
 }
 
@@ -122,6 +124,8 @@ fn member(member: &MemberInfo) -> Member {
         rtt_seconds: member.rtt.map(Seconds),
         version: member.version.clone(),
         fingerprint_sha256: member.certificate.to_string(),
+        key_sha256: member.key.map(|key| key.to_string()),
+        ca: member.ca.map(|ca| ca.to_string()),
         apps: member.apps().map(<[String]>::to_vec),
     }
 }
@@ -279,6 +283,14 @@ pub struct Status {
     #[serde(default)]
     pub certificate_renewal_failures: u64,
     pub certificate_renewal_error: Option<String>,
+    pub certificate_save_error: Option<String>,
+    pub ca: Option<String>,
+    pub ca_expires: Option<String>,
+    #[serde(default)]
+    pub ca_renewal_due: bool,
+    #[serde(default)]
+    pub trusted_cas: Vec<String>,
+    pub issuer_error: Option<String>,
     #[serde(default)]
     pub trusts_secret: bool,
     #[serde(default)]
@@ -301,6 +313,7 @@ pub fn status(status: &rows::Status) -> Status {
     let now = SystemTime::now();
     let expires = status.certificate_expires();
     let remaining = expires.duration_since(now).unwrap_or_default();
+    let certificate = &status.certificate;
 
     Status {
         schema: SCHEMA,
@@ -332,14 +345,24 @@ pub fn status(status: &rows::Status) -> Status {
         certificate_expires: rfc3339(expires),
         certificate_remaining_seconds: Seconds(Duration::from_secs(remaining.as_secs())),
         certificate_renewal_due: status.renewal_due() <= now,
-        certificate_source: status.certificate.source,
-        certificate_renewals: status.certificate.renewals,
-        certificate_renewal_failures: status.certificate.renewal_failures,
-        certificate_renewal_error: status.certificate.renewal_error.clone(),
-        trusts_secret: status.certificate.trusts_secret,
-        issuers: status.certificate.issuers.clone(),
-        certificates_issued: status.certificate.issued,
-        certificate_requests_refused: status.certificate.refused.values().sum(),
+        certificate_source: certificate.source,
+        certificate_renewals: certificate.renewals,
+        certificate_renewal_failures: certificate.renewal_failures,
+        certificate_renewal_error: certificate.renewal_error.clone(),
+        certificate_save_error: certificate.save_error.clone(),
+        ca: certificate.chain.first().map(ToString::to_string),
+        ca_expires: certificate.ca_expiry.map(|ca| rfc3339(ca.expires_at)),
+        ca_renewal_due: certificate.ca_expiry.is_some_and(|ca| ca.due_at <= now),
+        trusted_cas: certificate
+            .trusted
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        issuer_error: certificate.issuer_error.clone(),
+        trusts_secret: certificate.trusts_secret,
+        issuers: certificate.issuers.clone(),
+        certificates_issued: certificate.issued,
+        certificate_requests_refused: certificate.refused.values().sum(),
         http: status.http_addr,
         quic_addr: Some(status.quic_addr),
     }
@@ -594,6 +617,8 @@ mod tests {
             tags: [("k".to_owned(), "v".to_owned())].into(),
             version: "0.1.0".to_owned(),
             certificate: Fingerprint([10; 32]),
+            key: None,
+            ca: None,
             is_self: false,
             connected: true,
             on_demand: false,
@@ -606,7 +631,7 @@ mod tests {
                 "{{\"node\":\"n2\",\"status\":\"alive\",\"quic_addr\":\"127.0.0.1:1\",\
                  \"gossip_addr\":\"127.0.0.1:2\",\"incarnation\":3,\"tags\":{{\"k\":\"v\"}},\
                  \"self\":false,\"connected\":true,\"on_demand\":false,\"rtt_seconds\":0.0004,\"version\":\"0.1.0\",\
-                 \"fingerprint_sha256\":\"{}\",\"apps\":[\"echo\"]}}",
+                 \"fingerprint_sha256\":\"{}\",\"key_sha256\":null,\"ca\":null,\"apps\":[\"echo\"]}}",
                 row.certificate
             )
         );

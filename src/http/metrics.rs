@@ -118,6 +118,18 @@ fn node(out: &mut Encoder, status: &Status) {
         "Unix time at which renewal is due, after two thirds of the validity period",
     )
     .value(unix_time(status.renewal_due()));
+    if let Some(ca) = status.certificate.ca_expiry {
+        out.gauge(
+            "nodosum_ca_expiry_timestamp_seconds",
+            "Unix time at which the first CA above this node's certificate expires",
+        )
+        .value(unix_time(ca.expires_at));
+        out.gauge(
+            "nodosum_ca_renewal_timestamp_seconds",
+            "Unix time from which that CA should be replaced",
+        )
+        .value(unix_time(ca.due_at));
+    }
 
     out.counter(
         "nodosum_refused",
@@ -198,6 +210,11 @@ fn renewals(out: &mut Encoder, status: &CertificateStatus) {
         "1 if the last attempt to renew this node's certificate has failed",
     )
     .value(u8::from(status.renewal_error.is_some()));
+    out.gauge(
+        "nodosum_certificate_unsaved",
+        "1 if the renewed certificate is not saved, so that a restart would lose it",
+    )
+    .value(u8::from(status.save_error.is_some()));
     out.counter(
         "nodosum_certificate_renewals",
         "Attempts to renew this node's certificate, by outcome",

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Node, State, checks::ExpectedNames, sockets::AddressSettings};
+use super::{Node, State, StateLock, checks::ExpectedNames, sockets::AddressSettings};
 use crate::{
     apps::{
         app::App,
@@ -19,7 +19,7 @@ use crate::{
     membership, mesh,
     names::{Fingerprint, NodeId},
     transport::{self, gate::Gate},
-    trust::{Identity, Issuer, Policy},
+    trust::{Identity, Issuer, Policy, Unsaved},
 };
 
 /// The lowest `max_connections` that works. Two connections keep the node on the ring of a large cluster, and the third
@@ -55,6 +55,9 @@ pub struct Builder {
     pub(super) membership: membership::Config,
     pub(super) gate: Gate,
     pub(super) state_dir: Option<PathBuf>,
+    pub(super) state_lock: Option<StateLock>,
+    /// The result of saving a renewal from before the start.
+    pub(super) saved: Result<(), Unsaved>,
     pub(super) mesh: mesh::Config,
     pub(super) expected: ExpectedNames,
     pub(super) denied: BTreeSet<Fingerprint>,
@@ -196,6 +199,7 @@ impl Builder {
     /// nothing.
     pub fn state_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.state_dir = Some(path.into());
+        self.state_lock = None;
         self
     }
 
@@ -261,11 +265,23 @@ impl Builder {
     /// Makes this node an *issuer*. It renews the certificates of all members, and gives certificates to new nodes that
     /// have a [`JoinToken`](crate::JoinToken). The other nodes need no setting. Default: the node issues nothing.
     ///
-    /// Two or three issuers are enough. Whoever breaks into one of them has the CA, and can be any node. The issuer's own
-    /// certificate must be of this CA, or of another one in its [PEM](crate::ca::CertificateAuthority::from_pem).
+    /// Two or three issuers are enough. Whoever breaks into one of them has the CA, and can be any node.
+    ///
+    /// The issuer accepts the certificates and tokens of those CAs in its
+    /// [PEM](crate::ca::CertificateAuthority::from_pem) that the node trusts. It issues nothing if the node does not
+    /// trust its own CA, or has a hand-made certificate of another one. It then logs an error, and
+    /// [`issuer_error`](crate::CertificateStatus::issuer_error) says why.
     #[cfg(feature = "ca")]
     pub fn issuer(mut self, authority: &crate::ca::CertificateAuthority) -> Self {
         self.issuer = Some(authority.to_issuer());
+        self
+    }
+
+    /// Sets the issuer's CA and settings as the program has checked them.
+    #[doc(hidden)]
+    pub fn issuing(mut self, issuer: Option<Issuer>, policy: Policy) -> Self {
+        self.issuer = issuer.map(Ok);
+        self.policy = policy;
         self
     }
 
@@ -433,6 +449,8 @@ impl Node {
             membership: membership::Config::lan(),
             gate: Gate::default(),
             state_dir: None,
+            state_lock: None,
+            saved: Ok(()),
             mesh: mesh::Config::default(),
             expected: ExpectedNames::default(),
             denied: BTreeSet::new(),

@@ -1,4 +1,4 @@
-//! The functions of [`Node`] for seeds, certificates, keys, events, queries and tags.
+//! The functions of [`Node`] for seeds, keys, events, queries and tags.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,19 +13,18 @@ use crate::{
         queries::{Answers, Query, QueryHandler, QueryResponder, Slot},
         subscribers::Events,
     },
-    error::{CommandError, EventError, RegisterError, RenewError, RequestError},
+    error::{CommandError, EventError, RegisterError, RequestError},
     membership,
-    names::{Fingerprint, NodeId},
+    names::NodeId,
     node::{
         Node,
-        checks::{ExpectedNames, check_identity, check_seed, check_seed_count},
-        denials::warn_if_unsaved,
+        checks::{check_seed, check_seed_count},
     },
     observe::rows::Keys,
     reactor::{Reactor, explain::Explanation},
     sys::waker::deadline_after,
     transport::must_not_wait,
-    trust::{self, Identity, KeyId},
+    trust::KeyId,
     wire::framing::is_app_name,
 };
 
@@ -131,80 +130,6 @@ impl Node {
         check_seed_count(kept.chain(&add))?;
 
         self.ask(move |reactor, now| reactor.edit_seeds(now, add, &remove))?
-    }
-
-    /// Replaces this node's certificate while the node is running. The new certificate must contain the same node name
-    /// and the same cluster name. Peers stay connected. New connections use the new certificate and the new
-    /// certificate authority. From now on, the node makes all its signatures with the new key.
-    ///
-    /// If `identity` no longer trusts a CA, the node treats that CA's certificates like
-    /// [denied ones](Self::set_denied). It also replaces the connections that renewed members opened under that CA.
-    /// Messages and requests are not affected, but a stream on such a connection ends after 10 s.
-    ///
-    /// If an issuer has renewed the certificate in `identity` meanwhile, the node keeps the renewed one.
-    ///
-    /// # Errors
-    ///
-    /// [`RenewError`]. After a timeout, the node may already use the new certificate. After any other error, the node
-    /// keeps the old certificate.
-    pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
-        let expected = ExpectedNames {
-            node: Some(self.id().to_string()),
-            cluster: Some(self.cluster().to_string()),
-        };
-        let denied = Arc::clone(&self.handle.shared.context.denied.lock());
-
-        let renewed = self.ask(move |reactor, now| {
-            let identity = identity.or_renewed(reactor.identity().chain());
-            check_identity(&identity, &expected, &denied)?;
-            reactor.install(now, identity)
-        });
-        renewed.map_err(RenewError::Command)?
-    }
-
-    /// Replaces the deny-list, with which this node revokes certificates. Use this call if somebody has stolen the key of a node or has broken
-    /// into its host. This node then refuses the certificates in the list, even if the cluster's certificate authority
-    /// issued them.
-    ///
-    /// The node closes all connections that use a denied certificate. It also removes the members with a denied
-    /// certificate, and reports each of them as [`EventKind::MemberLeft`](crate::EventKind::MemberLeft). These members
-    /// still know the gossip key. So if the list contains newly denied certificates, the node makes a new gossip key
-    /// within 10 s. A removed node can join again under the same name if it has a new certificate.
-    ///
-    /// An entry is the fingerprint of a certificate, of a [join token](crate::JoinToken::fingerprint), of a public key
-    /// (the SHA-256 hash of its SubjectPublicKeyInfo), or of a [name](Fingerprint::of_node). It also denies all that
-    /// issuers have made from a certificate or a token. For a certificate from an issuer, that needs this node to know
-    /// the certificate. A name needs nothing, so prefer it in a cluster with issuers.
-    ///
-    /// The list applies only to this node, so deny the certificates on all other nodes too.
-    ///
-    /// # Errors
-    ///
-    /// [`CommandError::TooManyDenied`], [`CommandError::Stopped`] or [`CommandError::Timeout`]. After `TooManyDenied`,
-    /// the list is unchanged.
-    pub fn set_denied(
-        &self,
-        certificates: impl IntoIterator<Item = Fingerprint>,
-    ) -> Result<(), CommandError> {
-        let denied: BTreeSet<Fingerprint> = certificates.into_iter().collect();
-        if denied.len() > trust::MAX_DENIED {
-            return Err(CommandError::TooManyDenied(trust::MAX_DENIED));
-        }
-
-        let denials = Arc::clone(&self.handle.denials);
-        self.ask(move |reactor, now| {
-            let all = denials.lock().replace(denied, reactor.known_certificates());
-            reactor.deny(now, all);
-        })?;
-
-        let saved = self.handle.denials.lock().save();
-        warn_if_unsaved(saved);
-        Ok(())
-    }
-
-    /// Returns the list of denied certificates; see [`set_denied`](Self::set_denied).
-    pub fn denied(&self) -> BTreeSet<Fingerprint> {
-        self.handle.denials.lock().listed.clone()
     }
 
     /// Declares that a dead member will not come back. All nodes then treat the member as if it had left the cluster,
@@ -437,7 +362,7 @@ impl Node {
         })
     }
 
-    fn ask<T: Send + 'static>(
+    pub(super) fn ask<T: Send + 'static>(
         &self,
         command: impl FnOnce(&mut Reactor, Instant) -> T + Send + 'static,
     ) -> Result<T, CommandError> {

@@ -28,7 +28,13 @@ impl Builder {
     /// invalid.
     pub fn check(&self) -> Result<(), StartError> {
         check_identity(&self.identity, &self.expected, &self.denied)?;
-        self.load_issuer()?;
+        self.check_other_settings()
+    }
+
+    /// Checks all but the certificate itself, which an issuer may renew before the start.
+    #[doc(hidden)]
+    pub fn check_other_settings(&self) -> Result<(), StartError> {
+        self.credentials()?;
         self.parse_voters()?;
         self.check_settings().map_err(StartError::Config)
     }

@@ -1,23 +1,26 @@
 //! Gets a valid certificate before a node starts: with a join token, with an expired certificate, or from its own CA.
 
 use std::{
-    net::SocketAddr,
-    path::PathBuf,
+    io::ErrorKind,
+    path::{Path, PathBuf},
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
 use super::Builder;
 use crate::{
+    credentials::{Credentials, Roster, Step},
     error::{EnrollError, IdentityError, StartError},
     names::NodeId,
-    observe::certificates::CertificateSource,
     reactor::issuing::{MAX_MEMBERS_ASKED, save_renewed},
-    roster::disk,
+    roster::{
+        Image,
+        disk::{self, StateDir},
+    },
     sys::{files, random_bytes, resolver, waker::deadline_after},
     transport::ask_for_certificate,
-    trust::{self, Identity, Issuer, JoinToken, Proof},
-    wire::{enrollment::Request, record::Record},
+    trust::{self, Applicant, Bundle, Identity, JoinToken, Setback, load::read_file},
+    wire::record::Record,
 };
 
 /// The pause after the first round of attempts. It doubles up to [`MAX_PAUSE`].
@@ -46,6 +49,7 @@ pub struct Enrollment {
     seeds: Vec<String>,
     dir: Option<PathBuf>,
     node: Option<NodeId>,
+    trusted: Option<Bundle>,
 }
 
 impl Enrollment {
@@ -56,6 +60,7 @@ impl Enrollment {
             seeds: Vec::new(),
             dir: None,
             node: None,
+            trusted: None,
         }
     }
 
@@ -66,7 +71,7 @@ impl Enrollment {
     }
 
     /// Keeps the identity in this directory, as [`Identity::from_dir`] reads it. If the directory has one already, the
-    /// token is not used. Default: the identity stays in memory, so each start is a new node.
+    /// token is not used. If it has only `ca.pem`, the node trusts those CAs instead of the token's. Default: the identity stays in memory, so each start is a new node.
     pub fn dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.dir = Some(path.into());
         self
@@ -75,6 +80,13 @@ impl Enrollment {
     /// Sets the name that you expect. The issuer refuses if the token gives another one.
     pub fn expect_node(mut self, node: NodeId) -> Self {
         self.node = Some(node);
+        self
+    }
+
+    /// Trusts these CAs instead of the token's, and saves no copy of them.
+    #[doc(hidden)]
+    pub fn trusted(mut self, cas: Option<Bundle>) -> Self {
+        self.trusted = cas;
         self
     }
 
@@ -87,12 +99,11 @@ impl Enrollment {
         if let Some(dir) = &self.dir
             && dir.join("node.pem").exists()
         {
-            return self.check_cluster(Identity::from_dir(dir)?);
+            return self.load(dir);
         }
 
-        let proof = self.token.proof();
         if SystemTime::now() >= self.token.expires() {
-            let on = proof.expiry_in_words();
+            let on = self.token.proof().expiry_in_words();
             return Err(EnrollError::TokenExpired { on });
         }
         if self.seeds.is_empty() {
@@ -105,23 +116,43 @@ impl Enrollment {
             })?;
         }
 
-        let (key, request) = proof.request_for_new_key(self.node.as_ref())?;
+        let trusted = self.operators_cas()?;
+        let applicant = Applicant::join(&self.token, trusted.as_ref(), self.node.as_ref())?;
         let deadline = deadline_after(Instant::now(), timeout);
-        let chain = keep_asking(proof, &request, &self.seeds, deadline)?;
-        let identity = self.check_cluster(proof.identity(&chain, key)?)?;
-        identity.check(SystemTime::now())?;
+        let identity = keep_asking(&applicant, &self.seeds, deadline)?;
         log::info!(target: "node", node:% = identity.node(); "certificate received for the join token");
 
         let Some(dir) = &self.dir else {
             return Ok(identity);
         };
-        identity.save_in(dir).map_err(|source| EnrollError::Save {
-            path: dir.clone(),
-            source,
-        })
+        let of_token = trusted.is_none().then(|| identity.trusted());
+        match identity.save_in(dir, of_token.as_ref()) {
+            Ok(saved) => Ok(saved),
+            // Another process was faster.
+            Err(error)
+                if error.kind() == ErrorKind::AlreadyExists && dir.join("node.pem").exists() =>
+            {
+                self.load(dir)
+            }
+            Err(source) => Err(EnrollError::Save {
+                path: dir.clone(),
+                source,
+            }),
+        }
     }
 
-    fn check_cluster(&self, identity: Identity) -> Result<Identity, EnrollError> {
+    fn operators_cas(&self) -> Result<Option<Bundle>, IdentityError> {
+        if self.trusted.is_some() {
+            return Ok(self.trusted.clone());
+        }
+        match self.dir.as_ref().map(|dir| dir.join("ca.pem")) {
+            Some(path) if path.exists() => Bundle::from_pem(&read_file(&path, false)?).map(Some),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    fn load(&self, dir: &Path) -> Result<Identity, EnrollError> {
+        let identity = Identity::from_dir(dir)?;
         if identity.cluster() != self.token.cluster() {
             return Err(EnrollError::Identity(IdentityError::OtherCluster {
                 what: "token",
@@ -129,19 +160,23 @@ impl Enrollment {
                 expected: identity.cluster().to_string(),
             }));
         }
+
+        if self.token.competes_with(&identity, SystemTime::now()) {
+            log::warn!(target: "node", dir:% = dir.display();
+                "the token is not used: the directory has an identity that does not trust the token's CA");
+        }
         Ok(identity)
     }
 }
 
 fn keep_asking(
-    proof: &Proof,
-    request: &Request,
+    applicant: &Applicant,
     seeds: &[String],
     deadline: Instant,
-) -> Result<Vec<Vec<u8>>, EnrollError> {
+) -> Result<Identity, EnrollError> {
     let mut pause = FIRST_PAUSE;
     loop {
-        let reasons = match ask_once(proof, request, seeds, deadline) {
+        let reasons = match ask_once(applicant, seeds, deadline) {
             Err(EnrollError::Unavailable { reasons }) => reasons,
             outcome => return outcome,
         };
@@ -163,11 +198,10 @@ fn keep_asking(
 }
 
 fn ask_once(
-    proof: &Proof,
-    request: &Request,
+    applicant: &Applicant,
     seeds: &[String],
     deadline: Instant,
-) -> Result<Vec<Vec<u8>>, EnrollError> {
+) -> Result<Identity, EnrollError> {
     let mut addresses = Vec::new();
     let mut unresolved = Vec::new();
     for seed in seeds {
@@ -178,7 +212,7 @@ fn ask_once(
     }
 
     let is_late = || Instant::now() >= deadline;
-    match ask_for_certificate(proof, request, &addresses, &is_late) {
+    match ask_for_certificate(applicant, &addresses, &is_late) {
         Err(EnrollError::Unavailable { mut reasons }) => {
             reasons.extend(unresolved);
             Err(EnrollError::Unavailable { reasons })
@@ -187,11 +221,49 @@ fn ask_once(
     }
 }
 
-/// The members that a node has saved in its state directory.
-#[derive(Default)]
-struct Remembered {
-    issuers: Vec<SocketAddr>,
-    others: Vec<SocketAddr>,
+/// A state directory that this process has locked.
+#[derive(Debug)]
+pub struct StateLock(pub(super) StateDir);
+
+impl StateLock {
+    /// Creates the directory if necessary, and locks it.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::StateDir`] if the directory is unusable, or another process has it.
+    pub fn take(path: &Path) -> Result<Self, StartError> {
+        StateDir::open(path).map(Self)
+    }
+}
+
+/// Returns what the roster in a state directory says, if there is a readable one. Needs no lock.
+pub fn roster_in(state_dir: &Path) -> Option<Roster> {
+    let image = disk::peek(state_dir)?;
+    Some(Roster {
+        has_issuers: has_issuers(&image),
+        node: image.node,
+        cluster: image.cluster,
+    })
+}
+
+fn has_issuers(image: &Image) -> bool {
+    let mut entries = image.entries.iter();
+    entries.any(|entry| trust::is_issuer(&entry.certificate))
+}
+
+/// Returns the addresses of a few remembered members, first the issuers.
+fn members_to_ask(image: &Image) -> Vec<String> {
+    let mut entries: Vec<_> = image.entries.iter().collect();
+    entries.sort_by_cached_key(|entry| {
+        let is_other = !trust::is_issuer(&entry.certificate);
+        (is_other, random_bytes::<4>().unwrap_or_default())
+    });
+    entries
+        .iter()
+        .filter_map(|entry| Record::decode(&entry.record.payload).ok())
+        .take(MAX_MEMBERS_ASKED)
+        .map(|record| record.quic_addr.to_string())
+        .collect()
 }
 
 impl Builder {
@@ -200,68 +272,69 @@ impl Builder {
     ///
     /// An issuer renews its own certificate. Any other node asks its seeds and the members in its
     /// [`state_dir`](Self::state_dir), if its certificate has expired. It asks only once if it has never met an issuer,
-    /// or if its certificate is from an issuer and not valid yet.
+    /// or if its certificate is from an issuer and not valid yet. Before it asks, it locks the state directory, until the
+    /// builder or its node is dropped.
     ///
     /// # Errors
     ///
     /// [`StartError::Enroll`] if the issuers refuse or do not answer. [`StartError::Identity`] if the certificate has
     /// expired in a cluster without issuers. [`StartError::StateDir`] or [`StartError::Config`].
     pub fn renew_if_expired(&mut self, timeout: Duration) -> Result<(), StartError> {
-        if let Some(dir) = &self.state_dir {
-            self.identity = self.identity.or_saved_in(dir);
+        if let Some(renewed) = self.state_dir.as_deref().and_then(trust::read_renewed) {
+            self.identity = self.identity.or_renewed(&renewed);
         }
 
+        let own = self.credentials()?;
         let now = SystemTime::now();
-        let is_expired = now >= self.identity.not_after();
-        let is_secret = self.identity.source() == CertificateSource::Secret;
-        let chain = match self.load_issuer()? {
-            Some(issuer) if !is_secret && !self.identity.is_fit_for_issuer(now) => {
-                self.issue_own(&issuer, now)?
-            }
-            None if is_expired || self.identity.is_postdated(now) => {
-                self.ask_for_renewal(timeout)?
-            }
-            Some(_) | None => return Ok(()),
+        if own.step(false, now) == Step::Ready {
+            return Ok(());
+        }
+
+        // Nothing is written for a node that another process runs, or into the directory of another node.
+        let (cluster, node) = (own.identity().cluster(), own.identity().node());
+        let image = match self.lock_state_dir()? {
+            Some(dir) => dir.load(cluster, node)?,
+            None => None,
         };
 
-        let renewed = self.identity.with_issued(&chain)?;
-        renewed.check(SystemTime::now())?;
-        if let Some(dir) = &self.state_dir {
-            // `start` reports a directory that is unusable.
-            let _ = files::create_private_dir(dir);
-        }
-        save_renewed(&renewed, self.state_dir.as_deref());
+        let renewed = match own.step(image.as_ref().is_some_and(has_issuers), now) {
+            Step::Ready => return Ok(()),
+            Step::SignOwn => self.sign_own(&own, now)?,
+            step @ (Step::AwaitRenewal | Step::TryRenewal) => {
+                let mut seeds = self.seeds.clone();
+                seeds.extend(image.iter().flat_map(members_to_ask));
+                self.ask_for_renewal(step, &seeds, timeout)?
+            }
+        };
+        self.saved = save_renewed(&renewed, self.state_dir.as_deref());
         self.identity = renewed;
         Ok(())
     }
 
-    fn issue_own(&self, issuer: &Issuer, now: SystemTime) -> Result<Vec<Vec<u8>>, EnrollError> {
-        issuer
-            .approve_own(&self.identity, &self.denied, now)
-            .and_then(|approval| issuer.issue(&approval, self.policy, &self.denied, now))
-            .map_err(EnrollError::Refused)
+    fn sign_own(&self, own: &Credentials, now: SystemTime) -> Result<Identity, StartError> {
+        own.sign_own(self.policy, &self.denied, now)
+            .map_err(|setback| match setback {
+                Setback::Refused(refusal) => EnrollError::Refused(refusal).into(),
+                Setback::Clocks | Setback::Unusable(_) | Setback::Failed(_) => {
+                    StartError::Config(setback.to_string())
+                }
+            })
     }
 
-    fn ask_for_renewal(&self, timeout: Duration) -> Result<Vec<Vec<u8>>, StartError> {
-        let Remembered { issuers, others } = self.remembered()?;
-        let has_issuers =
-            !issuers.is_empty() || self.identity.source() == CertificateSource::Issuer;
-        let members = issuers.iter().chain(&others).take(MAX_MEMBERS_ASKED);
-        let mut seeds = self.seeds.clone();
-        seeds.extend(members.map(SocketAddr::to_string));
-
-        let proof = self.identity.proof();
-        let request = self.identity.renewal_request()?;
+    fn ask_for_renewal(
+        &self,
+        step: Step,
+        seeds: &[String],
+        timeout: Duration,
+    ) -> Result<Identity, StartError> {
+        let applicant = Applicant::renew(&self.identity)?;
         let deadline = deadline_after(Instant::now(), timeout);
-        // If the certificate is not valid yet, this host's clock is the likely cause, and no issuer can help.
-        let is_expired = SystemTime::now() >= self.identity.not_after();
-        if is_expired && has_issuers && !seeds.is_empty() {
-            return Ok(keep_asking(&proof, &request, &seeds, deadline)?);
+        if step == Step::AwaitRenewal && !seeds.is_empty() {
+            return Ok(keep_asking(&applicant, seeds, deadline)?);
         }
 
-        // Issuers may have come to the cluster while this node was stopped.
-        match ask_once(&proof, &request, &seeds, deadline) {
-            Ok(chain) => Ok(chain),
+        match ask_once(&applicant, seeds, deadline) {
+            Ok(identity) => Ok(identity),
             Err(error @ EnrollError::Refused(_)) => Err(error.into()),
             Err(error) => {
                 self.identity.check(SystemTime::now())?;
@@ -270,48 +343,41 @@ impl Builder {
         }
     }
 
-    fn remembered(&self) -> Result<Remembered, StartError> {
-        let mut remembered = Remembered::default();
-        let Some(path) = &self.state_dir else {
-            return Ok(remembered);
-        };
-        let image = disk::load(path, self.identity.cluster(), self.identity.node())?;
-
-        for entry in image.into_iter().flat_map(|image| image.entries) {
-            let Ok(record) = Record::decode(&entry.record.payload) else {
-                continue;
-            };
-            if trust::is_issuer(&entry.certificate) {
-                remembered.issuers.push(record.quic_addr);
-            } else {
-                remembered.others.push(record.quic_addr);
-            }
-        }
-        remembered
-            .others
-            .sort_by_cached_key(|_| random_bytes::<4>().unwrap_or_default());
-        Ok(remembered)
+    /// Gives the builder the lock of its [`state_dir`](Self::state_dir), which the program has taken earlier.
+    #[doc(hidden)]
+    pub fn state_lock(mut self, lock: Option<StateLock>) -> Self {
+        self.state_lock = lock;
+        self
     }
 
-    /// Returns the CA with which this node issues certificates, if it has one.
-    pub(super) fn load_issuer(&self) -> Result<Option<Issuer>, StartError> {
-        const MIN_LIFETIME: Duration = Duration::from_secs(5);
-        let Some(issuer) = self.issuer.clone() else {
-            return Ok(None);
-        };
-        let issuer = issuer.map_err(|why| StartError::Config(format!("the issuer's CA: {why}")))?;
+    /// Gives that lock back.
+    #[doc(hidden)]
+    pub fn into_state_lock(self) -> Option<StateLock> {
+        self.state_lock
+    }
 
-        if issuer.cluster() != self.identity.cluster() {
-            return Err(StartError::Identity(IdentityError::OtherCluster {
-                what: "CA",
-                found: issuer.cluster().to_string(),
-                expected: self.identity.cluster().to_string(),
-            }));
+    pub(super) fn lock_state_dir(&mut self) -> Result<Option<&StateDir>, StartError> {
+        if let Some(path) = &self.state_dir
+            && self.state_lock.is_none()
+        {
+            self.state_lock = Some(StateLock::take(path)?);
         }
-        if self.policy.lifetime < MIN_LIFETIME {
+        Ok(self.state_lock.as_ref().map(|lock| &lock.0))
+    }
+
+    /// Returns the identity together with the CA of an issuer.
+    pub(super) fn credentials(&self) -> Result<Credentials, StartError> {
+        const MIN_LIFETIME: Duration = Duration::from_secs(5);
+        let issuer = self
+            .issuer
+            .clone()
+            .transpose()
+            .map_err(|why| StartError::Config(format!("the issuer's CA: {why}")))?;
+
+        if issuer.is_some() && self.policy.lifetime < MIN_LIFETIME {
             let why = format!("the lifetime of certificates is below {MIN_LIFETIME:?}");
             return Err(StartError::Config(why));
         }
-        Ok(Some(issuer))
+        Ok(Credentials::new(self.identity.clone(), issuer)?)
     }
 }

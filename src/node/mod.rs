@@ -7,6 +7,7 @@
 
 mod builder;
 mod calls;
+mod certificates;
 mod checks;
 mod choice;
 mod denials;
@@ -47,7 +48,7 @@ use crate::{
 pub use crate::reactor::commands::LeaveReport;
 pub use builder::{Builder, Profile};
 pub use checks::check_seed;
-pub use enrollment::Enrollment;
+pub use enrollment::{Enrollment, StateLock, roster_in};
 pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};
 pub use stop::ShutdownReport;
 
@@ -102,7 +103,7 @@ impl WeakNode {
 struct Handle {
     shared: Arc<Shared>,
     state: State,
-    denials: Arc<Mutex<denials::Denials>>,
+    denials: Arc<Mutex<denials::StoredDenials>>,
     reactor: Mutex<Option<threads::Handle>>,
     has_left: AtomicBool,
     /// The report of the first shutdown. The lock is held during that shutdown, so a second shutdown waits for the

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::{
     Builder, Handle, Node, Profile, State,
-    denials::{Denials, warn_if_unsaved},
+    denials::{StoredDenials, warn_if_unsaved},
     sockets::Addresses,
 };
 #[cfg(feature = "http")]
@@ -29,6 +29,7 @@ use crate::{
         self, Reactor,
         commands::Command,
         issuing::Issuing,
+        reports::Reports,
         shared::{AdvertisedAddrs, Shared},
     },
     roster::{
@@ -80,17 +81,18 @@ impl Builder {
         self.check()?;
         log::debug!(target: "node", node:% = self.identity.node(); "start: identity checked");
 
-        let state_dir = self.state_dir.as_deref().map(StateDir::open).transpose()?;
+        self.lock_state_dir()?;
+        let state_dir = self.state_lock.take().map(|lock| lock.0);
         let image = match &state_dir {
             Some(dir) => dir.load(self.identity.cluster(), self.identity.node())?,
             None => None,
         };
 
-        let mut denials = Denials::load(self.state_dir.as_deref())?;
+        let mut denials = StoredDenials::load(self.state_dir.as_deref())?;
         let remembered = image.iter().flat_map(|image| &image.entries);
         let listed = std::mem::take(&mut self.denied);
-        let denied = denials.replace(listed, remembered.map(|entry| &*entry.certificate));
-        self.denied = Arc::unwrap_or_clone(denied);
+        denials.replace(listed, remembered.map(|entry| &*entry.certificate));
+        self.denied = Arc::unwrap_or_clone(denials.all());
         warn_if_unsaved(denials.save());
 
         let offload = self.transport.offload.granted();
@@ -229,22 +231,17 @@ impl Builder {
             Some(config) => Some(Leases::start(apps, config).map_err(io::Error::other)?),
             None => None,
         };
-        let issuing = Issuing::start(
-            apps,
-            &context,
-            &self.identity,
-            self.load_issuer()?,
-            self.policy,
-            self.state_dir.clone(),
-        )
-        .map_err(io::Error::other)?;
+        let own = self.credentials()?;
+        let has_ca = own.configured().is_some();
+        let issuing = Issuing::new(own, self.policy, self.state_dir.clone(), self.saved.clone());
         let writer = state_dir.map(Writer::start).transpose()?;
 
-        Ok(Arc::new(Shared {
+        let shared = Arc::new_cyclic(|shared| Shared {
             node: context.node.clone(),
             cluster: context.cluster.clone(),
             certificate: Mutex::new((self.identity.not_before(), self.identity.not_after())),
             issuing,
+            reports: Reports::serve(apps, shared.clone()),
             context,
             snapshot: Arc::clone(&apps.snapshot),
             apps: Arc::clone(apps),
@@ -263,7 +260,11 @@ impl Builder {
                 quic: addresses.quic,
                 gossip: addresses.gossip,
             }),
-        }))
+        });
+        if has_ca {
+            Issuing::serve(&shared).map_err(io::Error::other)?;
+        }
+        Ok(shared)
     }
 
     fn membership_config(&self) -> membership::Config {
@@ -303,7 +304,7 @@ impl Builder {
 fn spawn_reactor(
     shared: Arc<Shared>,
     state: State,
-    denials: Denials,
+    denials: StoredDenials,
     reactor: Reactor,
     seeds: Vec<String>,
     image: Option<Image>,

@@ -1,8 +1,8 @@
 //! Where a node's certificate comes from, and how its renewals go.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::SystemTime};
 
-use crate::names::NodeId;
+use crate::names::{CaId, Fingerprint, NodeId};
 
 named! {
     /// Who has made a node's certificate.
@@ -81,8 +81,55 @@ pub struct CertificateStatus {
     pub renewal_failures: u64,
     /// Why the last attempt has failed. `None` once the node has a new certificate, or needs none.
     pub renewal_error: Option<String>,
+    /// True from [`Node::request_renewal`](crate::Node::request_renewal) until that attempt has ended.
+    pub is_renewal_requested: bool,
+    /// Why the last requested renewal has failed.
+    pub request_error: Option<String>,
+    /// Why the renewed certificate is not saved. The next start would use an earlier one.
+    pub save_error: Option<String>,
+    /// Why this node issues nothing, although it has a CA.
+    pub issuer_error: Option<String>,
+    /// The CAs above the certificate, from the one that has signed it to the one that this node trusts.
+    pub chain: Vec<CaId>,
+    /// When the first of these CAs expires.
+    pub ca_expiry: Option<CaExpiry>,
+    /// The CAs that this node trusts. A shared secret counts as one.
+    pub trusted: Vec<CaId>,
+    /// The CA with which this node signs, if it is an issuer.
+    pub signs_with: Option<CaId>,
     /// The number of certificates that this node has issued to others.
     pub issued: u64,
     /// The number of requests of others that this node has refused, as an issuer or on their way to one.
     pub refused: BTreeMap<IssuerRefusal, u64>,
+}
+
+/// The expiry of the CAs above a certificate. No handshake succeeds after it, whatever the certificate's own dates are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CaExpiry {
+    /// When the first of the CAs expires.
+    pub expires_at: SystemTime,
+    /// From when it should be replaced: 90 days earlier, or after two thirds of a short validity.
+    pub due_at: SystemTime,
+}
+
+/// What a member tells the others about its certificate and its CAs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrustReport {
+    /// The fingerprint of its certificate.
+    pub certificate: Fingerprint,
+    /// See [`CertificateStatus::chain`].
+    pub chain: Vec<CaId>,
+    /// See [`CertificateStatus::trusted`].
+    pub trusted: Vec<CaId>,
+    /// See [`CertificateStatus::signs_with`].
+    pub signs_with: Option<CaId>,
+    /// The CAs that have signed the certificates of the living members, as far as it knows them.
+    pub of_members: Vec<CaId>,
+    /// Why it would not come back from a restart as it is now.
+    pub problem: Option<String>,
+    /// See [`CertificateStatus::is_renewal_requested`].
+    pub is_renewal_requested: bool,
+    /// See [`CertificateStatus::request_error`].
+    pub request_error: Option<String>,
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    names::{BootId, ClusterName, Fingerprint, KeyId, NodeId},
+    names::{BootId, CaId, ClusterName, Fingerprint, KeyId, NodeId},
     observe::{
         certificates::CertificateStatus,
         contact::{Incomplete, NoContact},
@@ -105,8 +105,12 @@ pub struct MemberInfo {
     pub tags: BTreeMap<String, String>,
     /// The member's software version.
     pub version: String,
-    /// The fingerprint of the member's certificate; see [`Node::set_denied`](crate::Node::set_denied).
+    /// The fingerprint of the member's certificate.
     pub certificate: Fingerprint,
+    /// The fingerprint of the member's key, which renewals keep; see [`Node::set_denied`](crate::Node::set_denied).
+    pub key: Option<Fingerprint>,
+    /// The CA that has signed the certificate. `None` if the certificate does not say.
+    pub ca: Option<CaId>,
     /// True if the member is this node.
     pub is_self: bool,
     /// True if this node is connected to the member.

@@ -220,7 +220,6 @@ impl Reactor {
     pub(crate) fn deny(&mut self, now: Instant, denied: DenyList) {
         let before =
             std::mem::replace(&mut *self.shared.context.denied.lock(), Arc::clone(&denied));
-        self.warn_of_unmatched(denied.difference(&before).copied().collect());
 
         // Connections and members are matched by fingerprint, and the list may name them in another way.
         let mut all = BTreeSet::clone(&denied);
@@ -258,20 +257,6 @@ impl Reactor {
             .map(|member| &*member.record.certificate)
             .chain(self.trust.presented())
             .filter(|der| certificates.der(&trust::fingerprint(der)).is_none())
-    }
-
-    /// Warns of new entries that may come too late, because their node has renewed its certificate twice since.
-    fn warn_of_unmatched(&self, mut added: BTreeSet<Fingerprint>) {
-        if added.is_empty() || self.shared.issuing.status().issuers.is_empty() {
-            return;
-        }
-
-        self.verifier.certificates.remove_matched(&mut added);
-        if !added.is_empty() {
-            log::warn!(target: "node", entries = added.len();
-                "new entries of the deny-list match no known certificate; to lock out a node that issuers \
-                 renew, deny it by name");
-        }
     }
 
     /// Schedules a rotation of the gossip key, because this node has stopped trusting somebody who may know the key.

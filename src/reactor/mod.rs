@@ -32,6 +32,7 @@ mod members;
 pub(crate) mod publish;
 mod rate_limit;
 mod renewal;
+pub(crate) mod reports;
 mod room;
 mod saved;
 pub(crate) mod shared;
@@ -127,8 +128,6 @@ pub(crate) struct Reactor {
     resolver: Resolver,
     verifier: Verifier,
     trust: Trust,
-    /// When to check next whether the certificate is due. `None` if no issuer would renew it.
-    renewal_check_at: Option<Instant>,
     fetches: Fetches,
     saved: Saved,
     census: Census,
@@ -226,7 +225,6 @@ impl Reactor {
             resolver: Resolver::new(Arc::clone(&context.reactor)),
             verifier,
             trust: Trust::default(),
-            renewal_check_at: Some(context.started_at),
             fetches: Fetches::default(),
             saved: Saved::default(),
             census: Census::default(),
@@ -321,7 +319,7 @@ impl Reactor {
                 .min(),
             self.next_look_up(),
             self.trust.poll_timeout(),
-            self.renewal_check_at,
+            self.shared.issuing.poll_timeout(),
             self.fetches.poll_timeout(),
             self.census.poll_timeout(),
             self.next_replication(),

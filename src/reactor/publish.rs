@@ -72,7 +72,7 @@ impl Reactor {
         self.show_contact_and_state(now);
 
         for node in changed {
-            self.note_issuer(&node);
+            self.note_certificate(&node);
             let cluster = &self.cluster;
             let own = &cluster.swim.me().record;
             *self.shared.advertised.lock() = AdvertisedAddrs {
@@ -82,6 +82,8 @@ impl Reactor {
 
             let member = cluster.swim.member(&node).map(|member| {
                 let record = &member.record.record;
+                let certificates = &self.verifier.certificates;
+                let ids = certificates.ids(&record.certificate, &member.record.certificate);
                 MemberInfo {
                     node: node.clone(),
                     status: member.status,
@@ -92,6 +94,8 @@ impl Reactor {
                     tags: record.tags.clone(),
                     version: record.version.clone(),
                     certificate: Fingerprint(record.certificate),
+                    key: ids.map(|ids| ids.key),
+                    ca: ids.and_then(|ids| ids.signer),
                     is_self: node == self.shared.node,
                     connected: false,
                     rtt: None,

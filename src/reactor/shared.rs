@@ -23,7 +23,7 @@ use crate::{
         rows::{DroppedCounts, RefusedCounts},
     },
     published::Snapshot,
-    reactor::{Reactor, THREAD, commands::Command, issuing::Issuing},
+    reactor::{Reactor, THREAD, commands::Command, issuing::Issuing, reports::Reports},
     roster::disk,
     sys::waker::deadline_after,
     transport::{Context, holds_lock},
@@ -60,7 +60,8 @@ pub(crate) struct Shared {
     pub(crate) cluster: ClusterName,
     /// The start and the end of the validity of this node's certificate.
     pub(crate) certificate: Mutex<(SystemTime, SystemTime)>,
-    pub(crate) issuing: Arc<Issuing>,
+    pub(crate) issuing: Issuing,
+    pub(crate) reports: Reports,
     pub(crate) context: Arc<Context>,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) counts: Mutex<Counts>,

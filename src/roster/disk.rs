@@ -136,12 +136,12 @@ impl StateDir {
     }
 }
 
-/// Does the same as [`StateDir::load`], without the lock.
-pub(crate) fn load(
-    dir: &Path,
-    cluster: &ClusterName,
-    node: &NodeId,
-) -> Result<Option<Image>, StartError> {
+/// Returns the roster in `dir`, whichever node it belongs to, if it is readable. Needs no lock.
+pub(crate) fn peek(dir: &Path) -> Option<Image> {
+    Image::decode(&read_roster(&dir.join(ROSTER)).ok()?).ok()
+}
+
+fn load(dir: &Path, cluster: &ClusterName, node: &NodeId) -> Result<Option<Image>, StartError> {
     let path = dir.join(ROSTER);
     let bytes = match read_roster(&path) {
         Ok(bytes) => bytes,

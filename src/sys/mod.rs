@@ -49,6 +49,8 @@ pub(crate) mod interfaces;
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
 mod openssl;
+#[cfg(feature = "node")]
+pub(crate) mod peer;
 #[cfg(feature = "http")]
 pub(crate) mod process;
 pub(crate) mod resolver;

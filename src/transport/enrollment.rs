@@ -21,11 +21,11 @@ use crate::{
     error::EnrollError,
     observe::certificates::IssuerRefusal,
     sys::{address, random_bytes},
-    trust::{Proof, certified_names},
+    trust::{Applicant, Identity, Proof, certified_names},
     wire::{
         close::{CloseCode, CloseReason},
         control::{Control, MAX_CONTROL_BYTES},
-        enrollment::{Request, decode_reply},
+        enrollment::{Reply, Request, decode_reply},
         framing::{self, Decoder, Preamble, StreamKind},
     },
 };
@@ -51,9 +51,9 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 /// The alert for a wrong signature. A CA with the same name but another key causes it.
 const DECRYPT_ERROR: u8 = 51;
 
-/// Why an exchange has brought no certificate.
+/// Why an exchange has brought no reply.
 enum Failure {
-    Refused(IssuerRefusal),
+    Denied,
     /// The member and the caller have no CA in common.
     Foreign,
     Other(String),
@@ -65,14 +65,13 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-/// Asks the nodes at `addresses` in random order, each once, until one has a certificate or a final refusal. Stops
-/// early when `is_cancelled` returns true.
+/// Asks the nodes at `addresses` in random order, each once, until one has a usable certificate or a final refusal.
+/// Stops early when `is_cancelled` returns true.
 pub(crate) fn ask_for_certificate(
-    proof: &Proof,
-    request: &Request,
+    applicant: &Applicant,
     addresses: &[SocketAddr],
     is_cancelled: &dyn Fn() -> bool,
-) -> Result<Vec<Vec<u8>>, EnrollError> {
+) -> Result<Identity, EnrollError> {
     let mut addresses = addresses.to_vec();
     addresses.sort_unstable();
     addresses.dedup();
@@ -84,18 +83,29 @@ pub(crate) fn ask_for_certificate(
         if is_cancelled() {
             break;
         }
-        let why = match exchange(proof, request, *addr, is_cancelled) {
-            Ok(chain) => return Ok(chain),
-            Err(Failure::Refused(refusal)) if refusal.is_final() => {
-                return Err(EnrollError::Refused(refusal));
-            }
-            Err(Failure::Refused(refusal)) => refusal.to_string(),
+        let reply = match exchange(applicant, *addr, is_cancelled) {
+            Ok(reply) => reply,
+            Err(Failure::Denied) => Err(IssuerRefusal::Denied),
             Err(Failure::Foreign) => {
                 foreign.push(*addr);
-                "it belongs to another cluster, or has another CA".to_owned()
+                reasons.push(format!(
+                    "{addr}: it belongs to another cluster, or has another CA"
+                ));
+                continue;
             }
-            Err(Failure::Other(why)) => why,
+            Err(Failure::Other(why)) => {
+                reasons.push(format!("{addr}: {why}"));
+                continue;
+            }
         };
+
+        let why = match applicant.accept(reply, SystemTime::now()) {
+            Ok(identity) => return Ok(identity),
+            Err(setback) => setback,
+        };
+        if let Some(refusal) = why.final_refusal() {
+            return Err(EnrollError::Refused(refusal));
+        }
         reasons.push(format!("{addr}: {why}"));
     }
 
@@ -107,18 +117,17 @@ pub(crate) fn ask_for_certificate(
 }
 
 fn exchange(
-    proof: &Proof,
-    request: &Request,
+    applicant: &Applicant,
     addr: SocketAddr,
     is_cancelled: &dyn Fn() -> bool,
-) -> Result<Vec<Vec<u8>>, Failure> {
-    let mut client = Client::connect(proof, addr, is_cancelled)?;
-    let reply = client.ask(request);
+) -> Result<Reply, Failure> {
+    let mut client = Client::connect(applicant.proof(), addr, is_cancelled)?;
+    let reply = client.ask(applicant.request());
 
     // The member frees the connection at its deadline, so a lost packet does no harm.
     let _ = client.quic.close(true, CloseCode::Shutdown.to_wire(), b"");
     let _ = client.send_one();
-    decode_reply(&reply?)?.map_err(Failure::Refused)
+    Ok(decode_reply(&reply?)?)
 }
 
 struct Client<'a> {
@@ -264,7 +273,7 @@ impl<'a> Client<'a> {
         };
 
         Some(match reason {
-            CloseReason::Peer(CloseCode::Denied) => Failure::Refused(IssuerRefusal::Denied),
+            CloseReason::Peer(CloseCode::Denied) => Failure::Denied,
             CloseReason::Peer(CloseCode::Identity)
             | CloseReason::Tls {
                 alert: UNKNOWN_CA | DECRYPT_ERROR,

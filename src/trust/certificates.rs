@@ -32,6 +32,7 @@ use super::{
     checked::Checked,
     identity::Identity,
     leaf::{Leaf, fingerprint},
+    marks::{Ids, ids_of},
 };
 use crate::names::{Fingerprint, NodeId};
 
@@ -215,6 +216,14 @@ impl Certificates {
         self.get(fingerprint).is_some_and(|leaf| leaf.is_issuer)
     }
 
+    /// Returns the ids of the certificate `der`, which has this fingerprint. Parses it only if it is not in the table.
+    pub(crate) fn ids(&self, fingerprint: &[u8; 32], der: &[u8]) -> Option<Ids> {
+        match self.get(fingerprint) {
+            Some(leaf) => Some(leaf.ids),
+            None => ids_of(der),
+        }
+    }
+
     /// Returns the certificates of a node. There are at most two.
     pub(super) fn of(&self, node: &NodeId) -> impl Iterator<Item = &Leaf> {
         self.by_node
@@ -241,15 +250,6 @@ impl Certificates {
         let own = self.identity.fingerprint();
         self.keep(|leaf| leaf.fingerprint == own || !leaf.is_on(denied));
         Arc::clone(&self.denied)
-    }
-
-    /// Removes the entries of a deny-list that deny a stored certificate.
-    pub(crate) fn remove_matched(&self, entries: &mut BTreeSet<Fingerprint>) {
-        for stored in self.by_fingerprint.values() {
-            for entry in stored.leaf.entries() {
-                entries.remove(&entry);
-            }
-        }
     }
 
     /// Returns whether the deny-list contains this fingerprint, or this node has stopped trusting the certificate's CA.

@@ -109,7 +109,7 @@ fn is_namesake(ca: &X509, chain: &[X509]) -> bool {
     })
 }
 
-fn has_signed(ca: &X509, certificate: &X509) -> bool {
+pub(super) fn has_signed(ca: &X509, certificate: &X509) -> bool {
     ca.public_key()
         .and_then(|key| certificate.verify(&key))
         .unwrap_or(false)
@@ -168,6 +168,14 @@ pub(super) fn contains_all(certificates: &[X509], wanted: &[X509]) -> bool {
     wanted
         .iter()
         .all(|it| it.to_der().is_ok_and(|der| present.contains(&der)))
+}
+
+pub(super) fn append_missing(certificates: &mut Vec<X509>, more: &[X509]) {
+    for certificate in more {
+        if !contains_all(certificates, std::slice::from_ref(certificate)) {
+            certificates.push(certificate.clone());
+        }
+    }
 }
 
 /// Returns a text with the subject and the issuer of a certificate.

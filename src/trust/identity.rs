@@ -34,14 +34,18 @@ use ring::hkdf;
 
 pub use super::load::read_file;
 use super::{
-    chain::{NO_CHECK_TIME, chain_of, clear_errors, contains_all, trusting, verify, verify_chain},
+    Bundle,
+    chain::{
+        NO_CHECK_TIME, append_missing, chain_of, clear_errors, contains_all, trusting, verify,
+        verify_chain,
+    },
     leaf::{Leaf, validity_of},
     load::{MAX_PEM_CERTIFICATES, Malformed, belongs_to, certificates, certificates_and_key},
     marks,
 };
 use crate::{
     error::IdentityError,
-    names::{ClusterName, NodeId, full_name},
+    names::{ClusterName, Fingerprint, NodeId, full_name},
     observe::{certificates::CertificateSource, rows::renewal_due},
     wire::{
         DecodeError,
@@ -60,14 +64,25 @@ pub(super) const STATE_CONTEXT: &[u8] = b"nodosum state v1\0";
 #[derive(Clone)]
 pub struct Identity(Arc<Inner>);
 
+#[derive(Clone)]
 struct Inner {
     leaf: Arc<Leaf>,
     chain: Vec<X509>,
     authority: Vec<X509>,
     private_key: PKey<Private>,
     derivation: hkdf::Prk,
-    /// The file from which the certificate was read, and to which a renewed one goes.
-    file: Option<PathBuf>,
+    home: Home,
+}
+
+/// Where the next start of the node finds this identity.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Home {
+    /// The certificate was read from this file, and a renewed one goes there.
+    File(PathBuf),
+    /// The program has passed it in, and will do so again.
+    Program,
+    /// This process has made the key and keeps it in memory. The next start makes another.
+    Nowhere,
 }
 
 /// The reason why a node cannot sign a record, a statement or an event.
@@ -108,7 +123,7 @@ impl Identity {
         let (chain, private_key) =
             certificates_and_key(certificate, key).map_err(Malformed::into_error)?;
         let authority = certificates("authority", authority).map_err(Malformed::into_error)?;
-        Self::from_parts(chain, private_key, authority, None)
+        Self::from_parts(chain, private_key, authority, Home::Program)
     }
 
     /// Makes an identity. `chain` begins with the node's certificate.
@@ -116,7 +131,7 @@ impl Identity {
         chain: Vec<X509>,
         private_key: PKey<Private>,
         authority: Vec<X509>,
-        file: Option<PathBuf>,
+        home: Home,
     ) -> Result<Self, IdentityError> {
         let der = chain[0]
             .to_der()
@@ -135,7 +150,7 @@ impl Identity {
             authority,
             private_key,
             derivation,
-            file,
+            home,
         })))
     }
 
@@ -157,7 +172,7 @@ impl Identity {
         );
         let (what, why) = match identity {
             Ok(identity) if certificate.as_ref() == authority.as_ref() => return Ok(identity),
-            Ok(identity) => return identity.read_from(certificate.as_ref()),
+            Ok(identity) => return Ok(identity.read_from(certificate.as_ref())),
             Err(IdentityError::Malformed { what, why }) => (what, why),
             Err(error) => return Err(error),
         };
@@ -187,13 +202,37 @@ impl Identity {
         )
     }
 
-    fn read_from(&self, file: &Path) -> Result<Self, IdentityError> {
-        Self::from_parts(
-            self.0.chain.clone(),
-            self.0.private_key.clone(),
-            self.0.authority.clone(),
-            std::path::absolute(file).ok(),
-        )
+    /// Returns this identity as if its certificate had been read from `file`.
+    #[doc(hidden)]
+    pub fn read_from(&self, file: &Path) -> Self {
+        let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+        self.with_home(Home::File(path))
+    }
+
+    /// Returns this identity with the note that no later start will have its key.
+    #[cfg(feature = "ca")]
+    pub(crate) fn ephemeral(&self) -> Self {
+        self.with_home(Home::Nowhere)
+    }
+
+    pub(crate) fn is_ephemeral(&self) -> bool {
+        self.0.home == Home::Nowhere
+    }
+
+    fn with_home(&self, home: Home) -> Self {
+        Self(Arc::new(Inner {
+            home,
+            ..Inner::clone(&self.0)
+        }))
+    }
+
+    /// Returns this identity with trust in these CAs alone.
+    #[doc(hidden)]
+    pub fn trusting_only(&self, cas: Bundle) -> Self {
+        Self(Arc::new(Inner {
+            authority: cas.0,
+            ..Inner::clone(&self.0)
+        }))
     }
 
     /// Returns this identity with additional trust in the CAs whose certificates are in `pem`.
@@ -202,39 +241,26 @@ impl Identity {
     ///
     /// [`IdentityError::Malformed`] if `pem` is unreadable.
     pub fn trusting_ca(&self, pem: &[u8]) -> Result<Self, IdentityError> {
-        self.trusting(certificates("authority", pem).map_err(Malformed::into_error)?)
+        Ok(self.trusting(&Bundle::from_pem(pem)?))
     }
 
-    pub(super) fn trusting(&self, more: Vec<X509>) -> Result<Self, IdentityError> {
+    pub(crate) fn trusting(&self, more: &Bundle) -> Self {
         let mut authority = self.0.authority.clone();
-        for certificate in more {
-            if !contains_all(&authority, std::slice::from_ref(&certificate)) {
-                authority.push(certificate);
-            }
-        }
-        Self::from_parts(
-            self.0.chain.clone(),
-            self.0.private_key.clone(),
-            authority,
-            self.0.file.clone(),
-        )
+        append_missing(&mut authority, &more.0);
+        self.trusting_only(Bundle(authority))
     }
 
     /// Returns this identity with another certificate for the same name and key.
     pub(super) fn with_chain(&self, mut chain: Vec<X509>) -> Result<Self, IdentityError> {
         // The certificates of peers can need intermediate ones that this node's new certificate does not.
-        for intermediate in self.intermediates() {
-            if !contains_all(&chain, std::slice::from_ref(intermediate)) {
-                chain.push(intermediate.clone());
-            }
-        }
+        append_missing(&mut chain, self.intermediates());
         chain.truncate(MAX_PEM_CERTIFICATES);
 
         let renewed = Self::from_parts(
             chain,
             self.0.private_key.clone(),
             self.0.authority.clone(),
-            self.0.file.clone(),
+            self.0.home.clone(),
         )?;
         if renewed.certificate_name() != self.certificate_name() {
             return Err(IdentityError::Contradiction {
@@ -247,17 +273,25 @@ impl Identity {
     }
 
     /// Returns this identity with `chain`, if that is a trusted renewal of its certificate by an issuer.
-    pub(crate) fn or_renewed(&self, chain: &[X509]) -> Self {
-        match self.with_chain(chain.to_vec()) {
-            Ok(renewed)
-                if renewed.source() == CertificateSource::Issuer
-                    && renewed.not_before() >= self.not_before()
-                    && renewed.is_trusted_by(self) =>
-            {
-                renewed
-            }
-            Ok(_) | Err(_) => self.clone(),
+    pub(crate) fn or_renewed(&self, chain: &Bundle) -> Self {
+        let Ok(renewed) = self.with_chain(chain.0.clone()) else {
+            return self.clone();
+        };
+        if renewed.source() != CertificateSource::Issuer || !renewed.is_trusted_by(self) {
+            return self.clone();
         }
+
+        // An issuer whose clock is behind dates a renewal before the certificate that it replaces.
+        if renewed.not_before() >= self.not_before() || !self.is_trusted_by(self) {
+            return renewed;
+        }
+        self.clone()
+    }
+
+    /// Returns the entry of a deny-list that denies every certificate for this key, also renewed ones. It is the
+    /// SHA-256 hash of the key's SubjectPublicKeyInfo.
+    pub fn key_fingerprint(&self) -> Fingerprint {
+        self.0.leaf.ids.key
     }
 
     /// Returns who has made the certificate.
@@ -265,10 +299,9 @@ impl Identity {
         marks::source(&self.chain()[0])
     }
 
-    /// Returns whether the certificate says that its node is an issuer, and is valid. An issuer whose clock was ahead
-    /// has signed itself one that is not valid yet.
-    pub(crate) fn is_fit_for_issuer(&self, now: SystemTime) -> bool {
-        self.0.leaf.is_issuer && (self.not_before()..self.not_after()).contains(&now)
+    /// Returns whether `now` is within the certificate's dates.
+    pub(crate) fn is_current(&self, now: SystemTime) -> bool {
+        (self.not_before()..self.not_after()).contains(&now)
     }
 
     pub(crate) fn has_issuer_mark(&self) -> bool {
@@ -291,7 +324,10 @@ impl Identity {
     }
 
     pub(super) fn file(&self) -> Option<&Path> {
-        self.0.file.as_deref()
+        match &self.0.home {
+            Home::File(path) => Some(path),
+            Home::Program | Home::Nowhere => None,
+        }
     }
 
     /// Returns the node that the certificate names.

@@ -23,19 +23,22 @@ use boring::{
 };
 
 use super::{
-    Identity, JoinToken, TokenScope,
+    Bundle, Identity, JoinToken, TokenScope,
+    bundle::{ca_id, ca_ids, is_root, is_signer},
     chain::{clear_errors, verify_chain},
     draft::{self, COMMON_NAME, Draft, ORGANIZATION, Role, UNIT},
+    identity::Home,
     keys,
     leaf::{self, Leaf, is_denied, validity_of},
-    load::certificates_and_key,
+    load::{certificates_and_key, unusable_key},
     marks::{self, ISSUER_ORGANIZATION},
     proof::signed_bytes,
 };
 use crate::{
-    names::{ClusterName, Fingerprint, NodeId, full_name},
+    error::IdentityError,
+    names::{CaId, ClusterName, Fingerprint, NodeId, full_name},
     observe::certificates::{CertificateSource, IssuerRefusal},
-    wire::enrollment::Request,
+    wire::enrollment::{Grant, Request},
 };
 
 /// How long before its creation a certificate becomes valid, for nodes with a slow clock. A short-lived certificate
@@ -47,10 +50,11 @@ const MAX_AUTHORITY_BYTES: usize = 4_096;
 
 /// The settings of an issuer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Policy {
-    pub(crate) lifetime: Duration,
+pub struct Policy {
+    /// How long a new certificate is valid.
+    pub lifetime: Duration,
     /// How long after its expiry a certificate can be renewed.
-    pub(crate) grace: Duration,
+    pub grace: Duration,
 }
 
 impl Default for Policy {
@@ -65,16 +69,18 @@ impl Default for Policy {
 
 /// A CA with its key.
 #[derive(Clone)]
-pub(crate) struct Issuer {
+pub struct Issuer {
     cluster: ClusterName,
     /// The CA's certificate, followed by those of other CAs whose proofs count too.
     authority: Vec<X509>,
     key: PKey<Private>,
     not_after: SystemTime,
+    /// The CAs that the issuer and its node trust, for new nodes.
+    trusted: Vec<CaId>,
 }
 
 /// What an issuer has agreed to sign.
-pub(crate) struct Approval {
+pub struct Approval {
     pub(crate) node: NodeId,
     /// The fingerprint of the join token, if the proof is one.
     pub(crate) token: Option<Fingerprint>,
@@ -85,11 +91,11 @@ pub(crate) struct Approval {
 
 impl Issuer {
     /// Loads a CA that the module `ca` has checked.
-    pub(crate) fn from_pem(
-        cluster: &ClusterName,
-        certificates: &str,
-        key: &str,
-    ) -> Result<Self, String> {
+    ///
+    /// # Errors
+    ///
+    /// Returns why the certificates or the key are unusable.
+    pub fn from_pem(cluster: &ClusterName, certificates: &str, key: &str) -> Result<Self, String> {
         let (authority, key) = certificates_and_key(certificates.as_bytes(), key.as_bytes())
             .map_err(|error| error.why)?;
         let der = authority[0].to_der().map_err(|error| error.to_string())?;
@@ -100,6 +106,7 @@ impl Issuer {
         let (_, not_after) = validity_of(&authority[0])?;
         Ok(Self {
             cluster: cluster.clone(),
+            trusted: ca_ids(&authority),
             authority,
             key,
             not_after,
@@ -108,6 +115,67 @@ impl Issuer {
 
     pub(crate) fn cluster(&self) -> &ClusterName {
         &self.cluster
+    }
+
+    pub(crate) fn id(&self) -> CaId {
+        ca_id(&self.authority[0]).expect("the CA's key has been read before")
+    }
+
+    /// Returns this issuer without the CAs that `node` does not trust, or `None` if its own CA is one of them.
+    pub(crate) fn within_trust_of(&self, node: &Identity) -> Option<Self> {
+        let (own, others) = self.authority.split_first()?;
+        if !node.trusts_ca(own, others) {
+            return None;
+        }
+
+        let mut authority = vec![own.clone()];
+        for ca in others {
+            if node.trusts_ca(ca, others) {
+                authority.push(ca.clone());
+            }
+        }
+        Some(Self {
+            trusted: ca_ids(&[&authority, node.authority()].concat()),
+            authority,
+            ..self.clone()
+        })
+    }
+
+    /// Returns whether this issuer's own CA has signed the certificate of `node`.
+    pub(crate) fn has_signed(&self, node: &Identity) -> bool {
+        is_signer(&self.authority[0], &node.chain()[0])
+    }
+
+    /// Returns whether one of this issuer's CAs has signed `certificate`.
+    pub(crate) fn accepts(&self, certificate: &X509) -> bool {
+        let is_accepted = verify_chain(&self.authority, certificate, &[], None).is_ok();
+        clear_errors();
+        is_accepted
+    }
+
+    /// Makes a key and a first certificate for the issuer's own node, which then trusts the issuer's CAs.
+    pub(crate) fn first_identity(
+        &self,
+        node: &NodeId,
+        policy: Policy,
+        now: SystemTime,
+    ) -> Result<Identity, IdentityError> {
+        let key = keys::generate().map_err(unusable_key)?;
+        let key_info = key.public_key_to_der().map_err(unusable_key)?;
+        let subject = [(COMMON_NAME, node.as_str())];
+        let role = Role::Node(&full_name(node, &self.cluster));
+        let certificate = self
+            .sign(&subject, &key_info, role, policy.lifetime, now)
+            .map_err(unusable_key)?;
+
+        let mut chain = vec![certificate];
+        chain.extend(self.authority.iter().filter(|ca| !is_root(ca)).cloned());
+        Identity::from_parts(chain, key, self.authority.clone(), Home::Nowhere)
+    }
+
+    /// Returns the CA's certificate, followed by those of the other CAs whose proofs count.
+    pub fn cas(&self) -> Bundle {
+        Bundle(self.authority.clone())
     }
 
     /// Judges the request of another node.
@@ -174,9 +242,8 @@ impl Issuer {
         denied: &BTreeSet<Fingerprint>,
         now: SystemTime,
     ) -> Result<Approval, IssuerRefusal> {
-        self.check_proof(own.certificate_der(), denied)?;
-        if own.is_fit_for_issuer(now) && own.not_after() == self.not_after {
-            return Err(IssuerRefusal::CaExpiring);
+        if is_denied(own.certificate_der(), denied) {
+            return Err(IssuerRefusal::Denied);
         }
         Ok(Approval {
             is_issuer: true,
@@ -184,16 +251,19 @@ impl Issuer {
         })
     }
 
+    pub(crate) fn not_after(&self) -> SystemTime {
+        self.not_after
+    }
+
     /// Checks a proof against the issuer's own CAs. What else its node trusts does not count: the holder of a shared
-    /// secret could otherwise trade it for certificates that outlast it.
+    /// secret or of a stolen CA could otherwise trade it for certificates that outlast it.
     fn check_proof(
         &self,
         der: &[u8],
         denied: &BTreeSet<Fingerprint>,
     ) -> Result<X509, IssuerRefusal> {
         let proof = leaf::parse_x509(der).map_err(invalid)?;
-        if verify_chain(&self.authority, &proof, &[], None).is_err() {
-            clear_errors();
+        if !self.accepts(&proof) {
             return Err(IssuerRefusal::Untrusted);
         }
         if is_denied(der, denied) {
@@ -225,14 +295,14 @@ impl Issuer {
         })
     }
 
-    /// Returns the new certificate in DER, followed by the CA's if that is an intermediate one.
+    /// Signs the new certificate. The CA's follows it if that is an intermediate one.
     pub(crate) fn issue(
         &self,
         approval: &Approval,
         policy: Policy,
         denied: &BTreeSet<Fingerprint>,
         now: SystemTime,
-    ) -> Result<Vec<Vec<u8>>, IssuerRefusal> {
+    ) -> Result<Grant, IssuerRefusal> {
         if now >= self.not_after {
             return Err(IssuerRefusal::CaExpiring);
         }
@@ -257,13 +327,21 @@ impl Issuer {
 
         let mut chain = vec![certificate];
         let own = &self.authority[0];
-        if own.issued(own).is_err() {
+        if !is_root(own) {
             chain.push(own.to_der().map_err(invalid)?);
         }
-        Ok(chain)
+        Ok(Grant {
+            chain,
+            trusted: self.trusted.clone(),
+        })
     }
 
-    pub(crate) fn join_token(
+    /// Makes a join token that contains this issuer's CAs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if BoringSSL fails.
+    pub fn join_token(
         &self,
         scope: &TokenScope,
         valid_for: Duration,

@@ -13,8 +13,9 @@ use boring::{
 use prost::Message as _;
 
 use super::{
-    Proof,
+    Identity, Proof,
     armor::{self, Kind},
+    bundle::{ca_ids, is_root},
     keys,
     leaf::{fingerprint, validity_of},
     load::{MAX_PEM_CERTIFICATES, belongs_to},
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::{
     error::CredentialError,
-    names::{ClusterName, Fingerprint, NAME_SUFFIX, NodeId},
+    names::{CaId, ClusterName, Fingerprint, NAME_SUFFIX, NodeId},
     wire,
 };
 
@@ -98,6 +99,7 @@ pub struct JoinToken {
     cluster: ClusterName,
     scope: TokenScope,
     fingerprint: Fingerprint,
+    key: Fingerprint,
     expires: SystemTime,
     proof: Proof,
     text: String,
@@ -150,7 +152,7 @@ impl JoinToken {
         if !(1..=MAX_PEM_CERTIFICATES).contains(&wire.authority.len()) {
             return None;
         }
-        let authority = wire
+        let authority: Vec<X509> = wire
             .authority
             .iter()
             .map(|der| X509::from_der(der).ok())
@@ -164,13 +166,17 @@ impl JoinToken {
             return None;
         }
 
+        // A member may trust only the root, so the token's holder shows the way there.
+        let intermediates = authority.iter().filter(|ca| !is_root(ca));
+        let chain = [&certificate].into_iter().chain(intermediates);
         Some(Self {
             cluster,
             scope,
             fingerprint: Fingerprint(fingerprint(&wire.certificate)),
+            key: marks::ids(&certificate)?.key,
             expires,
             proof: Proof {
-                chain: vec![certificate],
+                chain: chain.cloned().collect(),
                 key,
                 authority,
             },
@@ -196,6 +202,25 @@ impl JoinToken {
     /// Returns the entry of a deny-list that denies this token, and every node that has joined with it.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
+    }
+
+    /// Returns the entry of a deny-list that closes this token. No further node joins with it, and those that have
+    /// joined stay.
+    pub fn key_fingerprint(&self) -> Fingerprint {
+        self.key
+    }
+
+    /// Returns the CAs in the token. The first one has signed it.
+    pub fn cas(&self) -> Vec<CaId> {
+        ca_ids(&self.proof.authority)
+    }
+
+    /// Returns whether somebody may expect this token to replace `identity`: it is still valid, the node has not joined
+    /// with it, and does not trust its CA.
+    pub(crate) fn competes_with(&self, identity: &Identity, now: SystemTime) -> bool {
+        let cas = &self.proof.authority;
+        let is_origin = marks::origins(&identity.chain()[0]).contains(&self.fingerprint);
+        now < self.expires && !is_origin && !identity.trusts_ca(&cas[0], cas)
     }
 
     /// Returns the token as one line of text. Keep that out of logs and command lines.

@@ -55,6 +55,7 @@ pub(super) struct Leaf {
     /// The other entries of a deny-list that deny this certificate: its origin, its key and its name.
     aliases: Vec<Fingerprint>,
     pub(super) is_issuer: bool,
+    pub(super) ids: marks::Ids,
     pub(super) node: NodeId,
     pub(super) cluster: ClusterName,
     pub(super) public_key: [u8; PUBLIC_KEY_BYTES],
@@ -79,6 +80,7 @@ impl Leaf {
             node,
             cluster,
             public_key: fields.public_key()?,
+            ids: marks::ids(&certificate).ok_or("has an unreadable key")?,
             not_before,
             not_after,
         };
@@ -91,7 +93,7 @@ impl Leaf {
     }
 
     /// Returns all entries of a deny-list that deny the certificate.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Fingerprint> {
+    fn entries(&self) -> impl Iterator<Item = Fingerprint> {
         let own = [Some(self.fingerprint), self.twin].into_iter().flatten();
         own.map(Fingerprint).chain(self.aliases.iter().copied())
     }

@@ -15,7 +15,7 @@ use boring::{
 
 use super::{leaf::split_name, sha256};
 use crate::{
-    names::{ClusterName, Fingerprint, NodeId},
+    names::{CaId, ClusterName, Fingerprint, NodeId},
     observe::certificates::CertificateSource,
 };
 
@@ -39,17 +39,48 @@ pub(super) fn origins(certificate: &X509Ref) -> Vec<Fingerprint> {
 }
 
 /// Returns whether the certificate `der` says that its node is an issuer.
-pub(crate) fn is_issuer(der: &[u8]) -> bool {
+pub fn is_issuer(der: &[u8]) -> bool {
     X509::from_der(der).is_ok_and(|certificate| has_issuer_mark(&certificate))
 }
 
-/// Returns the fingerprint of the key in `der`, if an issuer has made that certificate.
-pub(crate) fn renewable_key(der: &[u8]) -> Option<Fingerprint> {
-    let certificate = X509::from_der(der).ok()?;
-    if source(&certificate) != CertificateSource::Issuer {
-        return None;
-    }
-    key_fingerprint(&certificate)
+/// What identifies a certificate's key and its CA.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ids {
+    /// The SHA-256 hash of the SubjectPublicKeyInfo.
+    pub key: Fingerprint,
+    /// The id that the certificate has if it is a CA's.
+    pub own: CaId,
+    /// The CA that has signed it. `None` if the certificate does not say.
+    pub signer: Option<CaId>,
+}
+
+/// Returns the ids of the certificate `der`, or `None` if it is unreadable.
+pub fn ids_of(der: &[u8]) -> Option<Ids> {
+    ids(X509::from_der(der).ok()?.as_ref())
+}
+
+pub(super) fn ids(certificate: &X509Ref) -> Option<Ids> {
+    let key = key_fingerprint(certificate)?;
+    let own = certificate
+        .subject_key_id()
+        .and_then(|id| shortened(id.as_slice()))
+        .or_else(|| shortened(&key.0))?;
+
+    let signer = if let Some(id) = certificate.authority_key_id() {
+        shortened(id.as_slice())
+    } else if source(certificate) == CertificateSource::Secret {
+        // The CA of a secret has its id in its name.
+        texts(certificate.issuer_name(), Nid::ORGANIZATIONALUNITNAME).find_map(CaId::from_hex)
+    } else if certificate.issued(certificate).is_ok() {
+        Some(own)
+    } else {
+        None
+    };
+    Some(Ids { key, own, signer })
+}
+
+fn shortened(key_id: &[u8]) -> Option<CaId> {
+    key_id.first_chunk().copied().map(CaId)
 }
 
 pub(super) fn has_issuer_mark(certificate: &X509Ref) -> bool {

@@ -3,17 +3,15 @@
 //! This module has no clock, no thread and no socket. Only `load` and `store` use files. No other module
 //! verifies records, decrypts gossip datagrams or reads the certificates of peers.
 
+mod applicant;
 mod armor;
+mod bundle;
 mod certificates;
 pub(crate) mod chain;
 mod checked;
 mod der;
 mod draft;
 pub mod identity;
-#[cfg_attr(
-    not(feature = "ca"),
-    expect(dead_code, reason = "only `ca` loads a CA")
-)]
 mod issuer;
 mod join_token;
 mod keyring;
@@ -36,18 +34,21 @@ use std::{collections::BTreeSet, sync::Arc};
 use ring::digest;
 
 pub use crate::names::{Fingerprint, KeyId};
+pub use applicant::{Applicant, Setback};
 pub use armor::redact;
+pub use bundle::Bundle;
 pub use certificates::Certificates;
 pub use identity::{Identity, SignError};
-pub(crate) use issuer::{Issuer, Policy};
+pub use issuer::{Approval, Issuer, Policy};
 pub(crate) use join_token::cluster_of_token;
 pub use join_token::{JoinToken, TokenScope};
 pub use keyring::{GroupKey, Keyring, Merged};
 pub use leaf::{certified_names, fingerprint, is_denied, split_name};
-pub(crate) use marks::{is_issuer, renewable_key};
+pub use marks::{Ids, ids_of, is_issuer};
 pub(crate) use proof::Proof;
 pub use seal::{Header, OpenError, Opener, Sealer, overhead};
 pub use secret::Secret;
+pub use store::{Unsaved, read_renewed};
 pub use verifier::{Refusal, Verdict, Verifier};
 
 /// The fingerprints of the certificates that this node refuses, although the cluster's certificate authority

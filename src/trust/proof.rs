@@ -29,17 +29,12 @@ pub(crate) struct Proof {
 }
 
 impl Proof {
-    /// Makes a key, and the request to certify it. With `name`, the issuer refuses to give another name.
-    pub(crate) fn request_for_new_key(
+    /// Returns the request to certify `key`. With `name`, the issuer refuses to give another name.
+    pub(super) fn request(
         &self,
+        key: &PKey<Private>,
         name: Option<&NodeId>,
-    ) -> Result<(PKey<Private>, Request), IdentityError> {
-        let key = keys::generate().map_err(unusable_key)?;
-        let request = self.request(&key, name).map_err(unusable_key)?;
-        Ok((key, request))
-    }
-
-    fn request(&self, key: &PKey<Private>, name: Option<&NodeId>) -> Result<Request, ErrorStack> {
+    ) -> Result<Request, ErrorStack> {
         let mut request = Request {
             proof: self.chain[0].to_der()?,
             key_info: key.public_key_to_der()?,
@@ -50,15 +45,6 @@ impl Proof {
         request.proof_signature = keys::sign(&self.key, &signed)?;
         request.key_signature = keys::sign(key, &signed)?;
         Ok(request)
-    }
-
-    /// Returns the identity that consists of an issuer's reply and the certified key.
-    pub(crate) fn identity(
-        &self,
-        chain: &[Vec<u8>],
-        key: PKey<Private>,
-    ) -> Result<Identity, IdentityError> {
-        Identity::from_parts(parse_chain(chain)?, key, self.authority.clone(), None)
     }
 
     /// Returns the day and the time at which the certificate expires, for people.
@@ -85,7 +71,7 @@ impl Proof {
 }
 
 impl Identity {
-    pub(crate) fn proof(&self) -> Proof {
+    pub(super) fn proof(&self) -> Proof {
         Proof {
             chain: self.chain().to_vec(),
             key: self.private_key().clone(),
@@ -101,13 +87,18 @@ impl Identity {
             .map_err(unusable_key)
     }
 
+    /// Returns this identity with the certificate of `other`, which has the same name and key.
+    pub(crate) fn with_certificate_of(&self, other: &Self) -> Result<Self, IdentityError> {
+        self.with_chain(other.chain().to_vec())
+    }
+
     /// Returns this identity with the certificate from an issuer's reply.
     pub(crate) fn with_issued(&self, chain: &[Vec<u8>]) -> Result<Self, IdentityError> {
         self.with_chain(parse_chain(chain)?)
     }
 }
 
-fn parse_chain(chain: &[Vec<u8>]) -> Result<Vec<X509>, IdentityError> {
+pub(super) fn parse_chain(chain: &[Vec<u8>]) -> Result<Vec<X509>, IdentityError> {
     chain
         .iter()
         .map(|der| X509::from_der(der))

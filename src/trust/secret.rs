@@ -18,9 +18,10 @@ use boring::{
 use ring::hkdf;
 
 use super::{
-    Identity,
+    Bundle, Identity,
     armor::{self, Kind},
     draft::{self, COMMON_NAME, Draft, ORGANIZATION, Role, UNIT},
+    identity::Home,
     keys,
     load::unusable_key,
     marks::SECRET_ORGANIZATION,
@@ -108,6 +109,13 @@ impl Secret {
     /// Returns the secret as one line of text. Keep that out of logs and command lines.
     pub fn expose(&self) -> String {
         armor::encode(Kind::Secret, &self.cluster, &self.bytes)
+    }
+
+    /// Returns the CA that the secret stands for.
+    #[doc(hidden)]
+    pub fn ca(&self) -> Result<Bundle, IdentityError> {
+        let (certificate, _) = self.authority().map_err(unusable_key)?;
+        Ok(Bundle(vec![certificate]))
     }
 
     fn derive(&self, label: &str) -> [u8; 32] {
@@ -208,7 +216,7 @@ impl Identity {
     pub fn from_secret(secret: &Secret, node: &NodeId) -> Result<Self, IdentityError> {
         let key = secret.key_of(node);
         let (certificate, authority) = secret.certify(node, &key).map_err(unusable_key)?;
-        Self::from_parts(vec![certificate], key, vec![authority], None)
+        Self::from_parts(vec![certificate], key, vec![authority], Home::Program)
     }
 
     /// Returns this identity with additional trust in the nodes that use `secret`.
@@ -228,7 +236,6 @@ impl Identity {
                 expected: self.cluster().to_string(),
             });
         }
-        let (authority, _) = secret.authority().map_err(unusable_key)?;
-        self.trusting(vec![authority])
+        Ok(self.trusting(&secret.ca()?))
     }
 }

@@ -11,60 +11,112 @@ use std::{
 use boring::x509::X509;
 
 use super::{
-    Identity,
+    Bundle, Identity,
     load::{belongs_to, certificates, read_file},
     wipe,
 };
-use crate::sys::files;
+use crate::sys::files::{self, LockError};
 
 const CERTIFICATE: &str = "node.pem";
 
+/// Exists while a process writes a first identity.
+const LOCK: &str = "node.lock";
+
+/// Why a renewed certificate is not saved.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unsaved {
+    /// The certificate has no file that the node may replace.
+    #[error("the node has neither a certificate file of its own nor a state directory")]
+    NoPlace,
+    /// Writing has failed.
+    #[error("cannot write {}: {why}", path.display())]
+    Write {
+        /// The file.
+        path: PathBuf,
+        /// The error from the operating system.
+        why: String,
+    },
+}
+
+/// Returns the renewed certificate in a state directory, if it has a readable one.
+pub fn read_renewed(state_dir: &Path) -> Option<Bundle> {
+    Bundle::from_pem(&read_file(&state_dir.join(CERTIFICATE), false).ok()?).ok()
+}
+
 impl Identity {
-    /// Writes `node.key`, `node.pem` and, unless it exists, `ca.pem` to `dir`. Returns the identity as
-    /// [`from_dir`](Self::from_dir) reads it.
+    /// Writes a first identity to `dir`: `node.key`, `node.pem`, and `cas` as `ca.pem`. Returns it with that home.
+    ///
+    /// Fails with `AlreadyExists` if another process writes an identity there, or has done so.
     #[doc(hidden)]
-    pub fn save_in(&self, dir: &Path) -> io::Result<Self> {
+    pub fn save_in(&self, dir: &Path, cas: Option<&Bundle>) -> io::Result<Self> {
         files::create_private_dir(dir)?;
+        let _lock = files::lock(&dir.join(LOCK)).map_err(|error| match error {
+            LockError::Held => io::ErrorKind::AlreadyExists.into(),
+            LockError::Open(error) | LockError::Lock(error) => error,
+        })?;
+
+        let path = dir.join(CERTIFICATE);
+        let written = if path.exists() {
+            Err(io::ErrorKind::AlreadyExists.into())
+        } else {
+            self.write_files(dir, cas)
+        };
+        // From now on, the certificate keeps other processes from writing.
+        if path.exists() {
+            let _ = fs::remove_file(dir.join(LOCK));
+        }
+        written.map(|()| self.read_from(&path))
+    }
+
+    fn write_files(&self, dir: &Path, cas: Option<&Bundle>) -> io::Result<()> {
         let mut key = self.private_key().private_key_to_pem_pkcs8()?;
         let written = files::replace(&dir.join("node.key"), &key);
         wipe(&mut key);
         written?;
 
-        let authority = dir.join("ca.pem");
-        if !authority.exists() {
-            files::replace(&authority, &to_pem(self.authority())?)?;
+        if let Some(cas) = cas {
+            files::replace(&dir.join("ca.pem"), &to_pem(&cas.0)?)?;
         }
         // This file comes last, because it shows that the directory is complete.
-        files::replace(&dir.join(CERTIFICATE), &to_pem(self.chain())?)?;
-        Self::from_dir(dir).map_err(io::Error::other)
+        files::replace(&dir.join(CERTIFICATE), &to_pem(self.chain())?)
     }
 
-    /// Returns this identity with the renewed certificate from the state directory, if that one is newer.
-    #[doc(hidden)]
-    pub fn or_saved_in(&self, state_dir: &Path) -> Self {
-        match read_chain(&state_dir.join(CERTIFICATE)) {
-            Some(chain) => self.or_renewed(&chain),
-            None => self.clone(),
+    /// Saves a renewed certificate. Returns the file, or `None` if no later start has this key.
+    pub(crate) fn save_renewed(
+        &self,
+        state_dir: Option<&Path>,
+    ) -> Result<Option<PathBuf>, Unsaved> {
+        if self.is_ephemeral() {
+            return Ok(None);
         }
-    }
 
-    /// Saves a renewed certificate. Returns the file, or `None` if the node has no place for one.
-    pub(crate) fn save_renewed(&self, state_dir: Option<&Path>) -> io::Result<Option<PathBuf>> {
-        let pem = to_pem(self.chain())?;
-
-        let mut saved = Ok(None);
+        let mut saved = Err(Unsaved::NoPlace);
         if let Some(path) = self.file()
             && self.owns(path)
         {
-            saved = replace_keeping_mode(path, &pem).map(|()| Some(path.to_owned()));
+            saved = self.write_chain(path, replace_keeping_mode);
         }
-        if !matches!(saved, Ok(Some(_)))
+        if saved.is_err()
             && let Some(dir) = state_dir
         {
-            let path = dir.join(CERTIFICATE);
-            saved = files::replace(&path, &pem).map(|()| Some(path));
+            saved = self.write_chain(&dir.join(CERTIFICATE), files::replace);
         }
-        saved
+        saved.map(Some)
+    }
+
+    fn write_chain(
+        &self,
+        path: &Path,
+        write: fn(&Path, &[u8]) -> io::Result<()>,
+    ) -> Result<PathBuf, Unsaved> {
+        let path = path.to_owned();
+        match to_pem(self.chain()).and_then(|pem| write(&path, &pem)) {
+            Ok(()) => Ok(path),
+            Err(error) => Err(Unsaved::Write {
+                path,
+                why: error.to_string(),
+            }),
+        }
     }
 
     /// Returns whether replacing the file at `path` destroys nothing but an earlier certificate of this key.
@@ -86,10 +138,6 @@ fn replace_keeping_mode(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let permissions = fs::metadata(path)?.permissions();
     files::replace(path, bytes)?;
     fs::set_permissions(path, permissions)
-}
-
-fn read_chain(path: &Path) -> Option<Vec<X509>> {
-    certificates("certificate", &read_file(path, false).ok()?).ok()
 }
 
 fn to_pem(certificates: &[X509]) -> io::Result<Vec<u8>> {

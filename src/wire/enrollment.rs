@@ -3,8 +3,12 @@
 use prost::Message as _;
 
 use crate::{
+    names::CaId,
     observe::certificates::IssuerRefusal,
-    wire::{DecodeError, decode},
+    wire::{
+        DecodeError, decode,
+        trust::{read_ids, write_ids},
+    },
 };
 
 /// The maximum size of a request. Its certificate has at most 2,048 bytes.
@@ -36,8 +40,17 @@ pub struct Request {
     pub key_signature: Vec<u8>,
 }
 
-/// The new certificate and any intermediate ones in DER, or why there is none.
-pub type Reply = Result<Vec<Vec<u8>>, IssuerRefusal>;
+/// The new certificate, or why there is none.
+pub type Reply = Result<Grant, IssuerRefusal>;
+
+/// What an issuer gives.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grant {
+    /// The new certificate and any intermediate ones, in DER.
+    pub chain: Vec<Vec<u8>>,
+    /// The CAs that the issuer's node trusts. Empty if the issuer, or the member in between, does not know this field.
+    pub trusted: Vec<CaId>,
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct ReplyWire {
@@ -45,6 +58,8 @@ struct ReplyWire {
     chain: Vec<Vec<u8>>,
     #[prost(string, tag = "2")]
     refusal: String,
+    #[prost(bytes = "vec", tag = "3")]
+    trusted: Vec<u8>,
 }
 
 impl Request {
@@ -66,13 +81,14 @@ impl Request {
 /// Encodes a reply.
 pub fn encode_reply(reply: Reply) -> Vec<u8> {
     let wire = match reply {
-        Ok(chain) => ReplyWire {
-            chain,
-            refusal: String::new(),
+        Ok(grant) => ReplyWire {
+            chain: grant.chain,
+            trusted: write_ids(&grant.trusted),
+            ..ReplyWire::default()
         },
         Err(refusal) => ReplyWire {
-            chain: Vec::new(),
             refusal: refusal.as_str().to_owned(),
+            ..ReplyWire::default()
         },
     };
     wire.encode_to_vec()
@@ -86,7 +102,10 @@ pub fn encode_reply(reply: Reply) -> Vec<u8> {
 pub fn decode_reply(bytes: &[u8]) -> Result<Reply, DecodeError> {
     let wire: ReplyWire = decode("certificate reply", bytes, MAX_REPLY_BYTES)?;
     if (1..=MAX_CHAIN).contains(&wire.chain.len()) {
-        return Ok(Ok(wire.chain));
+        return Ok(Ok(Grant {
+            chain: wire.chain,
+            trusted: read_ids("certificate reply", &wire.trusted)?,
+        }));
     }
 
     IssuerRefusal::ALL

@@ -8,6 +8,7 @@ pub mod enrollment;
 pub mod framing;
 pub mod record;
 pub mod state;
+pub mod trust;
 
 /// A human-readable reason why this node cannot decode some bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -18,12 +18,13 @@
 use std::{
     net::SocketAddr,
     sync::{Arc, LazyLock},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use nodosum::{
     BootId, CloseCode, CloseReason, ClusterName, Identity, JoinToken, NodeId, Secret, Side,
     ca::CertificateAuthority,
+    credentials::{Inputs, decide},
     unversioned::{
         ConnectionId,
         cluster::{Action, Cluster, Event},
@@ -34,7 +35,7 @@ use nodosum::{
         mesh,
         record::{Record, SignedRecord, VerifiedRecord},
         roster::Image,
-        trust::{self, Header, Keyring, Opener, Sealer},
+        trust::{self, Applicant, Header, Keyring, Opener, Sealer},
     },
     wire::framing::{Decoder, FramingError, Preamble},
     wire::{
@@ -188,7 +189,8 @@ pub fn frames(data: &[u8]) {
 
 /// Reads a secret and a join token: from text, and from a payload that has the right checksum.
 pub fn credentials(data: &[u8]) {
-    trust::redact(&String::from_utf8_lossy(data));
+    let redacted = trust::redact(&String::from_utf8_lossy(data));
+    assert!(!redacted.contains("PRIVATE KEY-----"));
 
     for text in [
         data.to_vec(),
@@ -203,6 +205,13 @@ pub fn credentials(data: &[u8]) {
         if let Ok(token) = JoinToken::from_bytes(&text) {
             let again: JoinToken = token.expose().parse().unwrap();
             assert_eq!(again.fingerprint(), token.fingerprint());
+            assert_eq!(again.cas(), token.cas());
+
+            let inputs = Inputs {
+                token: Some(Ok(token)),
+                ..Inputs::default()
+            };
+            let _ = decide(&inputs, SystemTime::now());
         }
     }
 }
@@ -221,7 +230,8 @@ fn armored(kind: &str, body: &[u8]) -> Vec<u8> {
     text
 }
 
-/// Lets an issuer judge the input, and a valid request that the input has changed. Also decodes the input as a reply.
+/// Lets an issuer judge the input, and a valid request that the input has changed. Also takes the input as a reply,
+/// and as a member's report of what it trusts.
 pub fn certificate_request(data: &[u8]) {
     static ISSUER: LazyLock<(CertificateAuthority, Identity, Vec<u8>)> = LazyLock::new(|| {
         let day = Duration::from_secs(86_400);
@@ -234,8 +244,18 @@ pub fn certificate_request(data: &[u8]) {
 
     if let Ok(reply) = enrollment::decode_reply(data) {
         let again = enrollment::decode_reply(&enrollment::encode_reply(reply.clone()));
-        assert_eq!(again, Ok(reply));
+        assert_eq!(again, Ok(reply.clone()));
+
+        let applicant = Applicant::renew(identity).unwrap();
+        let accepted = applicant.accept(reply, SystemTime::now());
+        assert!(accepted.is_err(), "a forgery was accepted");
     }
+    let _ = wire::trust::Question::from_bytes(data);
+    if let Ok(report) = wire::trust::decode_report(data) {
+        let again = wire::trust::decode_report(&wire::trust::encode_report(&report));
+        assert_eq!(again, Ok(report));
+    }
+    trust::ids_of(data);
     assert!(authority.answer(data).is_err(), "a forgery was signed");
 
     let mut changed = valid.clone();
@@ -243,8 +263,8 @@ pub fn certificate_request(data: &[u8]) {
         changed[usize::from(u16::from_be_bytes([*high, *low])) % valid.len()] ^= flipped;
     }
     match authority.answer(&changed) {
-        Ok(chain) => assert_eq!(
-            &trust::certified_names(&chain[0]).unwrap().0,
+        Ok(grant) => assert_eq!(
+            &trust::certified_names(&grant.chain[0]).unwrap().0,
             identity.node()
         ),
         Err(refusal) => assert!(changed != *valid, "{refusal}"),

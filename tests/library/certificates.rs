@@ -213,7 +213,7 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
             params.not_before = begins.into();
         })
     };
-    // All nodes finish a step before the next step begins, as docs/OPERATING.md requires.
+    // All nodes finish a step before the next step begins, as docs/IDENTITIES.md requires.
     let steps: [(&Authority, &[&Authority]); 4] = [
         (old, &[old]),
         (old, &[old, &new]),
@@ -301,7 +301,7 @@ fn a_certificate_that_ends_keeps_its_connections_and_gets_no_new_ones() {
 #[test]
 fn the_certificates_that_the_manual_makes_with_openssl_serve_a_cluster() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let manual = fs::read_to_string(root.join("docs/OPERATING.md")).unwrap();
+    let manual = fs::read_to_string(root.join("docs/IDENTITIES.md")).unwrap();
     let blocks = manual.split("```sh\n").skip(1);
     let block = blocks.map(|rest| rest.split("```").next().unwrap());
     let typed = block.into_iter().find(|block| block.contains("openssl"));

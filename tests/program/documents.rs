@@ -382,7 +382,7 @@ fn json_is_what_its_document_says() {
             .iter()
             .any(|row| row["next_dial_seconds"].is_number())
     });
-    let reads: [(&str, &[&str]); 20] = [
+    let reads: [(&str, &[&str]); 21] = [
         ("members", &["members"]),
         ("conns", &["conns"]),
         ("status", &["status"]),
@@ -405,11 +405,12 @@ fn json_is_what_its_document_says() {
         ("doctor", &["doctor", "--tls-dir", "n1"]),
         ("tls-inspect", &["tls", "inspect", "n1/node.pem"]),
         ("tls-inspect", &["tls", "inspect", "ca"]),
+        ("tls-status", &["tls", "status"]),
         ("config-show", &["config", "show", "--tls-dir", "n1"]),
     ];
     for (anchor, command) in reads {
         let args = [command, &["-o", "json"]].concat();
-        let output = if ["tls", "config"].contains(&command[0]) {
+        let output = if ["tls-inspect", "config-show"].contains(&anchor) {
             lab.run(&args)
         } else {
             n1.client(&args)

@@ -756,7 +756,7 @@ fn ask_to_renew(ca: &CertificateAuthority, own: &Certificate, address: SocketAdd
 }
 
 fn renewed(ca: &CertificateAuthority, own: &Certificate, address: SocketAddr) -> Certificate {
-    let chain = ask_to_renew(ca, own, address).unwrap();
+    let chain = ask_to_renew(ca, own, address).unwrap().chain;
     let pem = X509::from_der(&chain[0]).unwrap().to_pem().unwrap();
     Certificate {
         certificate_pem: String::from_utf8(pem).unwrap(),

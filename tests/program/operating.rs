@@ -684,7 +684,7 @@ fn connections_share_the_threads_that_the_configuration_says() {
 
 /// Shell functions that replace `ssh`, `scp`, `apt-get` and `systemctl`, and so simulate three hosts. The directory
 /// `at/n1` replaces `/etc/nodosum` on the host `n1`. The service `nodosum` is a normal process.
-const HOSTS: &str = r#"
+pub(crate) const HOSTS: &str = r#"
 scp() {
     local to=${@: -1} host
     host=${to#root@} host=${host%%:*} to=${to#*:}
@@ -724,7 +724,7 @@ ln -s at/n1/sock sock
 "#;
 
 /// Returns the blocks of shell commands under this heading of the manual.
-fn typed_under<'text>(manual: &'text str, heading: &str) -> Vec<&'text str> {
+pub(crate) fn typed_under<'text>(manual: &'text str, heading: &str) -> Vec<&'text str> {
     let (_, section) = manual.split_once(&format!("\n## {heading}\n")).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let blocks = section.split("```sh\n").skip(1);
@@ -750,15 +750,21 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
         let own = settle.replace(".2:7946\"\nseeds", &format!(".{host}:7946\"\nseeds"));
         fs::write(lab.path(&format!("n{host}.sh")), own).unwrap();
     }
-    let renew = typed_under(&manual, "Renewing certificates")[0];
-    let replace = typed_under(&manual, "Replacing the authority")[0];
+    let identities = fs::read_to_string(root.join("docs/IDENTITIES.md")).unwrap();
+    let renew = typed_under(&identities, "Renewing certificates")[0];
+    let [begin, _, first, _, by_hand, _, third, end] =
+        typed_under(&identities, "Replacing the CA")[..]
+    else {
+        panic!("other blocks than those of the three rounds")
+    };
+    let replace = [begin, "issuers=\n", first, by_hand, third, end].concat();
     let upgrade = typed_under(&manual, "Upgrading")[0];
     let rotate = typed_under(&manual, "Rotating gossip keys")[0];
     // The next two procedures contain placeholders. A reader of the manual replaces each placeholder with a value from
     // the output of the previous command.
-    let deny = typed_under(&manual, "Denying a certificate")[0]
-        .replace("-o wide", "-o wide | grep -o '[0-9a-f]\\{64\\}' > print")
-        .replace("FINGERPRINT", "$(cat print)");
+    let deny = typed_under(&identities, "Locking a node out")[0]
+        .replace("-o wide", "-o wide | grep -o '[0-9a-f]\\{64\\}$' > hash")
+        .replace("HASH", "$(cat hash)");
     let oldest = "$(nodosum keys list | tail -n 1 | cut -d' ' -f1)";
     let rotate = rotate.replace("OLDEST-KEY-OF-THE-LIST", oldest);
     let renew_denied = renew.replace("n2", "n3");
@@ -775,7 +781,7 @@ for one in $settled; do wait $one; done
 is_in_order() {{ (ssh root@$1 nodosum doctor || true) | grep '^\[ok\]   node '; }}
 for n in n1 n2 n3; do soon is_in_order $n; done
 
-certificate() {{ nodosum tls inspect at/$1/tls/node.pem | grep -o '[0-9a-f]\{{64\}}'; }}
+certificate() {{ nodosum tls inspect at/$1/tls/node.pem | grep sha-256 | grep -o '[0-9a-f]\{{64\}}'; }}
 is_known() {{ nodosum members $1 -o wide | grep "$(certificate $1)"; }}
 is_past() {{ [ "$(date +%s)" -gt "$1" ]; }}
 # Of the certificates of a node the latest two are known, by the second.

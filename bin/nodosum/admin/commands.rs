@@ -11,7 +11,11 @@ use std::{
 use nodosum::{
     App, CommandError, EventError, KeyId, LeaseError, MemberStatus, Node, NodeId, QueryFilter,
     RegisterError, RequestError, SendErrorKind,
-    program::json::{self, SCHEMA, Seconds},
+    program::{
+        Question,
+        json::{self, SCHEMA, Seconds},
+        peer_of,
+    },
 };
 
 use super::{
@@ -25,6 +29,7 @@ use super::{
     socket::is_gone,
     state::{self, HeldKeys},
     streams::{write_answers, write_events, write_payload, write_reply},
+    trust,
     wait::wait,
     watch,
 };
@@ -50,6 +55,9 @@ pub(super) fn execute(
     };
     let client = *reader.get_ref();
     let id = node.id();
+    if let Some(command) = request.command.change() {
+        log_change(command, client);
+    }
 
     let reply = match request.command {
         Command::Members => Reply::Members(json::members(id, node.cluster(), &node.members())),
@@ -135,6 +143,12 @@ pub(super) fn execute(
         }
         Command::Log => log(node)?,
         Command::Settings => Reply::Settings(settings::in_use()),
+        Command::Trust(survey) => {
+            Reply::Trust(trust::survey(node, &survey, Question::Report, timeout()?)?)
+        }
+        Command::Renew(survey) => {
+            Reply::Trust(trust::survey(node, &survey, Question::Renew, timeout()?)?)
+        }
         Command::WatchMembers => return watch::members(node, client),
         Command::WatchEvents(senders) => return watch::user_events(node, client, &senders),
         Command::Register(registration) => return application::serve(node, reader, registration),
@@ -153,6 +167,16 @@ pub(super) fn execute(
         }
     };
     Ok(write_reply(client, &reply))
+}
+
+/// Logs who wants a change. The socket asks for no password, so the system's word is all that the node knows.
+fn log_change(command: &str, client: &UnixStream) {
+    match peer_of(client) {
+        Ok(peer) => log::info!(target: "admin", command, uid = peer.uid, pid = peer.pid;
+            "change requested"),
+        Err(error) => log::info!(target: "admin", command, error:%;
+            "change requested by an unknown user"),
+    }
 }
 
 fn owners(node: &Node, wanted: protocol::Owners) -> Owners {

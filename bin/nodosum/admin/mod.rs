@@ -11,6 +11,8 @@
 //! - [`application`] makes a client an application of the node, [`watch`] follows members and user events, and
 //!   [`state`] serves the shared state.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
+//! - [`trust`] collects what the members say about their certificates.
+//! - [`waiting`] answers while the node has no certificate yet.
 //! - [`streams`] writes the replies.
 //! - [`lines`] carries the messages about a lease that a client holds.
 //! - [`socket`] chooses the path of the socket, and replaces the socket file of a crashed node.
@@ -30,7 +32,9 @@ pub(crate) mod server;
 pub(crate) mod socket;
 mod state;
 mod streams;
+pub(crate) mod trust;
 mod wait;
+pub(crate) mod waiting;
 mod watch;
 
 pub(crate) use self::{

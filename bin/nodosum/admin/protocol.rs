@@ -116,6 +116,10 @@ pub(crate) enum Command {
     SetLog(LogChange),
     Log,
     Settings,
+    /// Asks the members what they trust.
+    Trust(Survey),
+    /// Does the same, and makes them renew their certificates.
+    Renew(Survey),
     WatchMembers,
     WatchEvents(Senders),
     Register(Registration),
@@ -145,6 +149,37 @@ impl Command {
             _ => false,
         }
     }
+
+    /// Returns the name of a command that changes the node, the cluster or what they hold. Messages do not count.
+    pub(crate) fn change(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Join { .. } => "join",
+            Self::Leave => "leave",
+            Self::ForceLeave { .. } => "force_leave",
+            Self::RotateKey => "rotate_key",
+            Self::RemoveKey { .. } => "remove_key",
+            Self::Renew(_) => "renew",
+            Self::Tags(change) if *change != TagChange::default() => "tags",
+            Self::SetLog(_) => "set_log",
+            Self::Lock { .. } => "lock",
+            Self::Register(_) => "register",
+            Self::UpdateState(_) => "update_state",
+            Self::HoldState { .. } => "hold_state",
+            _ => return None,
+        })
+    }
+}
+
+/// Selects the members to ask about their certificates, and what to compare their answers with.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Survey {
+    /// `None` stands for all members that have not left.
+    pub(crate) nodes: Option<Vec<NodeId>>,
+    /// The round of a rotation, from 1 to 3.
+    pub(crate) round: Option<u8>,
+    /// The ids of the CAs that remain after the rotation.
+    pub(crate) to: Vec<String>,
 }
 
 /// Makes the client the application `app` of the node, until the connection closes.

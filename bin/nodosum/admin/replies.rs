@@ -11,7 +11,7 @@ use nodosum::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::explanation::Explanation;
+use super::{explanation::Explanation, trust::Trust};
 use crate::{
     print::Failure,
     serve::{logging::LogFilter, settings::InUse},
@@ -69,6 +69,7 @@ pub(crate) enum Reply {
     Tags(Tags),
     Log(LogFilter),
     Settings(InUse),
+    Trust(Trust),
     MemberView(MemberView),
     /// An entry of the shared state that is new or has changed.
     Entry(Entry),

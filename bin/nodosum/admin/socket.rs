@@ -208,6 +208,17 @@ fn mode_in(dir: Option<&Path>, default_dir: &Path) -> u32 {
     }
 }
 
+/// Returns the group that may use the socket at `asked`, or at the default place. Root's group does not count.
+pub(crate) fn shared_group(asked: Option<&Path>) -> Option<u32> {
+    let default_dir = default_dir();
+    let dir = asked.map_or(Some(default_dir.as_path()), Path::parent);
+    if mode_in(dir, &default_dir) == 0o600 {
+        return None;
+    }
+    let group = fs::metadata(default_dir).ok()?.gid();
+    (group != 0).then_some(group)
+}
+
 /// Creates a listening socket. Sets the file mode before it calls `listen`, so that nobody can connect while the file
 /// still has its default mode.
 fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {

@@ -1,11 +1,14 @@
-//! The flags of the commands that need no running node.
+//! The flags of the commands that need no running node, and of the two under `tls` that do.
 
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 use nodosum::{ClusterName, NodeId};
 
-use super::{common::TextOrJson, run::Run};
+use super::{
+    common::{Admin, Read, TextOrJson},
+    run::Run,
+};
 use crate::values::{timeout, validity};
 
 #[derive(Debug, Args)]
@@ -56,10 +59,13 @@ Give it to new nodes, as a file or in NODOSUM_TOKEN. Each gets its own name and 
 issuer, which is a node that runs with --ca. They stay members when the token expires.")]
     Create(TokenCreate),
 
-    /// Show what a token allows, and its fingerprint for the deny-list
+    /// Show what a token allows, and its lines for the deny-list
     #[command(after_help = "\
 Example:
-  nodosum token inspect token")]
+  nodosum token inspect token
+
+In the deny-list, the line after 'to close it' admits no further node, and the line after 'to expel
+all' also removes the nodes that have joined. Exits with 5 if the token has expired.")]
     Inspect {
         /// A file with a token
         file: PathBuf,
@@ -116,6 +122,56 @@ Example:
         #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
         output: TextOrJson,
     },
+
+    /// Show the CAs of all members, or wait for a round of a rotation
+    #[command(after_help = "\
+Example:
+  nodosum tls status
+  nodosum tls status --round 1 --to ca.new/ca.pem
+
+After round 1, all members trust the new CA or secret. After round 2, they prove their names with it.
+After round 3, they trust nothing else. Exits with 4 and names the members that lag, if the round is
+not complete in time.")]
+    Status(TlsStatus),
+
+    /// Make issuers renew certificates now
+    #[command(after_help = "\
+Example:
+  nodosum tls renew
+  nodosum tls renew --all
+
+Waits for the new certificates. Exits with 4 and names the members that have got none.")]
+    Renew(TlsRenew),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TlsStatus {
+    /// Wait until this round is complete on all members: 1, 2 or 3
+    #[arg(long, value_name = "N", requires = "to", value_parser = value_parser!(u8).range(1..=3))]
+    pub(crate) round: Option<u8>,
+    /// The ca.pem or the secret that remains after round 3; - is standard input
+    #[arg(long, value_name = "FILE", requires = "round")]
+    pub(crate) to: Option<PathBuf>,
+    /// How long to wait for the round
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = timeout)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) read: Read,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TlsRenew {
+    /// The members that renew [default: the node that answers]
+    #[arg(value_name = "NODE")]
+    pub(crate) nodes: Vec<NodeId>,
+    /// All members renew
+    #[arg(long, conflicts_with = "nodes")]
+    pub(crate) all: bool,
+    /// How long to wait for the new certificates
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = timeout)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) admin: Admin,
 }
 
 #[derive(Debug, Subcommand)]

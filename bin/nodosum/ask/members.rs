@@ -13,7 +13,7 @@ use crate::{
 
 type Column = print::Column<Member>;
 
-pub(crate) const COLUMNS: [Column; 10] = [
+pub(crate) const COLUMNS: [Column; 12] = [
     Column::text("NODE", "node", |row| cell(&row.node)).shown(marked_name),
     Column::state("STATUS", "status", |row| cell(row.status)),
     Column::state("CONN", "connected", |row| cell(row.connected)).shown(connection),
@@ -29,6 +29,11 @@ pub(crate) const COLUMNS: [Column; 10] = [
     Column::text("TAGS", "tags", |row| {
         Cell::list(row.tags.iter().map(|(key, value)| format!("{key}={value}")))
     }),
+    Column::text("CA", "ca", |row| Cell::optional(row.ca.as_ref())).wide(),
+    Column::text("KEY", "key_sha256", |row| {
+        Cell::optional(row.key_sha256.as_ref())
+    })
+    .wide(),
 ];
 
 fn marked_name(member: &Member) -> String {

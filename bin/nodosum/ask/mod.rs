@@ -17,6 +17,7 @@ pub(crate) mod query;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod top;
+pub(crate) mod trust;
 pub(crate) mod wait;
 
 use std::cmp::Ordering;

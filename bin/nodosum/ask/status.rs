@@ -123,7 +123,7 @@ fn shared_state(status: &Status) -> String {
     }
 }
 
-/// Returns the lines about a shared secret and about issuers. A cluster with neither has none.
+/// Returns the lines about a shared secret, about issuers, and about a CA that expires soon.
 fn renewal(status: &Status) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     if status.trusts_secret {
@@ -137,6 +137,17 @@ fn renewal(status: &Status) -> Vec<(&'static str, String)> {
     }
     if let Some(why) = &status.certificate_renewal_error {
         lines.push(("renewal", format!("FAILING: {why}")));
+    }
+    if let Some(why) = &status.certificate_save_error {
+        lines.push(("renewal", format!("NOT SAVED: {why}")));
+    }
+    if let Some(why) = &status.issuer_error {
+        lines.push(("issuer", format!("IDLE: {why}")));
+    }
+    if let Some(expires) = &status.ca_expires
+        && status.ca_renewal_due
+    {
+        lines.push(("CA", format!("EXPIRES on {expires}: replace it")));
     }
 
     let issued = status.certificates_issued;

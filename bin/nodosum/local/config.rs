@@ -3,13 +3,16 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use nodosum::program::json;
+use nodosum::{
+    credentials::{Plan, Step},
+    program::json,
+};
 use serde::Serialize;
 
 use crate::{
     args::{Config, ConfigFormat, ConfigShow, Run},
     local::tls,
-    print::{Exit, Failure, join, print},
+    print::{Exit, Failure, clean, join, note, print},
     serve::{
         config_file, configure, credentials, lists,
         settings::{self, Setting},
@@ -64,17 +67,22 @@ fn describe_identity(run: &Run) -> Result<String, Failure> {
         );
     }
 
-    let Some(identity) = credentials::load(run, None)? else {
-        return credentials::describe_first_start(run);
-    };
-    identity
-        .check(Timestamp::now().into())
-        .map_err(|error| configure::start_failure(error.into()))?;
-    Ok(format!(
-        "node {} of cluster {}",
-        identity.node(),
-        identity.cluster()
-    ))
+    let decision = credentials::decide(run, &credentials::read(run, None)?)?;
+    for concern in credentials::concerns(run, &decision) {
+        if concern.is_mistake {
+            return Err(Failure::configuration(concern.message).hint(concern.hint));
+        }
+        let (message, hint) = (clean(&concern.message), clean(&concern.hint));
+        note(&format!("warning: {message}\nhint: {hint}"));
+    }
+
+    // Only an issuer can say whether it renews a certificate, so one that needs that is not good.
+    if let Plan::Start(own, Step::AwaitRenewal | Step::TryRenewal) = &decision.plan {
+        own.identity()
+            .check(Timestamp::now().into())
+            .map_err(|error| configure::start_failure(error.into()))?;
+    }
+    Ok(credentials::describe(&decision.plan))
 }
 
 #[derive(Serialize)]

@@ -2,14 +2,14 @@
 
 use std::{io::stdout, path::Path};
 
-use jiff::Timestamp;
-use nodosum::{JoinToken, Secret, TokenScope, program::read_file};
+use nodosum::{EnrollError, JoinToken, Secret, TokenScope, program::read_file};
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 use crate::{
     args::{self, TokenCreate},
     local::tls::{self, ca_failure, load_authority},
-    print::{Exit, Failure, cannot, note, print},
+    print::{Exit, Failure, cannot, join, note, print, until},
+    serve::credentials::{date, enroll_failure},
 };
 
 pub(crate) fn secret(args: &args::Secret) -> Result<Exit, Failure> {
@@ -42,7 +42,7 @@ fn create_token(args: &TokenCreate) -> Result<Exit, Failure> {
     note(&format!(
         "hint: next 'nodosum run --token-file FILE --state-dir DIR --bind 0.0.0.0:7946 --seed HOST:7946', \
          until {}",
-        expiry(&token)
+        date(token.expires())
     ));
     Ok(Exit::Done)
 }
@@ -59,20 +59,24 @@ fn inspect_token(file: &Path) -> Result<Exit, Failure> {
     let lines = [
         ("cluster", token.cluster().to_string()),
         ("names", names),
-        ("expires", expiry(&token)),
+        ("expires", date(token.expires())),
+        ("CAs", join(token.cas(), ", ")),
+        ("to close it", format!("key {}", token.key_fingerprint())),
+        ("to expel all", format!("token {}", token.fingerprint())),
         ("fingerprint", token.fingerprint().to_string()),
     ];
+    // The nodes of an expired token stay, so its lines for the deny-list are still needed.
     print(
         &lines
             .map(|(name, value)| format!("{name:<13}{value}\n"))
             .concat(),
-    )
-}
+    )?;
 
-pub(crate) fn expiry(token: &JoinToken) -> String {
-    Timestamp::try_from(token.expires())
-        .unwrap_or(Timestamp::MAX)
-        .to_string()
+    if until(token.expires()).is_zero() {
+        let on = date(token.expires());
+        return Err(enroll_failure(EnrollError::TokenExpired { on }));
+    }
+    Ok(Exit::Done)
 }
 
 /// Writes a secret text to a new file, or to standard output.

@@ -5,7 +5,7 @@ use std::{fs::File, path::Path, time::Duration};
 use jiff::Timestamp;
 use nodosum::{
     ClusterName, Fingerprint, NodeId,
-    program::{fingerprint, json, pem, split_name, text_file},
+    program::{fingerprint, ids_of, json, pem, split_name, text_file},
 };
 use serde::Serialize;
 use x509_parser::{
@@ -52,6 +52,11 @@ struct Certificate {
     permitted_names: Vec<String>,
     key_type: String,
     fingerprint_sha256: String,
+    key_sha256: Option<String>,
+    /// The id of a CA itself.
+    ca_id: Option<String>,
+    /// The id of the CA that has signed the certificate.
+    signed_by: Option<String>,
 }
 
 pub(crate) fn run(path: &Path, output: TextOrJson) -> Result<Exit, Failure> {
@@ -135,6 +140,12 @@ fn describe(
         _ => (None, None),
     };
 
+    let ids = ids_of(der);
+    let ca_id = match ids {
+        Some(ids) if certificate.is_ca() => Some(ids.own.to_string()),
+        Some(_) | None => None,
+    };
+
     Ok(Certificate {
         subject: certificate.subject().to_string(),
         node,
@@ -149,6 +160,9 @@ fn describe(
         permitted_names,
         key_type: key_type(certificate.public_key()),
         fingerprint_sha256: Fingerprint(fingerprint(der)).to_string(),
+        key_sha256: ids.map(|ids| ids.key.to_string()),
+        ca_id,
+        signed_by: ids.and_then(|ids| ids.signer).map(|ca| ca.to_string()),
     })
 }
 
@@ -208,16 +222,25 @@ fn page(view: &Certificate) -> String {
         names.join(", ")
     };
 
+    // A deny-list has no effect on CAs.
+    let entry = match &view.key_sha256 {
+        Some(key) if !view.ca => Some(format!("key {key}")),
+        Some(_) | None => None,
+    };
+
     let lines = [
         ("subject", Some(view.subject.as_str())),
         ("node", view.node.as_ref().map(NodeId::as_str)),
         ("cluster", view.cluster.as_ref().map(ClusterName::as_str)),
         ("kind", Some(kind)),
+        ("CA id", view.ca_id.as_deref()),
         (label, Some(&names)),
         ("issuer", Some(&view.issuer)),
+        ("signed by CA", view.signed_by.as_deref()),
         ("not before", Some(&view.not_before)),
         ("not after", Some(&not_after)),
         ("key", Some(&view.key_type)),
+        ("to deny it", entry.as_deref()),
         ("sha-256", Some(&view.fingerprint_sha256)),
     ];
     lines

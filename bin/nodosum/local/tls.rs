@@ -20,6 +20,7 @@ use nodosum::{
 
 use crate::{
     args::{Ca, CaCreate, Cert, CertCreate, Tls},
+    ask::trust,
     local::inspect,
     print::{Exit, Failure, cannot, clean, note, print},
 };
@@ -29,6 +30,8 @@ pub(crate) fn run(args: &Tls) -> Result<Exit, Failure> {
         Tls::Ca(Ca::Create(args)) => create_authority(args),
         Tls::Cert(Cert::Create(args)) => create_certificate(args),
         Tls::Inspect { file, output } => inspect::run(file, *output),
+        Tls::Status(args) => trust::status(args),
+        Tls::Renew(args) => trust::renew(args),
     }
 }
 

@@ -3,7 +3,11 @@
 use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr};
 
 use jiff::Timestamp;
-use nodosum::{Builder, IdentityError, Node, NodeId, StartError, program::is_here};
+use nodosum::{
+    Builder, IdentityError, Node, NodeId, StartError,
+    credentials::{Credentials, Plan},
+    program::is_here,
+};
 use rustix::process::geteuid;
 
 use crate::{
@@ -27,8 +31,7 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
             NEW_CERTIFICATE
         }
         IdentityError::Read { .. } | IdentityError::KeyReadable { .. } => {
-            "give the files to the node's user, and node.key the mode 0600; or leave them to root, and let \
-             the node's group alone read them (0640)"
+            "give the files to the node's user, and node.key the mode 0600"
         }
         IdentityError::Validity { .. } => {
             "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
@@ -37,7 +40,13 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
             "ca.pem needs the CA, and node.pem the intermediate certificates after its own; \
              'nodosum tls inspect FILE' shows the issuers"
         }
-        _ => "docs/OPERATING.md lists the requirements, under 'Certificates of another authority'",
+        IdentityError::Denied { .. } => {
+            "remove its line from denied_file, or give the node a new certificate with a new key"
+        }
+        IdentityError::Contradiction { .. } | IdentityError::OtherCluster { .. } => {
+            "correct the setting; or, to make this host another node, stop it and empty tls_dir and state_dir"
+        }
+        _ => "docs/IDENTITIES.md lists the requirements, under 'Certificates of another CA'",
     }
 }
 
@@ -116,43 +125,38 @@ pub(crate) fn wrong_address(
     })
 }
 
-/// Checks all settings without starting a node. The check includes the list of denied certificates and the names in the
-/// node's own certificate.
-///
-/// An invalid or missing certificate is no error here, because the callers check the certificate separately. This
-/// function then skips the checks that need a certificate.
+/// Checks the settings without starting a node, apart from its identity, which the callers check separately. Without
+/// an identity, this function skips the checks that need one.
 pub(crate) fn check_settings(args: &Run) -> Result<(), Failure> {
     check_combination(args)?;
     args.ca.as_deref().map(load_authority).transpose()?;
-    match credentials::load(args, None) {
-        Ok(Some(identity)) if identity.check(Timestamp::now().into()).is_ok() => {
-            let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
-            let builder = configure(Node::builder(identity), args, &seeds)?;
-            builder.check().map_err(start_failure)
-        }
-        _ => denied_of(args).map(drop).map_err(Failure::configuration),
-    }
+    denied_of(args).map_err(Failure::configuration)?;
+
+    let decision = credentials::read(args, None).and_then(|it| credentials::decide(args, &it));
+    let Ok(Plan::Start(own, _)) = decision.map(|decision| decision.plan) else {
+        return Ok(());
+    };
+    let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
+    configure(&own, args, &seeds)?
+        .check_other_settings()
+        .map_err(start_failure)
 }
 
 pub(crate) fn configure(
-    builder: Builder,
+    own: &Credentials,
     args: &Run,
     seeds: &BTreeSet<String>,
 ) -> Result<Builder, Failure> {
-    let mut builder = builder
+    let mut builder = Node::builder(own.identity().clone())
         .denied(denied_of(args).map_err(Failure::configuration)?)
         .bind(args.bind)
         .remember_for(args.remember_for)
         .workers(args.workers.into())
         .max_connections(args.max_connections.into())
         .state_capacity(usize::from(args.state_capacity).saturating_mul(1 << 20))
-        .certificate_lifetime(args.cert_lifetime)
-        .renewal_grace(args.renewal_grace)
+        .issuing(own.configured().cloned(), credentials::policy(args))
         .profile(args.profile);
 
-    if let Some(dir) = &args.ca {
-        builder = builder.issuer(&load_authority(dir)?);
-    }
     if let Some(addr) = args.http {
         builder = builder.http(addr);
     }
@@ -164,12 +168,6 @@ pub(crate) fn configure(
     }
     if let Some(addr) = args.gossip_advertise {
         builder = builder.gossip_advertise(addr);
-    }
-    if let Some(node) = &args.node {
-        builder = builder.expect_node(node.as_str());
-    }
-    if let Some(cluster) = &args.cluster {
-        builder = builder.expect_cluster(cluster.as_str());
     }
     if let Some(time) = args.lease_time {
         builder = builder.lease_time(time);

@@ -1,44 +1,108 @@
-//! Finds the identity of a node from its settings. The first of these that exists gives it:
-//!
-//! 1. a certificate, in `tls_dir` or in the folder `tls` of `state_dir`
-//! 2. a join token, with which the node asks an issuer
-//! 3. a shared secret
-//! 4. the CA, if the node is an issuer
-//!
-//! The node also trusts every secret that it has, and the CAs in `tls_dir`. That is how a cluster changes its secret, or
-//! moves to a CA, while it runs.
+//! Reads the settings and files from which [`decide`](nodosum::credentials::decide) finds the identity of a node, and
+//! puts its answer into words. A start, a reload, `config check` and `doctor` all come here. Nothing here writes.
 //!
 //! Secrets and tokens are no settings, because settings are shown and logged. Only the paths of their files are.
 
 use std::{
     collections::BTreeSet,
-    env,
-    os::unix::ffi::OsStringExt as _,
+    env, fs,
+    os::unix::{ffi::OsStringExt as _, fs::MetadataExt as _},
     path::{Path, PathBuf},
-    time::Duration,
+    time::SystemTime,
 };
 
+use jiff::Timestamp;
 use nodosum::{
-    Builder, CredentialError, EnrollError, Enrollment, Identity, IdentityError, IssuerRefusal,
-    JoinToken, NodeId, Secret, StartError, program::read_file,
+    CredentialError, EnrollError, Identity, IdentityError, IssuerRefusal, JoinToken, Node, NodeId,
+    Secret,
+    credentials::{self, Conflict, Decision, Idle, Inputs, Plan, Warning},
+    program::{Bundle, Issuer, Policy, read_file, read_renewed},
+    roster_in,
 };
 use rustix::fs::{Access, access};
+use serde::{Deserialize, Serialize};
 
 use crate::{
+    admin::socket::shared_group,
     args::Run,
-    local::{credentials::expiry, tls::load_authority},
-    print::{Failure, clock::Deadline, until},
+    local::tls::load_authority,
+    print::Failure,
     serve::{
         configure::{NEW_CERTIFICATE, identity_hint, start_failure},
-        signals::Signals,
+        lists::deny_list_of,
     },
 };
 
-/// The time for one attempt to get a certificate. Between two attempts, the program looks for a signal.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REPLACE_CA: &str = "docs/IDENTITIES.md has the steps, under 'Replacing the CA'";
 
-/// How often a node that waits for a certificate says so.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Returns what the settings and their files say. `running` is the node, if it has started.
+pub(crate) fn read(run: &Run, running: Option<&Node>) -> Result<Inputs, Failure> {
+    let secrets = Source::of_secret(run).read(Secret::parse_list)?;
+    let token = Source::of_token(run).read(JoinToken::from_bytes);
+    let state_dir = run.state_dir.as_deref();
+
+    let mut inputs = Inputs {
+        node: run.node.clone(),
+        cluster: run.cluster.clone(),
+        host: name_of_host(&host_name()),
+        secrets: secrets.unwrap_or_default(),
+        token: token.map_err(|failure| failure.message).transpose(),
+        stored: certificate_dir(run)
+            .map(|dir| stored(&dir, run))
+            .transpose()?,
+        trusted: authority_file(run).as_deref().map(read_cas).transpose()?,
+        renewed: state_dir.and_then(read_renewed),
+        issuer: run.ca.as_deref().map(read_issuer).transpose()?,
+        policy: policy(run),
+        ..Inputs::default()
+    };
+
+    let deny_list = deny_list_of(run);
+    inputs.bare_fingerprints = deny_list.as_ref().map_or(0, |list| list.bare);
+    match running {
+        Some(node) => {
+            // The deny-list is reloaded by itself, so a mistake in it holds up no certificate.
+            inputs.denied = deny_list.map_or_else(|_| BTreeSet::new(), |list| list.entries);
+            inputs.running = Some(node.identity());
+            inputs.sees_issuers = !node.status().certificate.issuers.is_empty();
+        }
+        None => {
+            inputs.denied = deny_list.map_err(Failure::configuration)?.entries;
+            inputs.roster = state_dir.and_then(roster_in);
+        }
+    }
+    Ok(inputs)
+}
+
+/// Decides what a node with these inputs does now.
+pub(crate) fn decide(run: &Run, inputs: &Inputs) -> Result<Decision, Failure> {
+    credentials::decide(inputs, Timestamp::now().into()).map_err(|conflict| explain(conflict, run))
+}
+
+/// Says what the node is, or how it becomes one.
+pub(crate) fn describe(plan: &Plan) -> String {
+    match plan {
+        Plan::Start(own, _) => {
+            let identity = own.identity();
+            format!("node {} of cluster {}", identity.node(), identity.cluster())
+        }
+        Plan::Join(token) => format!(
+            "a token for cluster {}, valid until {}",
+            token.cluster(),
+            date(token.expires())
+        ),
+        Plan::Found(identity) => {
+            format!("the issuer {} makes its own certificate", identity.node())
+        }
+    }
+}
+
+pub(crate) fn policy(run: &Run) -> Policy {
+    Policy {
+        lifetime: run.cert_lifetime,
+        grace: run.renewal_grace,
+    }
+}
 
 /// Where a secret or a token can come from.
 struct Source<'a> {
@@ -95,36 +159,6 @@ impl<'a> Source<'a> {
     }
 }
 
-fn token(run: &Run) -> Result<Option<JoinToken>, Failure> {
-    let token = Source::of_token(run).read(JoinToken::from_bytes)?;
-    if let (Some(token), Some(cluster)) = (&token, &run.cluster)
-        && token.cluster() != cluster
-    {
-        return Err(other_cluster("token", token.cluster(), cluster));
-    }
-    Ok(token)
-}
-
-fn secrets(run: &Run) -> Result<Vec<Secret>, Failure> {
-    let secrets = Source::of_secret(run)
-        .read(Secret::parse_list)?
-        .unwrap_or_default();
-    if let (Some(secret), Some(cluster)) = (secrets.first(), &run.cluster)
-        && secret.cluster() != cluster
-    {
-        return Err(other_cluster("secret", secret.cluster(), cluster));
-    }
-    Ok(secrets)
-}
-
-fn other_cluster(what: &'static str, found: &impl ToString, expected: &impl ToString) -> Failure {
-    Failure::configuration(IdentityError::OtherCluster {
-        what,
-        found: found.to_string(),
-        expected: expected.to_string(),
-    })
-}
-
 /// Returns whether any setting says where the identity comes from.
 pub(crate) fn is_configured(run: &Run) -> bool {
     run.tls_dir.is_some()
@@ -149,8 +183,8 @@ pub(crate) fn certificate_dir(run: &Run) -> Option<PathBuf> {
     dir_in_state(run).filter(|dir| dir.join("node.pem").exists())
 }
 
-/// Returns the directory for the node's first certificate. systemd makes the package's `tls_dir` read-only.
-fn dir_for_new(run: &Run) -> Option<PathBuf> {
+/// Returns the directory for the node's first certificate. A container may have `tls_dir` as a read-only mount.
+pub(crate) fn dir_for_new(run: &Run) -> Option<PathBuf> {
     let Some(dir) = &run.tls_dir else {
         return dir_in_state(run);
     };
@@ -161,84 +195,32 @@ fn dir_for_new(run: &Run) -> Option<PathBuf> {
     }
 }
 
-/// Loads the identity without the network, and writes nothing. Returns `None` if a token or the CA has yet to give it.
-/// `running` is the name of the node if it has started.
-pub(crate) fn load(run: &Run, running: Option<&NodeId>) -> Result<Option<Identity>, Failure> {
-    let secrets = secrets(run)?;
-    let identity = if let Some(dir) = certificate_dir(run) {
-        from_dir(&dir, run)?
-    } else if Source::of_token(run).is_set() {
-        return Ok(None);
-    } else if let Some(secret) = secrets.first() {
-        from_secret(secret, run, running)?
-    } else if run.ca.is_some() {
-        return Ok(None);
-    } else if let Some(dir) = &run.tls_dir {
-        from_dir(dir, run)?
-    } else {
-        let why = "a node needs a certificate: --tls-dir DIR, or --secret-file FILE, or --token-file FILE";
-        return Err(Failure::configuration(why).hint(format!(
-            "'nodosum secret create --cluster NAME' makes a secret for all nodes; for a certificate, {NEW_CERTIFICATE}"
-        )));
-    };
-    trusting(identity, &secrets).map(Some)
-}
-
-/// Returns the operator's file of trusted CAs. It overrides the copy that came with a token.
+/// Returns the operator's file of trusted CAs.
 pub(crate) fn authority_file(run: &Run) -> Option<PathBuf> {
     let path = run.tls_dir.as_ref()?.join("ca.pem");
     path.exists().then_some(path)
 }
 
-fn from_dir(dir: &Path, run: &Run) -> Result<Identity, Failure> {
+fn stored(dir: &Path, run: &Run) -> Result<Identity, Failure> {
     let authority = authority_file(run).unwrap_or_else(|| dir.join("ca.pem"));
-    let identity = Identity::from_files(dir.join("node.pem"), dir.join("node.key"), authority)
-        .map_err(unusable)?;
-    Ok(match &run.state_dir {
-        Some(state_dir) => identity.or_saved_in(state_dir),
-        None => identity,
-    })
+    Identity::from_files(dir.join("node.pem"), dir.join("node.key"), authority).map_err(unusable)
 }
 
-fn from_secret(secret: &Secret, run: &Run, running: Option<&NodeId>) -> Result<Identity, Failure> {
-    let node = match running {
-        Some(node) => node.clone(),
-        None => name(run)?,
-    };
-    let identity = Identity::from_secret(secret, &node).map_err(Failure::configuration)?;
-
-    match authority_file(run) {
-        Some(path) => read_file(&path, false)
-            .and_then(|pem| identity.trusting_ca(&pem))
-            .map_err(unusable),
-        None => Ok(identity),
-    }
+fn read_cas(path: &Path) -> Result<Bundle, Failure> {
+    let pem = read_file(path, false).map_err(unusable)?;
+    Bundle::from_pem(&pem)
+        .map_err(|error| Failure::configuration(format!("{}: {error}", path.display())))
 }
 
-fn trusting(mut identity: Identity, secrets: &[Secret]) -> Result<Identity, Failure> {
-    for secret in secrets {
-        identity = identity
-            .trusting_secret(secret)
-            .map_err(Failure::configuration)?;
-    }
-    Ok(identity)
+fn read_issuer(dir: &Path) -> Result<Issuer, Failure> {
+    load_authority(dir)?
+        .to_issuer()
+        .map_err(|why| Failure::configuration(format!("{}: {why}", dir.display())))
 }
 
-fn unusable(error: IdentityError) -> Failure {
-    Failure::configuration(&error).hint(identity_hint(&error))
-}
-
-/// Returns the configured name of the node, or else that of the host.
-fn name(run: &Run) -> Result<NodeId, Failure> {
-    if let Some(node) = &run.node {
-        return Ok(node.clone());
-    }
+fn host_name() -> String {
     let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    name_of_host(&host).ok_or_else(|| {
-        Failure::configuration(format!("the host's name {host:?} cannot name a node"))
-            .hint("add --node NAME, with another name on each host")
-    })
+    system.nodename().to_string_lossy().into_owned()
 }
 
 fn name_of_host(host: &str) -> Option<NodeId> {
@@ -250,124 +232,45 @@ fn name_of_host(host: &str) -> Option<NodeId> {
     label.replace('_', "-").parse().ok()
 }
 
-/// Checks how a node without a certificate would get one, and describes that.
-pub(crate) fn describe_first_start(run: &Run) -> Result<String, Failure> {
-    let Some(token) = token(run)? else {
-        return Ok(format!(
-            "the issuer {} makes its own certificate",
-            name(run)?
-        ));
-    };
-    let on = expiry(&token);
-    if until(token.expires()).is_zero() {
-        return Err(enroll_failure(EnrollError::TokenExpired { on }));
-    }
-    Ok(format!(
-        "a token for cluster {}, valid until {on}",
-        token.cluster()
-    ))
+fn unusable(error: IdentityError) -> Failure {
+    Failure::configuration(&error).hint(identity_hint(&error))
 }
 
-/// Returns the identity, and gets the first certificate if necessary. Returns `None` if a signal ends the wait for it.
-pub(crate) fn obtain(
-    run: &Run,
-    seeds: &BTreeSet<String>,
-    signals: &Signals,
-) -> Result<Option<Identity>, Failure> {
-    if let Some(identity) = load(run, None)? {
-        return Ok(Some(identity));
-    }
-
-    let identity = match (token(run)?, &run.ca) {
-        (Some(token), _) => enroll(token, run, seeds, signals)?,
-        (None, Some(ca)) => Some(issue_own(ca, run)?),
-        (None, None) => unreachable!("`load` has found a token or a CA"),
-    };
-    let secrets = secrets(run)?;
-    identity
-        .map(|identity| trusting(identity, &secrets))
-        .transpose()
-}
-
-fn issue_own(ca: &Path, run: &Run) -> Result<Identity, Failure> {
-    let identity = load_authority(ca)?
-        .identity(&name(run)?, run.cert_lifetime)
-        .map_err(Failure::configuration)?;
-    let Some(dir) = dir_for_new(run) else {
-        return Ok(identity);
-    };
-    identity
-        .save_in(&dir)
-        .map_err(|source| enroll_failure(EnrollError::Save { path: dir, source }))
-}
-
-fn enroll(
-    token: JoinToken,
-    run: &Run,
-    seeds: &BTreeSet<String>,
-    signals: &Signals,
-) -> Result<Option<Identity>, Failure> {
-    let mut enrollment = Enrollment::new(token).seeds(seeds);
-    if let Some(dir) = dir_for_new(run) {
-        enrollment = enrollment.dir(dir);
-    }
-    if let Some(node) = &run.node {
-        enrollment = enrollment.expect_node(node.clone());
-    }
-
-    let mut wait = Wait::default();
-    loop {
-        match enrollment.identity(ATTEMPT_TIMEOUT) {
-            Ok(identity) => return Ok(Some(identity)),
-            Err(error @ EnrollError::Unavailable { .. }) => wait.report(&error),
-            Err(error) => return Err(enroll_failure(error)),
+fn explain(conflict: Conflict, run: &Run) -> Failure {
+    let failure = Failure::configuration(&conflict);
+    match conflict {
+        Conflict::NoSource => match run.tls_dir.as_ref().map(|dir| stored(dir, run)) {
+            Some(Err(missing)) => missing,
+            Some(Ok(_)) | None => failure.hint(format!(
+                "'nodosum secret create --cluster NAME' makes a secret for all nodes; for a certificate, {NEW_CERTIFICATE}"
+            )),
+        },
+        Conflict::NoName => {
+            Failure::configuration(format!("the host's name {:?} cannot name a node", host_name()))
+                .hint("add --node NAME, with another name on each host")
         }
-        if signals.stop.try_recv().is_ok() {
-            return Ok(None);
-        }
+        Conflict::Identity(error @ IdentityError::Validity { .. }) => start_failure(error.into()),
+        Conflict::Identity(error) => unusable(error),
+        Conflict::UnreadableToken(_) => failure,
+        Conflict::Enroll(error) => enroll_failure(error),
+        Conflict::SignOwn(_) => failure.hint("check --ca and the clock"),
+        Conflict::UntrustedCa(_) => failure.hint("add it to ca.pem in tls_dir, or correct --ca"),
+        Conflict::OtherState { .. } => failure.hint(format!(
+            "give the node the settings that it had, or empty {} to make it a new one",
+            run.state_dir.clone().unwrap_or_default().display()
+        )),
+        Conflict::NeedsRestart => failure.hint("put its files back, or restart it"),
     }
 }
 
-/// Waits until the node's certificate is valid, if issuers renew it. Returns `false` if a signal ends the wait.
-pub(crate) fn await_renewal(builder: &mut Builder, signals: &Signals) -> Result<bool, Failure> {
-    let mut wait = Wait::default();
-    loop {
-        match builder.renew_if_expired(ATTEMPT_TIMEOUT) {
-            Ok(()) => return Ok(true),
-            Err(StartError::Enroll(error @ EnrollError::Unavailable { .. })) => wait.report(&error),
-            Err(StartError::Enroll(error)) => {
-                let failure = enroll_failure(error);
-                let message = format!("cannot renew the certificate: {}", failure.message);
-                return Err(Failure { message, ..failure });
-            }
-            Err(error) => return Err(start_failure(error)),
-        }
-        if signals.stop.try_recv().is_ok() {
-            return Ok(false);
-        }
-    }
-}
-
-#[derive(Default)]
-struct Wait {
-    next_warning: Option<Deadline>,
-}
-
-impl Wait {
-    fn report(&mut self, error: &EnrollError) {
-        if self.next_warning.is_none_or(Deadline::is_over) {
-            log::warn!(target: "node", error:%; "waiting for a certificate; is an issuer running?");
-            self.next_warning = Some(Deadline::after(WARNING_INTERVAL));
-        }
-    }
-}
-
-fn enroll_failure(error: EnrollError) -> Failure {
+pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
     let hint = match &error {
         EnrollError::Identity(error) => identity_hint(error),
         EnrollError::TokenExpired { .. } => "make a new one with 'nodosum token create'",
         EnrollError::NoSeed => "add --seed HOST:PORT with the address of any member",
-        EnrollError::OtherCluster { .. } => "check --seed, and which CA has made it",
+        EnrollError::OtherCluster { .. } => {
+            "check --seed, and compare the CAs in 'nodosum token inspect' or 'nodosum tls inspect' with 'nodosum tls status'"
+        }
         EnrollError::Save { .. } => "choose a writable --tls-dir DIR or --state-dir DIR",
         EnrollError::Refused(IssuerRefusal::Name) => {
             "leave out --node, or make a token for this name with 'nodosum token create --node'"
@@ -375,14 +278,115 @@ fn enroll_failure(error: EnrollError) -> Failure {
         EnrollError::Refused(IssuerRefusal::Denied) => {
             "remove its line from the members' denied_file, or give the node a new token and empty directories"
         }
-        EnrollError::Refused(IssuerRefusal::CaExpiring) => {
-            "docs/OPERATING.md has the steps, under 'Replacing the authority'"
-        }
+        EnrollError::Refused(IssuerRefusal::CaExpiring) => REPLACE_CA,
         _ => {
             "check --ca and the clocks; or give the node a new certificate, or a new token and empty directories"
         }
     };
     Failure::configuration(&error).hint(hint)
+}
+
+/// Something that a person should change, although the node runs with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Concern {
+    /// What `doctor` calls the check.
+    pub(crate) subject: String,
+    pub(crate) message: String,
+    pub(crate) hint: String,
+    /// True if a setting has no effect, so that `config check` fails.
+    pub(crate) is_mistake: bool,
+}
+
+impl Concern {
+    fn new(subject: &str, message: impl ToString, hint: impl Into<String>) -> Self {
+        Self {
+            subject: subject.to_owned(),
+            message: message.to_string(),
+            hint: hint.into(),
+            is_mistake: false,
+        }
+    }
+}
+
+/// Returns the warnings of a decision, and those about the node's files.
+pub(crate) fn concerns(run: &Run, decision: &Decision) -> Vec<Concern> {
+    let mut concerns: Vec<Concern> = decision.warnings.iter().map(concern).collect();
+
+    if matches!(decision.plan, Plan::Join(_)) && run.seeds.is_empty() && run.seeds_file.is_none() {
+        let hint = "set seeds, or start the node with --seed HOST:PORT";
+        concerns.push(Concern::new("token", EnrollError::NoSeed, hint));
+    }
+    for path in readable_by_clients(run) {
+        let path = path.display();
+        concerns.push(Concern::new(
+            "permissions",
+            format!("every user of the admin socket can read {path}, because both have one group"),
+            format!("give it to the node's user alone: chown USER {path} && chmod 600 {path}"),
+        ));
+    }
+    concerns
+}
+
+fn concern(warning: &Warning) -> Concern {
+    match warning {
+        Warning::Idle(idle) => {
+            let hint = match idle {
+                Idle::Untrusted(_) => {
+                    "add that CA to the node's ca.pem; or, if it has been replaced, put the new one into the directory of --ca"
+                }
+                Idle::OtherCertificate(_) => {
+                    "put the certificate's CA into the directory of --ca, or give the node a certificate of the CA there"
+                }
+            };
+            Concern {
+                is_mistake: true,
+                ..Concern::new("issuer", warning, hint)
+            }
+        }
+        Warning::UnusedToken(_) => Concern::new(
+            "token",
+            warning,
+            "to join with the token, stop the node and empty tls_dir and state_dir; otherwise remove the token",
+        ),
+        Warning::BareFingerprints(_) => Concern::new(
+            "deny-list",
+            warning,
+            "write 'key KEY' as in 'nodosum members -o wide', 'node NAME', or a line of 'nodosum token inspect'",
+        ),
+        Warning::CaExpires(expiry) => {
+            let message = format!(
+                "a CA above the certificate expires on {}",
+                date(expiry.expires_at)
+            );
+            Concern::new("CA", message, REPLACE_CA)
+        }
+    }
+}
+
+pub(crate) fn date(time: SystemTime) -> String {
+    let time = Timestamp::try_from(time).unwrap_or(Timestamp::MAX);
+    time.to_string()
+}
+
+/// Returns the secret files that the group of the admin socket can read.
+fn readable_by_clients(run: &Run) -> Vec<PathBuf> {
+    const GROUP_MAY_READ: u32 = 0o040;
+    let Some(group) = shared_group(run.admin.path.as_deref()) else {
+        return Vec::new();
+    };
+
+    let files = [
+        run.secret_file.clone(),
+        run.token_file.clone(),
+        run.ca.as_ref().map(|dir| dir.join("ca.key")),
+        certificate_dir(run).map(|dir| dir.join("node.key")),
+    ];
+    let mut files: Vec<PathBuf> = files.into_iter().flatten().collect();
+    files.retain(|path| {
+        fs::metadata(path)
+            .is_ok_and(|file| file.gid() == group && file.mode() & GROUP_MAY_READ != 0)
+    });
+    files
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! symbolic link that gets a new target, as with a Kubernetes ConfigMap.
 //!
 //! The deny-list contains certificates that this node refuses, for example because somebody has stolen them. Each line
-//! contains a SHA-256 fingerprint, or `node NAME`. The node reads the deny-list at its start, and again when the
+//! is `key HASH`, `node NAME`, `token HASH` or a bare SHA-256 fingerprint. The node reads the deny-list at its start, and again when the
 //! file changes. If one line is invalid, the node refuses the whole list. If the node ignored the invalid line,
 //! it would accept a certificate that the user wants to deny.
 
@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, fs::File, io, path::Path};
 
 use nodosum::{
     Fingerprint, NodeId,
-    program::{check_seed, text_file},
+    program::{check_seed, redact, text_file},
 };
 
 use crate::{args::Run, values::seed};
@@ -52,31 +52,48 @@ pub(crate) fn read_seeds(path: &Path) -> Result<BTreeSet<String>, String> {
         .collect())
 }
 
+#[derive(Default)]
+pub(crate) struct DenyList {
+    pub(crate) entries: BTreeSet<Fingerprint>,
+    /// The number of lines that do not say what they name.
+    pub(crate) bare: usize,
+}
+
 /// Reads the deny-list from the file `run.denied_file`. Returns an empty set if no such file is configured.
 pub(crate) fn denied_of(run: &Run) -> Result<BTreeSet<Fingerprint>, String> {
+    deny_list_of(run).map(|list| list.entries)
+}
+
+pub(crate) fn deny_list_of(run: &Run) -> Result<DenyList, String> {
+    let mut list = DenyList::default();
     let Some(path) = &run.denied_file else {
-        return Ok(BTreeSet::new());
+        return Ok(list);
     };
     let shown = path.display();
     let text = read_list(path, MAX_DENIED_BYTES)
         .map_err(|error| format!("cannot read the deny-list in {shown}: {error}"))?;
 
-    let mut denied = BTreeSet::new();
     for (line, entry) in entries(&text) {
-        let fingerprint =
-            parse_fingerprint(entry).map_err(|why| format!("{shown}:{line}: {why}"))?;
-        denied.insert(fingerprint);
+        let fingerprint = match entry.split_once(char::is_whitespace) {
+            Some(("node", name)) => NodeId::new(name.trim())
+                .map(|node| Fingerprint::of_node(&node))
+                .map_err(|error| error.to_string()),
+            Some((kind @ ("key" | "token"), hash)) => hash
+                .trim()
+                .parse()
+                .map_err(|_| format!("'{kind}' needs 64 hexadecimal digits")),
+            Some(_) | None => {
+                list.bare += 1;
+                parse_fingerprint(entry)
+            }
+        };
+        let fingerprint = fingerprint.map_err(|why| format!("{shown}:{line}: {why}"))?;
+        list.entries.insert(fingerprint);
     }
-    Ok(denied)
+    Ok(list)
 }
 
 fn parse_fingerprint(entry: &str) -> Result<Fingerprint, String> {
-    if let Some(("node", name)) = entry.split_once(char::is_whitespace) {
-        return NodeId::new(name.trim())
-            .map(|node| Fingerprint::of_node(&node))
-            .map_err(|error| error.to_string());
-    }
-
     // Without an option, OpenSSL prints SHA-1, from which nobody can compute the SHA-256 fingerprint.
     if entry.to_ascii_lowercase().starts_with("sha1 fingerprint=") {
         return Err("a SHA-1 fingerprint; add -sha256 to 'openssl x509 -fingerprint'".to_owned());
@@ -93,7 +110,13 @@ fn read_list(path: &Path, most: u64) -> io::Result<String> {
         // It is probably UTF-16 without a byte order mark, or appended to UTF-8.
         return Err(io::Error::other("it is not saved as UTF-8 text"));
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+
+    // Errors quote single lines, in which nothing shows that they are part of a key.
+    let text = String::from_utf8_lossy(&bytes).into_owned();
+    if entries(&text).iter().any(|(_, line)| redact(line) != *line) {
+        return Err(io::Error::other("it contains a key, a secret or a token"));
+    }
+    Ok(text)
 }
 
 /// Returns the entries of a list file, each with its line number (from 1). Skips empty lines and

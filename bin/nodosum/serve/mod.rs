@@ -8,6 +8,8 @@ pub(crate) mod lists;
 pub(crate) mod log_writer;
 pub(crate) mod logging;
 pub(crate) mod notify;
+mod prepare;
+mod review;
 pub(crate) mod run;
 pub(crate) mod settings;
 pub(crate) mod signals;

@@ -2,7 +2,8 @@
 //!
 //! The command starts with these steps, in this order:
 //!
-//! - Load the settings and the certificate. With a token or an expired certificate, wait for an issuer.
+//! - Load the settings and the certificate. With a token or an expired certificate, wait for an issuer; see
+//!   [`prepare`](mod@crate::serve::prepare).
 //! - Create the admin socket, through which commands such as `nodosum members` will reach the node.
 //! - Register the built-in application `echo`.
 //! - Start the node.
@@ -35,16 +36,14 @@ use crate::{
     ask::status,
     print::{Exit, Failure, cannot},
     serve::{
-        configure::{check_combination, configure, start_failure},
-        credentials,
-        lists::seeds_of,
+        configure::start_failure,
         logging,
         notify::Notify,
+        prepare::{Prepared, prepare},
         settings,
         signals::Signals,
         upkeep::Upkeep,
         variables,
-        watch::Watches,
     },
     sys,
 };
@@ -61,9 +60,8 @@ pub(crate) const CLOCK: &str = "clock";
 const ECHO_WORKERS: usize = 2;
 
 pub(crate) fn run() -> Result<Exit, Failure> {
-    let settings = settings::load()?;
-    let args = &settings.run;
-    logging::init(args.log_format, &settings.log_filter());
+    let mut settings = settings::load()?;
+    logging::init(settings.run.log_format, &settings.log_filter());
     for warning in variables::warnings() {
         log::warn!(target: "node", "{warning}");
     }
@@ -71,21 +69,20 @@ pub(crate) fn run() -> Result<Exit, Failure> {
     raise_descriptor_limit();
     keep_memory_private();
 
-    check_combination(args)?;
-    let watches = Watches::new(args);
-    // Skips invalid lines of the seeds file; `Upkeep` logs them later. But the node does not start if the file is
-    // unreadable, or if a seed in the settings is invalid.
-    let seeds = seeds_of(args).map_err(Failure::configuration)?.valid;
-    let Some(identity) = credentials::obtain(args, &seeds, &signals)? else {
+    let notify = Notify::from_env();
+    let Some(Prepared {
+        builder,
+        node: name,
+        seeds,
+        watches,
+    }) = prepare(&mut settings, &signals, &notify)?
+    else {
         return Ok(Exit::Done);
     };
-    let mut builder = configure(Node::builder(identity.clone()), args, &seeds)?;
-    if !credentials::await_renewal(&mut builder, &signals)? {
-        return Ok(Exit::Done);
-    }
+    let args = &settings.run;
     // The default socket path contains the node's name. So a second node with the same name fails here, before it can
     // disturb the cluster.
-    let socket = bind(&place(args.admin.path.as_deref(), identity.node())?)?;
+    let socket = bind(&place(args.admin.path.as_deref(), &name)?)?;
     settings::publish(&settings);
 
     let (node, _echo) = start_with_echo(builder, start_failure)?;
@@ -99,7 +96,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
         }
     };
 
-    let mut upkeep = Upkeep::new(settings, seeds, watches, Notify::from_env());
+    let mut upkeep = Upkeep::new(settings, seeds, watches, notify);
     let exit = run_until_stopped(&node, &signals, &mut upkeep);
 
     upkeep.notify.send("STOPPING=1");

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     args::{self, Run},
     print::Failure,
-    serve::{config_file, limits::Limits, logging, variables},
+    serve::{config_file, credentials::Concern, limits::Limits, logging, variables},
 };
 
 /// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as text. The rows have
@@ -123,17 +123,15 @@ fn redacted(failure: Failure) -> Failure {
     }
 }
 
-/// Refuses a setting that contains a secret or a token, because settings are shown and logged.
-fn check_no_secret(rows: &[Setting]) -> Result<(), Failure> {
-    for row in rows {
-        if row.values.iter().any(|value| redact(value) != *value) {
-            let why = format!("{}: {} contains a secret or a token", row.origin, row.key);
-            return Err(Failure::configuration(why).hint(
-                "put it in a file for --secret-file or --token-file, or in NODOSUM_SECRET or NODOSUM_TOKEN",
-            ));
-        }
+/// Refuses a setting that contains a key, a secret or a token, because settings are shown and logged.
+fn check_no_secret(origin: &str, key: &str, value: &str) -> Result<(), Failure> {
+    if redact(value) == value {
+        return Ok(());
     }
-    Ok(())
+    let why = format!("{origin}: {key} contains a key, a secret or a token");
+    Err(Failure::configuration(why).hint(
+        "settings name files and directories; only NODOSUM_SECRET and NODOSUM_TOKEN hold the text itself",
+    ))
 }
 
 fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
@@ -142,7 +140,7 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
         .try_get_one::<PathBuf>("config")
         .map_err(|_| Failure::usage("this command has no settings"))?;
     let mut entries = match file {
-        Some(file) => config_file::read(file)?,
+        Some(file) => read_file(file)?,
         None => Vec::new(),
     };
 
@@ -162,8 +160,26 @@ fn resolve(line: Vec<OsString>) -> Result<Settings, Failure> {
         .iter()
         .map(|arg| setting(arg, &matches, &entries))
         .collect();
-    check_no_secret(&rows)?;
+    for row in &rows {
+        check_no_secret(&row.origin, &row.key, &row.values.join(" "))?;
+    }
     Ok(Settings { run, rows })
+}
+
+/// Reads the configuration file. The mistakes of a key file are not shown, because they would quote the key.
+fn read_file(path: &Path) -> Result<Vec<Setting>, Failure> {
+    config_file::read(path).map_err(|failure| {
+        let Ok(text) = nodosum::program::read_file(path, false) else {
+            return failure;
+        };
+        check_no_secret(
+            &path.display().to_string(),
+            "it",
+            &String::from_utf8_lossy(&text),
+        )
+        .err()
+        .unwrap_or(failure)
+    })
 }
 
 /// Returns the flags of the innermost subcommand in `line`.
@@ -217,6 +233,8 @@ fn read_variables(arg: &Arg, entries: &mut Vec<Setting>) -> Result<(), Failure> 
         return Ok(());
     };
 
+    // An error about one piece of a key would print that piece.
+    check_no_secret(&origin, key, &text)?;
     let values = if is_many(arg) {
         pieces(&text, key == "tags")
     } else {
@@ -331,6 +349,13 @@ pub(crate) fn publish_reload_errors(errors: Vec<String>) {
     *RELOAD_ERRORS.lock() = errors;
 }
 
+/// What a person should change in the settings and files of the node in this process.
+static CONCERNS: Mutex<Vec<Concern>> = Mutex::new(Vec::new());
+
+pub(crate) fn publish_concerns(concerns: Vec<Concern>) {
+    *CONCERNS.lock() = concerns;
+}
+
 /// What a running node reports about its settings.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct InUse {
@@ -340,6 +365,8 @@ pub(crate) struct InUse {
     /// Why the node has refused changed files.
     #[serde(default)]
     pub(crate) reload_errors: Vec<String>,
+    #[serde(default)]
+    pub(crate) concerns: Vec<Concern>,
 }
 
 impl InUse {
@@ -355,6 +382,7 @@ pub(crate) fn in_use() -> InUse {
         settings: IN_USE.lock().clone(),
         limits,
         reload_errors: RELOAD_ERRORS.lock().clone(),
+        concerns: CONCERNS.lock().clone(),
     }
 }
 

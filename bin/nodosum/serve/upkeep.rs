@@ -3,7 +3,7 @@
 //! - Apply changed settings.
 //! - Read the seeds file regularly. A seed is the address of another node.
 //! - Load the certificates and the deny-list after their files have changed.
-//! - Warn if the certificate expires soon.
+//! - Warn if the certificate expires soon, and of all that the [`review`](super::review) finds.
 //! - Report the state of the node to systemd.
 //!
 //! When a SIGHUP signal arrives, the upkeep reloads the certificates, the deny-list, the seeds, the tags and the log
@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{CertificateSource, CommandError, Node, program::redact};
+use nodosum::{CertificateSource, CommandError, Node, credentials::Plan, program::redact};
 
 use crate::{
     args::Run,
@@ -31,6 +31,7 @@ use crate::{
         lists::{Seeds, denied_of, seeds_of},
         logging,
         notify::Notify,
+        review::Review,
         settings::{self, Settings},
         watch::{Stamps, Watches},
     },
@@ -54,7 +55,8 @@ const MIN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The settings that a reload applies. All other settings need a restart of the node.
-const RELOADED: [&str; 7] = [
+const RELOADED: [&str; 9] = [
+    "ca",
     "denied_file",
     "log",
     "secret_file",
@@ -62,6 +64,7 @@ const RELOADED: [&str; 7] = [
     "seeds_file",
     "tags",
     "tls_dir",
+    "token_file",
 ];
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
@@ -75,6 +78,7 @@ pub(crate) struct Upkeep {
     /// The last error about the seeds. It is kept so that a repeated error is logged only once.
     wrong_seeds: Option<String>,
     watches: Watches,
+    review: Review,
     /// The advice in the last warning about the node's addresses, kept so that the same advice is not
     /// logged twice in a row. `None` if the last check found no problem.
     wrong_address: Option<&'static str>,
@@ -98,6 +102,7 @@ impl Upkeep {
             wrong_seeds: None,
             wrong_address: None,
             watches,
+            review: Review::new(),
             notify,
             status: String::new(),
             expiry_at: clock::now(),
@@ -117,7 +122,8 @@ impl Upkeep {
         }
         self.update_certificate(node);
         self.update_deny_list(node);
-        self.publish_reload_errors();
+        self.publish_reload_errors(node);
+        self.review.tick(node, &self.settings.run);
 
         let now = clock::now();
         if self.expiry_at <= now {
@@ -179,6 +185,7 @@ impl Upkeep {
         let result = reload_certificates(node, &self.settings.run);
         if result.is_ok() {
             self.expiry_at = clock::now();
+            self.review.hasten();
         }
         if let Some(error) = self.watches.certificates.note(stamps, &result) {
             log::error!(target: "node", error; "{CERTIFICATES_KEPT}");
@@ -193,13 +200,16 @@ impl Upkeep {
         }
 
         let result = reload_denied(node, &self.settings.run);
+        if result.is_ok() {
+            self.review.hasten();
+        }
         if let Some(error) = self.watches.deny_list.note(stamps, &result) {
             log::error!(target: "node", error; "{DENY_LIST_KEPT}");
         }
     }
 
-    /// Lets `nodosum doctor` see that the node does not use its files as they are now.
-    fn publish_reload_errors(&self) {
+    /// Lets `nodosum doctor` and `nodosum tls status` see that the node does not use its files as they are now.
+    fn publish_reload_errors(&self, node: &Node) {
         let mut errors = Vec::new();
         if let Some(error) = self.watches.certificates.error() {
             errors.push(format!("the previous certificates stay in use: {error}"));
@@ -207,6 +217,7 @@ impl Upkeep {
         if let Some(error) = self.watches.deny_list.error() {
             errors.push(format!("the previous deny-list stays in use: {error}"));
         }
+        node.set_reload_error(errors.first().cloned());
         settings::publish_reload_errors(errors);
     }
 
@@ -261,6 +272,9 @@ impl Upkeep {
             self.settings.clone()
         });
 
+        // Until a restart, the node's files are those in the directory that it has locked.
+        new.run.state_dir.clone_from(&self.settings.run.state_dir);
+
         let before = &self.settings.run;
         let after = &new.run;
         let mut kept = Vec::new();
@@ -286,11 +300,12 @@ impl Upkeep {
         }
 
         if kept.contains(&"tls_dir") {
-            kept.push("secret_file");
+            kept.extend(["ca", "secret_file", "token_file"]);
         }
 
         // Makes the next call of `tick` check the expiry date of the new certificate.
         self.expiry_at = clock::now();
+        self.review.hasten();
         if kept.contains(&"tags") {
             // The node has refused the new tags, so the settings keep the old ones. Otherwise, the next reload would
             // see no change and would not try the new tags again.
@@ -339,14 +354,13 @@ const CERTIFICATES_KEPT: &str = "certificates not reloaded; the previous ones st
 const DENY_LIST_KEPT: &str = "deny-list not reloaded; the previous one stays in use";
 
 fn reload_certificates(node: &Node, settings: &Run) -> Outcome {
-    if !credentials::is_configured(settings) {
-        return Ok(());
-    }
-    let loaded = credentials::load(settings, Some(node.id())).map_err(|failure| failure.message)?;
-    let Some(identity) = loaded else {
-        return Ok(());
+    let decision = credentials::read(settings, Some(node))
+        .and_then(|inputs| credentials::decide(settings, &inputs))
+        .map_err(|failure| redact(&failure.message))?;
+    let Plan::Start(own, _) = decision.plan else {
+        unreachable!("a running node gets no first identity");
     };
-    node.renew_identity(identity)?;
+    node.renew_credentials(*own)?;
 
     let status = node.status();
     let remaining = match status.certificate.source {

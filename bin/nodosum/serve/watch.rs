@@ -38,7 +38,11 @@ pub(crate) struct Stamps(Vec<Option<Stamp>>);
 
 impl Stamps {
     pub(crate) fn of_certificates(run: &Run) -> Self {
-        let mut stamps: Vec<_> = run.secret_file.iter().map(|path| Stamp::of(path)).collect();
+        let texts = run.secret_file.iter().chain(&run.token_file);
+        let mut stamps: Vec<_> = texts.map(|path| Stamp::of(path)).collect();
+        if let Some(dir) = &run.ca {
+            stamps.extend(["ca.pem", "ca.key"].map(|name| Stamp::of(&dir.join(name))));
+        }
         if let Some(dir) = certificate_dir(run).or_else(|| run.tls_dir.clone()) {
             let files = ["node.pem", "node.key", "ca.pem"];
             stamps.extend(files.map(|name| Stamp::of(&dir.join(name))));

@@ -2,12 +2,12 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use nodosum::program::json::SCHEMA;
+use nodosum::program::{json::SCHEMA, redact};
 use serde::Serialize;
 
 use crate::{
     print::{Failure, Paint, clean, duration, join, plural},
-    serve::configure::NEW_CERTIFICATE,
+    serve::{configure::NEW_CERTIFICATE, credentials::Concern},
 };
 
 pub(super) const CERTIFICATE: &str = "certificate";
@@ -21,7 +21,7 @@ pub(super) enum Level {
 }
 
 /// The result of one check.
-#[derive(Debug, Serialize)]
+#[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     pub(super) level: Level,
     /// The name of the thing that the doctor has checked, such as `certificate`.
@@ -43,10 +43,11 @@ pub(super) fn finding(
     Finding {
         level,
         subject: subject.to_owned(),
-        message: message.into(),
+        // Somebody may have typed a secret in the place of a file name.
+        message: redact(&message.into()),
         hint: match level {
             Level::Ok => None,
-            Level::Warn | Level::Fail => Some(hint.into()),
+            Level::Warn | Level::Fail => Some(redact(&hint.into())),
         },
     }
 }
@@ -69,6 +70,15 @@ pub(super) fn failed(subject: &str, failure: &Failure) -> Finding {
     let message = join(failure.message.lines(), "; ").replace("; error: ", "; ");
     let hint = failure.hint.as_deref().unwrap_or("see docs/OPERATING.md");
     fail(subject, message, hint)
+}
+
+pub(super) fn concern(concern: Concern) -> Finding {
+    let level = if concern.is_mistake {
+        Level::Fail
+    } else {
+        Level::Warn
+    };
+    finding(level, &concern.subject, concern.message, concern.hint)
 }
 
 /// Returns the finding about the expiry of the certificate of `name`.

@@ -15,10 +15,14 @@ mod seeds;
 use std::path::Path;
 
 use jiff::Timestamp;
-use nodosum::{CertificateSource, Identity, IdentityError, program::json};
+use nodosum::{
+    CertificateSource, Identity, IdentityError,
+    credentials::{Plan, Step},
+    program::json,
+};
 
 use self::finding::{
-    CERTIFICATE, Finding, Level, Report, expiry, fail, failed, from_secret, ok, warn,
+    CERTIFICATE, Finding, Level, Report, concern, expiry, fail, failed, from_secret, ok, warn,
 };
 use crate::{
     admin::client,
@@ -75,11 +79,11 @@ fn examine(args: &Doctor) -> Vec<Finding> {
             findings.push(failed("configuration", &failure));
             args.tls_dir
                 .as_ref()
-                .map(|dir| certificate(Identity::from_dir(dir)))
+                .map(|dir| vec![certificate(Identity::from_dir(dir))])
         }
     };
     let is_identity_checked = identity.is_some();
-    findings.extend(identity);
+    findings.extend(identity.into_iter().flatten());
 
     let status = client::status(&args.admin);
     findings.extend(machine::check(status.is_ok().then_some(&args.admin)));
@@ -99,6 +103,8 @@ fn examine(args: &Doctor) -> Vec<Finding> {
             "name it with --tls-dir DIR",
         ));
     }
+    // The running node has the same concerns as its settings.
+    of_node.retain(|found| !findings.contains(found));
     findings.extend(of_node);
     findings
 }
@@ -138,15 +144,30 @@ fn configured_address(run: &Run, seeds: &[String]) -> Option<Finding> {
 }
 
 /// Checks what a node with these settings would start with.
-fn configured_identity(run: &Run) -> Finding {
-    match credentials::load(run, None) {
-        Ok(Some(identity)) => certificate(Ok(identity)),
-        Ok(None) => match credentials::describe_first_start(run) {
-            Ok(text) => ok(CERTIFICATE, format!("none yet; {text}")),
-            Err(failure) => failed(CERTIFICATE, &failure),
-        },
-        Err(failure) => failed(CERTIFICATE, &failure),
-    }
+fn configured_identity(run: &Run) -> Vec<Finding> {
+    let decision = match credentials::read(run, None).and_then(|it| credentials::decide(run, &it)) {
+        Ok(decision) => decision,
+        Err(failure) => return vec![failed(CERTIFICATE, &failure)],
+    };
+
+    let own = match &decision.plan {
+        Plan::Start(own, Step::SignOwn) => {
+            let name = own.identity().certificate_name();
+            ok(
+                CERTIFICATE,
+                format!("{name}, which the issuer renews at its start"),
+            )
+        }
+        Plan::Start(own, _) => certificate(Ok(own.identity().clone())),
+        first => ok(
+            CERTIFICATE,
+            format!("none yet; {}", credentials::describe(first)),
+        ),
+    };
+    let concerns = credentials::concerns(run, &decision)
+        .into_iter()
+        .map(concern);
+    [own].into_iter().chain(concerns).collect()
 }
 
 fn certificate(loaded: Result<Identity, IdentityError>) -> Finding {

@@ -12,7 +12,7 @@ use nodosum::{
 
 use super::{
     clocks,
-    finding::{Finding, Level, expiry, fail, failed, finding, from_secret, ok, warn},
+    finding::{Finding, Level, concern, expiry, fail, failed, finding, from_secret, ok, warn},
     seeds,
 };
 use crate::{
@@ -149,6 +149,11 @@ fn renewal(status: &Status) -> Option<Finding> {
             HINT,
         ));
     }
+    if let Some(why) = &status.certificate_save_error {
+        let message = format!("a restart would lose the renewed certificate: {why}");
+        let hint = "set state_dir, or let the node write to node.pem";
+        return Some(warn(RENEWAL, message, hint));
+    }
     if !status.issuers.is_empty() {
         return Some(ok(RENEWAL, format!("by {}", join(&status.issuers, ", "))));
     }
@@ -192,14 +197,15 @@ fn roster(status: &Status) -> Option<Finding> {
     Some(warn("state directory", message, hint))
 }
 
-/// Warns of changed files that the node has refused. A node of an earlier version reports none.
+/// Warns of changed files that the node has refused, and of its concerns. A node of an earlier version reports none.
 fn reloads(admin: &Admin) -> Result<Vec<Finding>, Failure> {
     let hint =
         "correct the file; the node then loads it by itself, but would not start with it as it is";
-    let errors = client::settings(admin)?.reload_errors;
+    let in_use = client::settings(admin)?;
+    let errors = in_use.reload_errors.into_iter();
+    let errors = errors.map(|error| warn("reload", error, hint));
     Ok(errors
-        .into_iter()
-        .map(|error| warn("reload", error, hint))
+        .chain(in_use.concerns.into_iter().map(concern))
         .collect())
 }
 

@@ -1,0 +1,113 @@
+//! Collects what the members say about their certificates and CAs, for `nodosum tls status` and `nodosum tls renew`.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use nodosum::{
+    CaId, MemberStatus, Node, NodeId, TrustReport,
+    credentials::{Lag, Round, laggards},
+    program::{Question, json::SCHEMA},
+};
+use serde::{Deserialize, Serialize};
+
+use super::protocol::Survey;
+use crate::print::{Exit, Failure};
+
+/// The answer to `nodosum tls status`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Trust {
+    pub(crate) schema: u32,
+    pub(crate) node: NodeId,
+    pub(crate) members: Vec<Member>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) node: NodeId,
+    /// `None` if the member has not answered.
+    pub(crate) fingerprint_sha256: Option<String>,
+    pub(crate) ca: Option<String>,
+    pub(crate) trusted_cas: Vec<String>,
+    pub(crate) signs_with: Option<String>,
+    /// Why it has not answered, would not survive a restart, or lags in the round.
+    pub(crate) problem: Option<String>,
+    pub(crate) renewing: bool,
+    pub(crate) renewal_error: Option<String>,
+}
+
+pub(super) fn survey(
+    node: &Node,
+    survey: &Survey,
+    question: Question,
+    timeout: Duration,
+) -> Result<Trust, Failure> {
+    let round = survey.round.map(round).transpose()?;
+    let target: Option<Vec<CaId>> = survey.to.iter().map(|id| CaId::from_hex(id)).collect();
+    let target = target.ok_or_else(|| Failure::usage("'to' is no list of the ids of CAs"))?;
+    // A node that has not joined knows no members, and would call every round complete.
+    if round.is_some() && !node.status().ready {
+        return Err(Failure::new(Exit::Unmet, "the node is not ready"));
+    }
+
+    let mut members = node.members();
+    members.retain(|member| member.status != MemberStatus::Left);
+    if let Some(nodes) = &survey.nodes {
+        members.retain(|member| nodes.contains(&member.node));
+    }
+    let (dead, living): (Vec<_>, Vec<_>) = members
+        .into_iter()
+        .partition(|member| member.status == MemberStatus::Dead);
+
+    let living: Vec<NodeId> = living.into_iter().map(|member| member.node).collect();
+    let mut reports = node.trust_reports(&living, question, timeout);
+    for member in dead {
+        reports.insert(member.node, Err("it is dead".to_owned()));
+    }
+
+    let mut lags = match round {
+        Some(round) => laggards(&reports, round, &target),
+        None => BTreeMap::new(),
+    };
+    let members = reports
+        .into_iter()
+        .map(|(node, report)| member(lags.remove(&node), node, report))
+        .collect();
+    Ok(Trust {
+        schema: SCHEMA,
+        node: node.id().clone(),
+        members,
+    })
+}
+
+fn round(number: u8) -> Result<Round, Failure> {
+    match number {
+        1 => Ok(Round::Trust),
+        2 => Ok(Round::Switch),
+        3 => Ok(Round::Remove),
+        _ => Err(Failure::usage("a rotation has the rounds 1 to 3")),
+    }
+}
+
+fn member(lag: Option<Lag>, node: NodeId, report: Result<TrustReport, String>) -> Member {
+    match report {
+        Ok(report) => Member {
+            node,
+            fingerprint_sha256: Some(report.certificate.to_string()),
+            ca: report.chain.first().map(CaId::to_string),
+            trusted_cas: report.trusted.iter().map(CaId::to_string).collect(),
+            signs_with: report.signs_with.map(|ca| ca.to_string()),
+            problem: lag.map(|lag| lag.to_string()).or(report.problem),
+            renewing: report.is_renewal_requested,
+            renewal_error: report.request_error,
+        },
+        Err(why) => Member {
+            node,
+            fingerprint_sha256: None,
+            ca: None,
+            trusted_cas: Vec::new(),
+            signs_with: None,
+            problem: Some(why),
+            renewing: false,
+            renewal_error: None,
+        },
+    }
+}

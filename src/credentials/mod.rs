@@ -1,0 +1,25 @@
+//! Decides what a node is and whom it trusts, when it renews its certificate, and what an issuer signs.
+//!
+//! This is a pure core: it has no file, socket, thread or clock. Unlike the other cores, it works on real certificates,
+//! through `trust`.
+//!
+//! - `decision` turns settings and stored files into a plan for the start, or names their conflict.
+//! - `held` has the [`Credentials`] of a node: its identity, and the CA with which it may sign.
+//! - `renewal` decides when a running node asks for a certificate and saves it.
+//! - `issuing` signs within quotas, and combines the replies of several issuers.
+//! - `denials` widens the denial of a certificate to its key.
+//! - `rounds` tells who lags in a rotation.
+
+mod decision;
+mod denials;
+mod held;
+mod issuing;
+mod renewal;
+mod rounds;
+
+pub use decision::{Conflict, Decision, Inputs, Plan, Roster, Warning, decide};
+pub use denials::Denials;
+pub use held::{Credentials, Idle, Step};
+pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
+pub use renewal::{Action, Notice, Renewal};
+pub use rounds::{Lag, Round, laggards};

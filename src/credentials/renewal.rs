@@ -1,0 +1,336 @@
+//! Decides when a running node renews its certificate.
+//!
+//! The node looks at the wall clock regularly. A timer for the whole time would miss a clock that is set, or a host
+//! that is suspended. A renewal is due between a half and three fifths of the certificate's validity, when the
+//! certificate is unfit, or when somebody asks for it. After a failure, each look tries again. So does a failed save.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use super::Credentials;
+use crate::{
+    names::Fingerprint,
+    observe::certificates::{CertificateSource, CertificateStatus, TrustReport},
+    trust::{Identity, Setback, Unsaved},
+};
+
+/// A node looks at the wall clock a hundred times in its certificate's validity, within these limits.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest pause between two attempts while the certificate is expired.
+const EXPIRED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The minimum time between two requested renewals. Any member can ask for one, and each costs a sync with all peers.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The minimum time between two warnings about the same trouble.
+const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// The renewals of one process.
+#[derive(Debug)]
+pub struct Renewal {
+    /// Spreads the nodes of a cluster over a tenth of the validity, which ends before the warnings about expiry begin.
+    share: u8,
+    state: State,
+    request: Request,
+    /// `None` if nothing would renew the certificate.
+    check_at: Option<Instant>,
+    /// No requested renewal starts before this time.
+    next_request_at: Instant,
+    /// A cluster without issuers renews by hand, and needs no warnings about failures.
+    has_seen_issuer: bool,
+    renewals: u64,
+    failures: u64,
+    failure: Option<Trouble<Setback>>,
+    unsaved: Option<Trouble<Unsaved>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Idle,
+    /// The driver carries out an [`Action`].
+    Busy,
+    /// The last renewal has brought a certificate that is due already.
+    Paused {
+        until: Instant,
+    },
+}
+
+/// The renewal that somebody has asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Request {
+    None,
+    Waiting,
+    InFlight,
+    Failed(Setback),
+}
+
+#[derive(Debug)]
+struct Trouble<Error> {
+    error: Error,
+    warned_at: Instant,
+}
+
+/// What the driver must do. It ends each action with [`Renewal::handle_failed`] or [`Renewal::handle_saved`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Sign a certificate with the node's own CA, install it and save it.
+    SignOwn,
+    /// Ask the issuers for a certificate, install it and save it.
+    Ask,
+    /// Save the current certificate.
+    Save,
+}
+
+/// What the driver must warn of.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// A renewal has failed.
+    Failed(Setback),
+    /// The new certificate is due already.
+    DueAlready,
+    /// The new certificate is in use, but the next start would not find it.
+    Unsaved(Unsaved),
+}
+
+impl Renewal {
+    /// Starts the checks. `share` is a random number.
+    pub fn new(now: Instant, share: u8) -> Self {
+        Self {
+            share,
+            state: State::Idle,
+            request: Request::None,
+            check_at: Some(now),
+            next_request_at: now,
+            has_seen_issuer: false,
+            renewals: 0,
+            failures: 0,
+            failure: None,
+            unsaved: None,
+        }
+    }
+
+    /// Returns when to call [`poll`](Self::poll) next.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.check_at
+    }
+
+    /// Returns what to do now. `is_joined` is false while the node does not know the issuers yet.
+    pub fn poll(
+        &mut self,
+        now: Instant,
+        wall: SystemTime,
+        own: &Credentials,
+        is_joined: bool,
+    ) -> Option<Action> {
+        if self.check_at.is_none_or(|at| now < at) {
+            return None;
+        }
+        if self.state == State::Busy || !is_joined {
+            self.check_at = Some(now + MIN_CHECK_INTERVAL);
+            return None;
+        }
+
+        self.check_at = Some(now + check_interval(own.identity(), wall));
+        let action = self.choose(now, wall, own)?;
+        self.state = State::Busy;
+        Some(action)
+    }
+
+    fn choose(&mut self, now: Instant, wall: SystemTime, own: &Credentials) -> Option<Action> {
+        let renew = match own.issuer() {
+            Some(_) => Action::SignOwn,
+            None => Action::Ask,
+        };
+
+        if self.request == Request::Waiting {
+            if now < self.next_request_at {
+                self.check_at = Some(self.next_request_at);
+                return None;
+            }
+            self.next_request_at = now + REQUEST_INTERVAL;
+            self.request = Request::InFlight;
+            return Some(renew);
+        }
+
+        let can_renew = match own.identity().source() {
+            CertificateSource::Secret => false,
+            CertificateSource::Issuer => true,
+            CertificateSource::Manual => own.issuer().is_some() || self.has_seen_issuer,
+        };
+        if !can_renew {
+            // New credentials, a new issuer or a request start the checks again.
+            self.check_at = None;
+            self.failure = None;
+            return None;
+        }
+
+        let is_due = own.is_unfit(wall) || wall >= self.renew_at(own.identity());
+        let is_paused = matches!(self.state, State::Paused { until } if now < until);
+        if is_due && !is_paused {
+            return Some(renew);
+        }
+        if !is_due {
+            // An attempt may have failed while the clock was wrong.
+            self.failure = None;
+        }
+        self.unsaved.as_ref().map(|_| Action::Save)
+    }
+
+    fn renew_at(&self, identity: &Identity) -> SystemTime {
+        let validity = validity(identity);
+        identity.not_before() + validity / 2 + validity / 10 / 256 * u32::from(self.share)
+    }
+
+    fn check_soon(&mut self, now: Instant) {
+        let soon = now + MIN_CHECK_INTERVAL;
+        self.check_at = Some(self.check_at.map_or(soon, |at| at.min(soon)));
+    }
+
+    /// Notes that somebody wants a renewal now.
+    pub fn handle_request(&mut self, now: Instant) {
+        // An attempt in flight may have begun before the change that the request is about.
+        self.request = Request::Waiting;
+        self.check_at = Some(now);
+    }
+
+    /// Notes that a member is an issuer, or was one before it died.
+    pub fn handle_issuer(&mut self, now: Instant) {
+        self.has_seen_issuer = true;
+        self.check_soon(now);
+    }
+
+    /// Notes that the node has new credentials. `is_new_certificate` is false if only its CAs have changed.
+    pub fn handle_installed(&mut self, now: Instant, is_new_certificate: bool) {
+        if is_new_certificate {
+            self.failure = None;
+        }
+        if self.state != State::Busy {
+            self.state = State::Idle;
+            if is_new_certificate {
+                // It comes from the operator's files.
+                self.unsaved = None;
+            }
+        }
+        self.check_soon(now);
+    }
+
+    /// Ends an action that has brought no certificate.
+    pub fn handle_failed(&mut self, now: Instant, setback: Setback) -> Option<Notice> {
+        self.state = State::Idle;
+        self.failures += 1;
+        if self.request == Request::InFlight {
+            self.request = Request::Failed(setback.clone());
+        }
+        note(&mut self.failure, setback, now).map(Notice::Failed)
+    }
+
+    /// Ends an action with the result of saving the certificate. `renewed` is the new identity, unless the action was
+    /// [`Action::Save`] or the renewal came before the start.
+    pub fn handle_saved(
+        &mut self,
+        now: Instant,
+        wall: SystemTime,
+        renewed: Option<&Identity>,
+        saved: Result<(), Unsaved>,
+    ) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        self.state = State::Idle;
+
+        if let Some(identity) = renewed {
+            self.renewals += 1;
+            if self.request == Request::InFlight {
+                self.request = Request::None;
+            }
+            if wall >= self.renew_at(identity) {
+                let until = now + validity(identity) / 10;
+                self.state = State::Paused { until };
+                notices.push(Notice::DueAlready);
+            }
+        }
+
+        match saved {
+            Ok(()) => self.unsaved = None,
+            Err(error) => notices.extend(note(&mut self.unsaved, error, now).map(Notice::Unsaved)),
+        }
+        notices
+    }
+
+    /// Returns the state of the certificate and its renewals. The fields about other nodes stay empty.
+    pub fn status(&self, own: &Credentials) -> CertificateStatus {
+        let identity = own.identity();
+        CertificateStatus {
+            source: identity.source(),
+            trusts_secret: identity.trusts_secret(),
+            renewals: self.renewals,
+            renewal_failures: self.failures,
+            renewal_error: self.failure.as_ref().map(|it| it.error.to_string()),
+            is_renewal_requested: matches!(self.request, Request::Waiting | Request::InFlight),
+            request_error: match &self.request {
+                Request::Failed(setback) => Some(setback.to_string()),
+                Request::None | Request::Waiting | Request::InFlight => None,
+            },
+            save_error: self.unsaved.as_ref().map(|it| it.error.to_string()),
+            issuer_error: own.idle().map(|idle| idle.to_string()),
+            chain: own.chain().to_vec(),
+            ca_expiry: own.ca_expiry(),
+            trusted: own.trusted().to_vec(),
+            signs_with: own.signs_with(),
+            ..CertificateStatus::default()
+        }
+    }
+
+    /// Returns what the node tells other members, without the CAs of those.
+    pub fn report(&self, own: &Credentials, reload_error: Option<String>) -> TrustReport {
+        let status = self.status(own);
+        let unsaved = status
+            .save_error
+            .map(|why| format!("its certificate is not saved: {why}"));
+        TrustReport {
+            certificate: Fingerprint(own.identity().fingerprint()),
+            chain: status.chain,
+            trusted: status.trusted,
+            signs_with: status.signs_with,
+            of_members: Vec::new(),
+            problem: reload_error.or(status.issuer_error).or(unsaved),
+            is_renewal_requested: status.is_renewal_requested,
+            request_error: status.request_error,
+        }
+    }
+}
+
+/// Stores the latest error of a trouble. Returns it if a warning is due.
+fn note<Error: Clone>(
+    trouble: &mut Option<Trouble<Error>>,
+    error: Error,
+    now: Instant,
+) -> Option<Error> {
+    if let Some(known) = trouble
+        && now < known.warned_at + WARNING_INTERVAL
+    {
+        known.error = error;
+        return None;
+    }
+
+    *trouble = Some(Trouble {
+        error: error.clone(),
+        warned_at: now,
+    });
+    Some(error)
+}
+
+fn check_interval(identity: &Identity, wall: SystemTime) -> Duration {
+    let longest = if wall >= identity.not_after() {
+        EXPIRED_CHECK_INTERVAL
+    } else {
+        MAX_CHECK_INTERVAL
+    };
+    (validity(identity) / 100).clamp(MIN_CHECK_INTERVAL, longest)
+}
+
+fn validity(identity: &Identity) -> Duration {
+    identity
+        .not_after()
+        .duration_since(identity.not_before())
+        .unwrap_or_default()
+}

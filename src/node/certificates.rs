@@ -1,0 +1,173 @@
+//! The functions of [`Node`] for its certificate, its CA and its deny-list.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{
+    Node,
+    checks::{ExpectedNames, check_identity},
+    denials::warn_if_unsaved,
+};
+use crate::{
+    credentials::Credentials,
+    error::{CommandError, IdentityError, RenewError},
+    names::{Fingerprint, NodeId},
+    observe::certificates::TrustReport,
+    reactor::issuing::Issuing,
+    trust::{self, Identity},
+    wire::trust::Question,
+};
+
+impl Node {
+    /// Replaces this node's certificate while the node is running. The new certificate must contain the same node name
+    /// and the same cluster name. Peers stay connected. New connections use the new certificate and the new
+    /// certificate authority. From now on, the node makes all its signatures with the new key.
+    ///
+    /// If `identity` no longer trusts a CA, the node treats that CA's certificates like
+    /// [denied ones](Self::set_denied). It also replaces the connections that renewed members opened under that CA.
+    /// Messages and requests are not affected, but a stream on such a connection ends after 10 s.
+    ///
+    /// If an issuer has renewed the certificate in `identity` meanwhile, the node keeps the renewed one. An
+    /// [issuer](crate::Builder::issuer) stops issuing while `identity` does not trust its CA.
+    ///
+    /// # Errors
+    ///
+    /// [`RenewError`]. After a timeout, the node may already use the new certificate. After any other error, the node
+    /// keeps the old certificate.
+    pub fn renew_identity(&self, identity: Identity) -> Result<(), RenewError> {
+        self.install(move |current| {
+            current.with_identity(identity.or_renewed(&current.identity().certificates()))
+        })
+    }
+
+    /// Like [`renew_identity`](Self::renew_identity), but also replaces the CA of an issuer.
+    #[doc(hidden)]
+    pub fn renew_credentials(&self, own: Credentials) -> Result<(), RenewError> {
+        if own.configured().is_some() {
+            Issuing::serve(&self.handle.shared)
+                .map_err(|error| RenewError::Issuer(error.to_string()))?;
+        }
+        self.install(move |current| {
+            own.with_identity(
+                own.identity()
+                    .or_renewed(&current.identity().certificates()),
+            )
+        })
+    }
+
+    /// Installs what `change` makes of the current credentials. It runs on the reactor, so no renewal comes between.
+    fn install(
+        &self,
+        change: impl FnOnce(&Credentials) -> Result<Credentials, IdentityError> + Send + 'static,
+    ) -> Result<(), RenewError> {
+        let expected = ExpectedNames {
+            node: Some(self.id().to_string()),
+            cluster: Some(self.cluster().to_string()),
+        };
+        let shared = Arc::clone(&self.handle.shared);
+
+        let installed = self.ask(move |reactor, now| {
+            let own = change(&shared.issuing.credentials())?;
+            let denied = Arc::clone(&shared.context.denied.lock());
+            check_identity(own.identity(), &expected, &denied)?;
+            reactor.install(now, own)
+        });
+        installed.map_err(RenewError::Command)?
+    }
+
+    /// Makes this node renew its certificate now, instead of when it is due. Does not wait for the result.
+    /// [`status`](Self::status) has it, in [`is_renewal_requested`](crate::CertificateStatus::is_renewal_requested) and
+    /// [`request_error`](crate::CertificateStatus::request_error).
+    pub fn request_renewal(&self) {
+        let shared = &self.handle.shared;
+        shared.issuing.request_renewal(shared);
+    }
+
+    /// Returns the identity in use.
+    #[doc(hidden)]
+    pub fn identity(&self) -> Identity {
+        self.handle.shared.issuing.credentials().identity().clone()
+    }
+
+    /// Lets the members see that the program does not use its certificate files as they are now.
+    #[doc(hidden)]
+    pub fn set_reload_error(&self, error: Option<String>) {
+        self.handle.shared.issuing.set_reload_error(error);
+    }
+
+    /// Asks `nodes` about their certificates and CAs. Returns each one's report, or why there is none.
+    #[doc(hidden)]
+    pub fn trust_reports(
+        &self,
+        nodes: &[NodeId],
+        question: Question,
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<TrustReport, String>> {
+        self.handle.shared.ask_for_reports(nodes, question, timeout)
+    }
+
+    /// Replaces the deny-list, with which this node revokes certificates. Use this call if somebody has stolen the key of a node or has broken
+    /// into its host. This node then refuses the certificates in the list, even if the cluster's certificate authority
+    /// issued them.
+    ///
+    /// The node closes all connections that use a denied certificate. It also removes the members with a denied
+    /// certificate, and reports each of them as [`EventKind::MemberLeft`](crate::EventKind::MemberLeft). These members
+    /// still know the gossip key. So if the list contains newly denied certificates, the node makes a new gossip key
+    /// within 10 s. A removed node can join again under the same name if it has a new certificate.
+    ///
+    /// | entry | denies |
+    /// |---|---|
+    /// | a [key](crate::MemberInfo::key) | every certificate for that key |
+    /// | a [name](Fingerprint::of_node) | every certificate with that name |
+    /// | a [token's key](crate::JoinToken::key_fingerprint) | further joins with the token |
+    /// | a [token](crate::JoinToken::fingerprint) | the same, and all nodes that have joined with it |
+    /// | a [certificate](crate::MemberInfo::certificate) | that one, and its key if this node has ever seen it |
+    ///
+    /// In a cluster with issuers, do not name a certificate. A new issuer has not seen it, and would renew another one
+    /// for the same key.
+    ///
+    /// The list applies only to this node, so deny the certificates on all other nodes too.
+    ///
+    /// # Errors
+    ///
+    /// [`CommandError::TooManyDenied`], [`CommandError::Stopped`] or [`CommandError::Timeout`]. After `TooManyDenied`,
+    /// the list is unchanged.
+    pub fn set_denied(
+        &self,
+        certificates: impl IntoIterator<Item = Fingerprint>,
+    ) -> Result<(), CommandError> {
+        let denied: BTreeSet<Fingerprint> = certificates.into_iter().collect();
+        if denied.len() > trust::MAX_DENIED {
+            return Err(CommandError::TooManyDenied(trust::MAX_DENIED));
+        }
+
+        let denials = Arc::clone(&self.handle.denials);
+        let learned = self.ask(move |reactor, now| {
+            let mut denials = denials.lock();
+            let learned = denials.replace(denied, reactor.known_certificates());
+            let all = denials.all();
+            drop(denials);
+
+            reactor.deny(now, all);
+            learned
+        })?;
+
+        if !self.handle.shared.issuing.status().issuers.is_empty() {
+            for key in learned {
+                log::warn!(target: "node", key:%;
+                    "the deny-list names a certificate, which a new issuer would not know; deny its key instead");
+            }
+        }
+        let saved = self.handle.denials.lock().save();
+        warn_if_unsaved(saved);
+        Ok(())
+    }
+
+    /// Returns the list of denied certificates; see [`set_denied`](Self::set_denied).
+    pub fn denied(&self) -> BTreeSet<Fingerprint> {
+        self.handle.denials.lock().listed().clone()
+    }
+}
