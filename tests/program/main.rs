@@ -9,6 +9,7 @@ mod commands;
 mod documents;
 mod enrollment;
 mod examples;
+mod identities;
 mod leases;
 mod lock;
 mod netns;

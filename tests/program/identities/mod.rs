@@ -1,0 +1,156 @@
+//! What happens to certificates after the first day.
+//!
+//! - `outsiders`: who is locked out stays out.
+//! - `insiders`: who belongs to the cluster starts again, or is warned in time.
+//! - `rotation`: the operator sees and drives the replacement of a CA or a secret.
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    clippy::print_stderr,
+    reason = "tests fail by panicking, run against the real clock, and say what they have measured"
+)]
+
+mod insiders;
+mod outsiders;
+mod rotation;
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    process::Output,
+    time::{Duration, SystemTime},
+};
+
+use nodosum::{Builder, Identity, JoinToken, NodeId, TokenScope, ca::CertificateAuthority};
+use rcgen::{CertificateParams, KeyPair};
+
+use crate::support::process::{Lab, Node, eventually};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const DAY: Duration = Duration::from_secs(86_400);
+
+fn id(name: &str) -> NodeId {
+    name.parse().unwrap()
+}
+
+/// Replaces a file atomically, for this user alone.
+fn write(lab: &Lab, name: &str, content: impl AsRef<[u8]>) {
+    let temporary = lab.path(&format!("{name}.new"));
+    fs::create_dir_all(temporary.parent().unwrap()).unwrap();
+    fs::write(&temporary, content).unwrap();
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600)).unwrap();
+    fs::rename(temporary, lab.path(name)).unwrap();
+}
+
+fn read(lab: &Lab, name: &str) -> String {
+    fs::read_to_string(lab.path(name)).unwrap()
+}
+
+/// Runs the program with the words of `line`.
+fn run(lab: &Lab, line: &str) -> Output {
+    lab.run(&words(line))
+}
+
+/// Does the same for a command that must succeed, and returns its output.
+fn done(lab: &Lab, line: &str) -> String {
+    lab.done(&words(line))
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+/// Returns all that a command has printed.
+fn printed(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Checks that a command has ended with `code`, and returns all that it has printed.
+#[track_caller]
+fn exited(code: i32, output: &Output) -> String {
+    assert_eq!(output.status.code(), Some(code), "{}", printed(output));
+    printed(output)
+}
+
+/// Runs a node that must refuse to start, and returns its error.
+#[track_caller]
+fn refusal(lab: &Lab, flags: &str) -> String {
+    let line = format!("run --bind 127.0.0.1:0 --admin refused.sock {flags}");
+    exited(5, &run(lab, &line))
+}
+
+/// Prepares a node whose directory has no certificate.
+fn bare<'lab>(lab: &'lab Lab, name: &str, flags: &str) -> Node<'lab> {
+    fs::create_dir_all(lab.path(name)).unwrap();
+    lab.node(name).flags(&words(flags))
+}
+
+fn started(mut node: Node<'_>) -> Node<'_> {
+    node.start();
+    node
+}
+
+fn has_logged(lab: &Lab, node: &Node<'_>, text: &str) -> bool {
+    read(lab, &format!("{}.log", node.name)).contains(text)
+}
+
+fn await_logged(lab: &Lab, node: &Node<'_>, text: &str) {
+    eventually(&format!("{} logs {text:?}", node.name), || {
+        has_logged(lab, node, text)
+    });
+}
+
+/// Returns what follows `label` in the output of `token inspect` or `tls inspect`.
+fn field(text: &str, label: &str) -> String {
+    let value = text.lines().find_map(|line| line.strip_prefix(label));
+    value.unwrap().trim().to_owned()
+}
+
+fn new_ca() -> CertificateAuthority {
+    CertificateAuthority::new(&"shop".parse().unwrap(), 1_000 * DAY).unwrap()
+}
+
+fn ca_in(lab: &Lab, dir: &str) -> CertificateAuthority {
+    let [certificate, key] = ["pem", "key"].map(|kind| read(lab, &format!("{dir}/ca.{kind}")));
+    CertificateAuthority::from_pem(&certificate, &key).unwrap()
+}
+
+/// Returns `own` with the certificate of `other` in its PEM.
+fn accepting(own: &CertificateAuthority, other: &CertificateAuthority) -> CertificateAuthority {
+    let both = own.certificate_pem() + &other.certificate_pem();
+    CertificateAuthority::from_pem(&both, &own.key_pem()).unwrap()
+}
+
+fn member(ca: &CertificateAuthority, name: &str) -> Builder {
+    nodosum::Node::builder(ca.identity(&id(name), DAY).unwrap())
+}
+
+fn token_of(ca: &CertificateAuthority) -> JoinToken {
+    ca.join_token(&TokenScope::Prefix(id("web")), HOUR).unwrap()
+}
+
+/// Returns a certificate for `key` that expires at `not_after`, as the tools of another CA make it.
+fn certify(ca: &CertificateAuthority, name: &str, key: &KeyPair, not_after: SystemTime) -> String {
+    let ca_key = KeyPair::from_pem(&ca.key_pem()).unwrap();
+    let signer = rcgen::Issuer::from_ca_cert_pem(&ca.certificate_pem(), ca_key).unwrap();
+
+    let mut params = CertificateParams::new([format!("{name}.{}.nodosum", ca.cluster())]).unwrap();
+    params.not_before = (not_after.min(SystemTime::now()) - HOUR).into();
+    params.not_after = not_after.into();
+    params.use_authority_key_identifier_extension = true;
+    params.signed_by(key, &signer).unwrap().pem()
+}
+
+fn identity(
+    ca: &CertificateAuthority,
+    name: &str,
+    key: &KeyPair,
+    not_after: SystemTime,
+) -> Identity {
+    Identity::from_pem(
+        certify(ca, name, key, not_after).as_bytes(),
+        key.serialize_pem().as_bytes(),
+        ca.certificate_pem().as_bytes(),
+    )
+    .unwrap()
+}

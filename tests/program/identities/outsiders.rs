@@ -1,0 +1,309 @@
+//! Who is locked out stays out.
+
+use std::process::{Child, Command};
+
+use nodosum::{EnrollError, Enrollment, Fingerprint, IssuerRefusal, Ready, StartError};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+
+use super::*;
+use crate::support::process::TIMEOUT;
+
+#[test]
+fn a_removed_ca_counts_neither_at_an_issuer_nor_in_its_tokens() {
+    let [old, new] = [new_ca(), new_ca()];
+    let both = accepting(&new, &old);
+    let issuer = member(&new, "issuer").issuer(&both).start().unwrap();
+    let seed = issuer.quic_addr().to_string();
+
+    let joined = Enrollment::new(token_of(&both)).seeds([&seed]);
+    let trusted = joined.identity(TIMEOUT).unwrap().trusted().ids();
+    assert_eq!(trusted, token_of(&new).cas());
+
+    // This member has missed the removal, and passes on what the old CA has signed.
+    let lagging = member(&both, "lagging").seed(&seed).start().unwrap();
+    eventually("the member knows the issuer", || {
+        !lagging.status().certificate.issuers.is_empty()
+    });
+    let through_it = Enrollment::new(token_of(&accepting(&old, &new)))
+        .seeds([lagging.quic_addr().to_string()])
+        .identity(TIMEOUT);
+    assert!(
+        matches!(
+            through_it,
+            Err(EnrollError::Refused(IssuerRefusal::Untrusted))
+        ),
+        "{through_it:?}"
+    );
+}
+
+#[test]
+fn round_three_is_not_complete_while_an_issuer_keeps_the_old_ca_in_its_directory() {
+    let lab = Lab::new("leftover");
+    done(&lab, "tls ca create --cluster leftover --out old");
+    let node = lab.node("n1").flags(&["--ca", "ca"]);
+    let new = read(&lab, "ca/ca.pem");
+    write(&lab, "ca/ca.pem", new.clone() + &read(&lab, "old/ca.pem"));
+    let node = started(node);
+    await_logged(&lab, &node, "the issuer's directory still has the CA");
+
+    let round = |timeout| {
+        let line = format!("tls status --round 3 --to n1/ca.pem --timeout {timeout}");
+        node.client(&words(&line))
+    };
+    assert!(exited(4, &round("1s")).contains("n1: the issuer's directory still has"));
+    write(&lab, "ca/ca.pem", new);
+    exited(0, &round("60s"));
+}
+
+/// Returns whether `issuer` refuses to renew the expired `identity` because of its deny-list.
+fn is_denied(identity: &Identity, issuer: &str) -> bool {
+    let mut builder = nodosum::Node::builder(identity.clone()).seed(issuer);
+    let mut outcome = Ok(());
+    // A node with a hand-made certificate asks only once, and a busy host may not answer in time.
+    eventually("the issuer answers", || {
+        outcome = builder.renew_if_expired(TIMEOUT);
+        !matches!(outcome, Err(StartError::Identity(_)))
+    });
+    matches!(
+        outcome,
+        Err(StartError::Enroll(EnrollError::Refused(
+            IssuerRefusal::Denied
+        )))
+    )
+}
+
+#[test]
+fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start() {
+    let lab = Lab::new("late-list");
+    let ca = new_ca();
+    let key = KeyPair::generate().unwrap();
+    let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
+    let present = identity(&ca, "n3", &key, SystemTime::now() + DAY);
+    let list = [Fingerprint(present.fingerprint())];
+    let start = || {
+        member(&ca, "n1")
+            .issuer(&ca)
+            .state_dir(lab.path("state"))
+            .start()
+    };
+
+    let issuer = start().unwrap();
+    let seed = issuer.quic_addr().to_string();
+    assert!(!is_denied(&earlier, &seed));
+    let thief = nodosum::Node::builder(present).seed(&seed).start().unwrap();
+    issuer.wait_ready(Ready::Members(2), TIMEOUT).unwrap();
+    issuer.set_denied(list).unwrap();
+    assert!(is_denied(&earlier, &seed));
+    thief.abort();
+    issuer.shutdown(TIMEOUT);
+
+    let mut restarted = None;
+    // A process that another test is starting can hold the directory's lock for a moment.
+    eventually("the issuer starts again", || {
+        restarted = start().ok();
+        restarted.is_some()
+    });
+    let issuer = restarted.unwrap();
+    issuer.set_denied(list).unwrap();
+    assert!(is_denied(&earlier, &issuer.quic_addr().to_string()));
+}
+
+#[test]
+fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_commands_print() {
+    let lab = Lab::new("new-issuer");
+    let ca = ca_in(&lab, "ca");
+    let key = KeyPair::generate().unwrap();
+    write(
+        &lab,
+        "n3.pem",
+        certify(&ca, "n3", &key, SystemTime::now() + DAY),
+    );
+    let inspected = done(&lab, "tls inspect n3.pem");
+
+    write(&lab, "denied", field(&inspected, "sha-256"));
+    write(
+        &lab,
+        "n1.toml",
+        "node = 'n1'\nca = 'ca'\ndenied_file = 'denied'\n",
+    );
+    let checked = exited(0, &run(&lab, "config check n1.toml"));
+    assert!(checked.contains("warning: the deny-list"), "{checked}");
+    let issuer = started(bare(&lab, "n1", "--config n1.toml"));
+    await_logged(&lab, &issuer, "bare fingerprints");
+    let doctor = || printed(&issuer.client(&["doctor"]));
+    eventually("the doctor warns", || doctor().contains("[warn] deny-list"));
+
+    write(&lab, "denied", field(&inspected, "to deny it"));
+    await_logged(&lab, &issuer, "deny-list changed");
+    eventually("the warning is gone", || !doctor().contains("deny-list"));
+    let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
+    assert!(is_denied(&earlier, &issuer.quic));
+}
+
+#[test]
+fn a_closed_token_admits_nobody_and_its_nodes_stay_and_renew() {
+    let lab = Lab::new("closed");
+    write(&lab, "denied", "");
+    let issuer = started(lab.node("n1").flags(&words("--ca ca --denied-file denied")));
+    done(&lab, "token create --ca ca --prefix web --out token");
+    let with_token = format!("--token-file token --seed {}", issuer.quic);
+    let mut web = bare(&lab, "web", &with_token);
+    web.spawn();
+    web.wait(2, 1, TIMEOUT);
+
+    let inspected = done(&lab, "token inspect token");
+    let entry = field(&inspected, "to close it");
+    assert!(has_logged(&lab, &issuer, words(&entry)[1]));
+    write(&lab, "denied", entry);
+    await_logged(&lab, &issuer, "deny-list changed");
+    assert!(refusal(&lab, &with_token).contains("on the deny-list"));
+    assert_eq!(web.text(&["tls", "renew"]), "1 certificate renewed\n");
+    assert!(web.asks("n1"));
+
+    write(&lab, "denied", field(&inspected, "to expel all"));
+    eventually("its node is expelled", || {
+        issuer.text(&["members", "-o", "name"]) == "n1\n"
+    });
+    assert!(!has_logged(&lab, &issuer, "bare fingerprints"));
+}
+
+#[test]
+fn a_secret_that_the_users_of_the_socket_can_read_gets_a_warning() {
+    // The default directory of root's socket is /run/nodosum, so the check runs with a /run of its own.
+    let can_mount = Command::new("unshare").args(["--mount", "true"]).output();
+    if !geteuid().is_root() || !can_mount.is_ok_and(|output| output.status.success()) {
+        eprintln!(
+            "SKIPPED: only root with a mount namespace can lay out the package's directories"
+        );
+        return;
+    }
+    let lab = Lab::new("shared-group");
+    done(&lab, "secret create --cluster shop --out secret");
+    write(&lab, "n1.toml", "node = 'n1'\nsecret_file = 'secret'\n");
+
+    let check = |mode: &str| {
+        let script = format!(
+            "mount -t tmpfs tmpfs /run && install -d -g 990 -m 750 /run/nodosum && chgrp 990 secret && \
+             chmod {mode} secret && exec setpriv --groups 990 \"$0\" \"$@\""
+        );
+        let within = ["unshare", "--mount", "sh", "-c", &script];
+        let mut command =
+            bare(&lab, "n1", "").command_within(&within, &words("config check n1.toml"));
+        exited(0, &command.env_remove("NODOSUM_ADMIN").output().unwrap())
+    };
+    assert!(check("640").contains("every user of the admin socket can read secret"));
+    assert!(!check("600").contains("warning"));
+}
+
+#[test]
+fn the_log_names_the_user_and_the_process_behind_a_change() {
+    let lab = Lab::new("who");
+    let node = started(lab.node("n1"));
+    node.text(&["tags"]);
+    let mut client = node.follow(&words("tags --set zone=a"));
+    assert!(client.wait().unwrap().success());
+
+    await_logged(&lab, &node, "change requested");
+    let mut changes = node.log();
+    changes.retain(|line| line["msg"] == "change requested");
+    let [change] = &changes[..] else {
+        panic!("{changes:?}")
+    };
+    assert_eq!(change["command"], "tags");
+    assert_eq!(change["uid"], geteuid().as_raw());
+    if cfg!(target_os = "linux") {
+        assert_eq!(change["pid"], client.id());
+    }
+}
+
+/// A process that ends with the test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
+    let lab = Lab::new("no-directory");
+    let issuer = started(lab.node("n1").flags(&["--ca", "ca"]));
+    done(&lab, "token create --ca ca --out token");
+    done(&lab, "secret create --cluster no-directory --out secret");
+    write(&lab, "web.toml", "secret_file = 'secret'\n");
+
+    let web = bare(&lab, "web", "");
+    let line = format!(
+        "run --config web.toml --token-file token --bind 127.0.0.1:0 --log off --seed {}",
+        issuer.quic
+    );
+    let process = Running(web.command(&words(&line)).spawn().unwrap());
+    web.wait(2, 1, TIMEOUT);
+    assert_eq!(web.json(&["status"])["trusts_secret"], true);
+
+    write(&lab, "web.toml", "");
+    kill_process(Pid::from_child(&process.0), Signal::HUP).unwrap();
+    eventually("the secret is no longer trusted", || {
+        web.json(&["status"])["trusts_secret"] == false
+    });
+    assert!(web.asks("n1"));
+}
+
+#[test]
+fn a_key_a_secret_or_a_token_in_the_wrong_setting_is_never_printed() {
+    let lab = Lab::new("misplaced");
+    let node = lab.node("n1");
+    let key = read(&lab, "ca/ca.key");
+    let texts = [
+        key.clone(),
+        key.replace('\n', "\\n"),
+        boring::base64::encode_block(key.as_bytes()),
+        done(&lab, "secret create --cluster misplaced"),
+        done(&lab, "token create --ca ca"),
+    ];
+
+    for text in texts {
+        let check = |output: Output| {
+            let shown = printed(&output);
+            assert!(!output.status.success(), "{shown}");
+            let middle = &text.as_bytes()[35..text.len() - 10];
+            for piece in middle.chunks_exact(16) {
+                let piece = str::from_utf8(piece).unwrap();
+                assert!(!shown.contains(piece), "{piece} in {shown}");
+            }
+        };
+
+        for variable in [
+            "NODOSUM_CA",
+            "NODOSUM_SEED",
+            "NODOSUM_TLS_DIR",
+            "NODOSUM_NODE",
+        ] {
+            for line in ["run", "config show", "doctor"] {
+                check(
+                    node.command(&words(line))
+                        .env(variable, &text)
+                        .output()
+                        .unwrap(),
+                );
+            }
+        }
+        check(lab.run(&["run", &format!("--ca={text}")]));
+        check(lab.run(&["doctor", &format!("--tls-dir={text}")]));
+
+        write(&lab, "text", &text);
+        for setting in ["seeds_file", "denied_file"] {
+            write(
+                &lab,
+                "n1.toml",
+                format!("tls_dir = 'n1'\n{setting} = 'text'\n"),
+            );
+            for line in ["run --config", "config check", "doctor --config"] {
+                check(run(&lab, &format!("{line} n1.toml")));
+            }
+        }
+        check(run(&lab, "config check text"));
+    }
+}
