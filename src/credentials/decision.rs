@@ -14,7 +14,7 @@
 
 use std::{collections::BTreeSet, time::SystemTime};
 
-use super::{Credentials, Idle, Step};
+use super::{Credentials, Idle, Leftover, Step};
 use crate::{
     error::{EnrollError, IdentityError},
     names::{CaId, ClusterName, Fingerprint, NodeId},
@@ -133,6 +133,9 @@ pub enum Warning {
     /// The node has a CA and does not use it.
     #[error(transparent)]
     Idle(Idle),
+    /// A removed CA could come back.
+    #[error(transparent)]
+    Leftover(Leftover),
     /// The operator may expect the node to join the cluster of the token.
     #[error(
         "the token is not used: the node has a certificate, and does not trust the token's CA {0}"
@@ -365,6 +368,7 @@ fn warnings(inputs: &Inputs, credentials: &Credentials, now: SystemTime) -> Vec<
     let identity = credentials.identity();
     let mut warnings = Vec::new();
     warnings.extend(credentials.idle().map(Warning::Idle));
+    warnings.extend(credentials.leftover().map(Warning::Leftover));
 
     if let Some(Ok(token)) = &inputs.token
         && token.competes_with(identity, now)

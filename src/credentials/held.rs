@@ -31,6 +31,7 @@ enum Role {
         issuer: Issuer,
         /// True if the node's certificate is of this CA, and tells the members that the node is an issuer.
         is_announced: bool,
+        leftover: Option<Leftover>,
     },
     Idle(Idle),
 }
@@ -47,6 +48,12 @@ pub enum Idle {
     )]
     OtherCertificate(CaId),
 }
+
+/// A CA in an issuer's directory that its node does not trust. It has no effect now. But an issuer that has lost its
+/// other files trusts all CAs of that directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the issuer's directory still has the CA {0}, which the node does not trust")]
+pub struct Leftover(pub CaId);
 
 /// What a node must do before it can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +147,14 @@ impl Credentials {
         }
     }
 
+    /// Returns a CA that the operator should take out of the issuer's directory.
+    pub fn leftover(&self) -> Option<Leftover> {
+        match self.role {
+            Role::Issuer { leftover, .. } => leftover,
+            Role::Member | Role::Idle(_) => None,
+        }
+    }
+
     /// Returns the CA with which the node signs.
     pub fn signs_with(&self) -> Option<CaId> {
         self.issuer().map(Issuer::id)
@@ -229,6 +244,7 @@ fn role_of(identity: &Identity, configured: &Issuer) -> Role {
     }
     Role::Issuer {
         is_announced: has_mark && issuer.has_signed(identity),
+        leftover: configured.missing_in(&issuer).map(Leftover),
         issuer,
     }
 }

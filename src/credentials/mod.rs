@@ -16,10 +16,13 @@ mod held;
 mod issuing;
 mod renewal;
 mod rounds;
+#[cfg(feature = "ca")]
+#[cfg(test)]
+mod tests;
 
 pub use decision::{Conflict, Decision, Inputs, Plan, Roster, Warning, decide};
 pub use denials::Denials;
-pub use held::{Credentials, Idle, Step};
+pub use held::{Credentials, Idle, Leftover, Step};
 pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
 pub use renewal::{Action, Notice, Renewal};
 pub use rounds::{Lag, Round, laggards};

@@ -126,6 +126,12 @@ impl Renewal {
         if self.check_at.is_none_or(|at| now < at) {
             return None;
         }
+        if self.request != Request::Waiting && !self.can_renew(own) {
+            // New credentials, a new issuer or a request start the checks again.
+            self.check_at = None;
+            self.failure = None;
+            return None;
+        }
         if self.state == State::Busy || !is_joined {
             self.check_at = Some(now + MIN_CHECK_INTERVAL);
             return None;
@@ -135,6 +141,14 @@ impl Renewal {
         let action = self.choose(now, wall, own)?;
         self.state = State::Busy;
         Some(action)
+    }
+
+    fn can_renew(&self, own: &Credentials) -> bool {
+        match own.identity().source() {
+            CertificateSource::Secret => false,
+            CertificateSource::Issuer => true,
+            CertificateSource::Manual => own.issuer().is_some() || self.has_seen_issuer,
+        }
     }
 
     fn choose(&mut self, now: Instant, wall: SystemTime, own: &Credentials) -> Option<Action> {
@@ -151,18 +165,6 @@ impl Renewal {
             self.next_request_at = now + REQUEST_INTERVAL;
             self.request = Request::InFlight;
             return Some(renew);
-        }
-
-        let can_renew = match own.identity().source() {
-            CertificateSource::Secret => false,
-            CertificateSource::Issuer => true,
-            CertificateSource::Manual => own.issuer().is_some() || self.has_seen_issuer,
-        };
-        if !can_renew {
-            // New credentials, a new issuer or a request start the checks again.
-            self.check_at = None;
-            self.failure = None;
-            return None;
         }
 
         let is_due = own.is_unfit(wall) || wall >= self.renew_at(own.identity());
@@ -221,6 +223,8 @@ impl Renewal {
         self.failures += 1;
         if self.request == Request::InFlight {
             self.request = Request::Failed(setback.clone());
+            // The next look forgets the failure if no renewal is due.
+            self.check_soon(now);
         }
         note(&mut self.failure, setback, now).map(Notice::Failed)
     }
@@ -286,13 +290,17 @@ impl Renewal {
         let unsaved = status
             .save_error
             .map(|why| format!("its certificate is not saved: {why}"));
+        let leftover = own.leftover().map(|it| it.to_string());
         TrustReport {
             certificate: Fingerprint(own.identity().fingerprint()),
             chain: status.chain,
             trusted: status.trusted,
             signs_with: status.signs_with,
             of_members: Vec::new(),
-            problem: reload_error.or(status.issuer_error).or(unsaved),
+            problem: reload_error
+                .or(status.issuer_error)
+                .or(unsaved)
+                .or(leftover),
             is_renewal_requested: status.is_renewal_requested,
             request_error: status.request_error,
         }

@@ -274,10 +274,14 @@ impl Identity {
 
     /// Returns this identity with `chain`, if that is a trusted renewal of its certificate by an issuer.
     pub(crate) fn or_renewed(&self, chain: &Bundle) -> Self {
+        let is_own = contains_all(&self.chain()[..1], &chain.0[..1]);
+        if is_own || marks::source(&chain.0[0]) != CertificateSource::Issuer {
+            return self.clone();
+        }
         let Ok(renewed) = self.with_chain(chain.0.clone()) else {
             return self.clone();
         };
-        if renewed.source() != CertificateSource::Issuer || !renewed.is_trusted_by(self) {
+        if !renewed.is_trusted_by(self) {
             return self.clone();
         }
 

@@ -25,7 +25,7 @@ use boring::{
 use super::{
     Bundle, Identity, JoinToken, TokenScope,
     bundle::{ca_id, ca_ids, is_root, is_signer},
-    chain::{clear_errors, verify_chain},
+    chain::{clear_errors, contains_all, verify_chain},
     draft::{self, COMMON_NAME, Draft, ORGANIZATION, Role, UNIT},
     identity::Home,
     keys,
@@ -139,6 +139,18 @@ impl Issuer {
             authority,
             ..self.clone()
         })
+    }
+
+    /// Returns a CA that this issuer has, and that `narrowed` has lost. Those above its own do not count.
+    pub(crate) fn missing_in(&self, narrowed: &Self) -> Option<CaId> {
+        let (own, others) = self.authority.split_first()?;
+        let missing = others.iter().find(|ca| {
+            let ca = std::slice::from_ref(*ca);
+            !contains_all(&narrowed.authority, ca)
+                && (is_root(own) || verify_chain(ca, own, others, None).is_err())
+        });
+        clear_errors();
+        ca_id(missing?)
     }
 
     /// Returns whether this issuer's own CA has signed the certificate of `node`.

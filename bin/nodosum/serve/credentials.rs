@@ -343,6 +343,11 @@ fn concern(warning: &Warning) -> Concern {
                 ..Concern::new("issuer", warning, hint)
             }
         }
+        Warning::Leftover(_) => Concern::new(
+            "issuer",
+            warning,
+            "take it out of ca.pem in the directory of --ca; the node would trust it again after the loss of its other files",
+        ),
         Warning::UnusedToken(_) => Concern::new(
             "token",
             warning,

@@ -1,0 +1,219 @@
+//! Transcripts of the core. The simulation in `tests/support/sim/credentials` plays it as a whole.
+
+#![expect(clippy::disallowed_methods, reason = "a new CA is valid from now on")]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant, SystemTime},
+};
+
+use super::*;
+use crate::{
+    ca::CertificateAuthority,
+    names::{CaId, Fingerprint},
+    observe::certificates::{IssuerRefusal, TrustReport},
+    trust::{Applicant, Policy, Secret, Setback, TokenScope, Unsaved},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const DAY: Duration = Duration::from_secs(86_400);
+
+const NO_ISSUER: Setback = Setback::Refused(IssuerRefusal::NoIssuer);
+
+fn authority() -> CertificateAuthority {
+    CertificateAuthority::new(&"shop".parse().unwrap(), 1_000 * DAY).unwrap()
+}
+
+fn member(ca: &CertificateAuthority) -> Credentials {
+    let identity = ca.identity(&"n1".parse().unwrap(), 100 * DAY).unwrap();
+    Credentials::new(identity, None).unwrap()
+}
+
+#[test]
+fn a_renewal_is_due_between_a_half_and_three_fifths_and_only_beside_issuers() {
+    let own = member(&authority());
+    let now = Instant::now();
+    let day = |number: u32| own.identity().not_before() + DAY * number;
+
+    for (share, first_day) in [(0, 51), (255, 60)] {
+        let mut renewal = Renewal::new(now, share);
+        assert_eq!(renewal.poll(now, day(99), &own, true), None);
+        assert_eq!(renewal.poll_timeout(), None);
+
+        renewal.handle_issuer(now);
+        assert_eq!(
+            renewal.poll(now + MINUTE, day(first_day - 1), &own, true),
+            None
+        );
+        assert_eq!(
+            renewal.poll(now + 2 * MINUTE, day(first_day), &own, false),
+            None
+        );
+        assert_eq!(
+            renewal.poll(now + 3 * MINUTE, day(first_day), &own, true),
+            Some(Action::Ask)
+        );
+        assert_eq!(
+            renewal.poll(now + 4 * MINUTE, day(first_day), &own, true),
+            None
+        );
+    }
+}
+
+#[test]
+fn failures_warn_once_an_hour_and_each_look_tries_again() {
+    let own = member(&authority());
+    let start = Instant::now();
+    let wall = own.identity().not_before() + 70 * DAY;
+    let mut renewal = Renewal::new(start, 0);
+    renewal.handle_issuer(start);
+
+    let mut warned = Vec::new();
+    for minute in 0..130 {
+        let now = start + MINUTE * minute;
+        assert_eq!(renewal.poll(now, wall, &own, true), Some(Action::Ask));
+        if renewal.handle_failed(now, NO_ISSUER).is_some() {
+            warned.push(minute);
+        }
+    }
+    assert_eq!(warned, [0, 60, 120]);
+}
+
+#[test]
+fn a_request_during_an_attempt_gets_an_attempt_of_its_own_but_not_at_once() {
+    let own = member(&authority());
+    let now = Instant::now();
+    let wall = SystemTime::now();
+    let mut renewal = Renewal::new(now, 0);
+
+    renewal.handle_request(now);
+    assert_eq!(renewal.poll(now, wall, &own, true), Some(Action::Ask));
+    renewal.handle_request(now);
+    renewal.handle_saved(now, wall, Some(own.identity()), Ok(()));
+    assert!(renewal.status(&own).is_renewal_requested);
+
+    assert_eq!(renewal.poll(now + SECOND, wall, &own, true), None);
+    let later = renewal.poll_timeout().unwrap();
+    assert_eq!(renewal.poll(later, wall, &own, true), Some(Action::Ask));
+    renewal.handle_failed(later, NO_ISSUER);
+
+    assert_eq!(renewal.poll(later + SECOND, wall, &own, true), None);
+    let status = renewal.status(&own);
+    assert!(!status.is_renewal_requested && status.renewal_error.is_none());
+    assert_eq!(status.request_error.unwrap(), "no issuer answers");
+}
+
+#[test]
+fn a_failed_save_is_repeated_until_it_succeeds() {
+    let own = member(&authority());
+    let now = Instant::now();
+    let wall = SystemTime::now();
+    let mut renewal = Renewal::new(now, 0);
+    renewal.handle_issuer(now);
+
+    let notices = renewal.handle_saved(now, wall, None, Err(Unsaved::NoPlace));
+    assert_eq!(notices, [Notice::Unsaved(Unsaved::NoPlace)]);
+    assert_eq!(renewal.poll(now, wall, &own, true), Some(Action::Save));
+    renewal.handle_saved(now, wall, None, Ok(()));
+    assert_eq!(renewal.poll(now + MINUTE, wall, &own, true), None);
+    assert_eq!(renewal.status(&own).save_error, None);
+}
+
+#[test]
+fn no_reply_of_an_issuer_with_a_wrong_clock_ends_a_join() {
+    let ca = authority();
+    let issuer = Credentials::new(member(&ca).identity().clone(), ca.to_issuer().ok()).unwrap();
+    let scope = TokenScope::Prefix("web".parse().unwrap());
+    let applicant = Applicant::join(&ca.join_token(&scope, DAY).unwrap(), None, None).unwrap();
+    let now = SystemTime::now();
+
+    let ask_at = |wall| {
+        let mut counter = Counter::new(Policy::default());
+        let request = applicant.request();
+        let issued = counter.answer(Instant::now(), wall, &issuer, &BTreeSet::new(), request);
+        applicant.accept(issued.map(|it| it.grant), now)
+    };
+    for wrong in [now - 20 * MINUTE, now + 20 * MINUTE, now + 2 * DAY] {
+        assert_eq!(ask_at(wrong).unwrap_err().final_refusal(), None);
+        assert!(ask_in_turn([wrong, now], ask_at).is_ok());
+    }
+}
+
+#[test]
+fn a_refusal_is_final_only_if_it_is_about_the_request_or_comes_from_all() {
+    use IssuerRefusal::{Busy, Denied, Expired, NoIssuer, Untrusted};
+
+    for (replies, outcome) in [
+        (&[][..], Err(NoIssuer)),
+        (&[Err(Expired), Ok(())], Ok(())),
+        (&[Err(Denied), Ok(())], Err(Denied)),
+        (&[Err(Untrusted), Err(Expired)], Err(Expired)),
+        (&[Err(Expired), Err(NoIssuer)], Err(NoIssuer)),
+        (&[Err(Busy), Err(Expired)], Err(Busy)),
+    ] {
+        let combined = ask_in_turn(replies, |reply| reply.map_err(Setback::Refused));
+        assert_eq!(combined, outcome.map_err(Setback::Refused), "{replies:?}");
+    }
+}
+
+#[test]
+fn a_running_node_keeps_its_name_and_gets_no_other_identity() {
+    let ca = authority();
+    let secret = Secret::generate(ca.cluster()).unwrap();
+    let mut inputs = Inputs {
+        host: "first".parse().ok(),
+        secrets: vec![secret],
+        ..Inputs::default()
+    };
+    let identity_of = |inputs: &Inputs| match decide(inputs, SystemTime::now()).unwrap().plan {
+        Plan::Start(own, Step::Ready) => own.identity().clone(),
+        other => panic!("{other:?}"),
+    };
+
+    inputs.running = Some(identity_of(&inputs));
+    inputs.host = "renamed".parse().ok();
+    assert_eq!(identity_of(&inputs).node().as_str(), "first");
+
+    inputs.stored = Some(member(&ca).identity().clone());
+    let conflict = decide(&inputs, SystemTime::now()).unwrap_err();
+    assert!(matches!(conflict, Conflict::Identity(_)), "{conflict}");
+
+    inputs.stored = None;
+    inputs.token = Some(Err("it is missing".to_owned()));
+    let conflict = decide(&inputs, SystemTime::now()).unwrap_err();
+    assert!(matches!(conflict, Conflict::NeedsRestart), "{conflict}");
+}
+
+#[test]
+fn round_two_waits_until_all_have_seen_the_new_certificates() {
+    let [old, new] = [1, 2].map(|byte| CaId([byte; 8]));
+    let report = |own: CaId, of_members: &[CaId]| {
+        Ok(TrustReport {
+            certificate: Fingerprint([0; 32]),
+            chain: vec![own],
+            trusted: vec![old, new],
+            signs_with: None,
+            of_members: of_members.to_vec(),
+            problem: None,
+            is_renewal_requested: false,
+            request_error: None,
+        })
+    };
+    let lags = |first, second| {
+        let names = ["n1", "n2"].map(|name| name.parse().unwrap());
+        let reports: BTreeMap<_, _> = names.into_iter().zip([first, second]).collect();
+        let lags = laggards(&reports, Round::Switch, &[new]);
+        lags.into_values().collect::<Vec<_>>()
+    };
+
+    assert_eq!(
+        lags(report(new, &[old, new]), report(old, &[old, new])),
+        [Lag::OldCertificate]
+    );
+    assert_eq!(
+        lags(report(new, &[old, new]), report(new, &[new])),
+        [Lag::OldView]
+    );
+    assert_eq!(lags(report(new, &[new]), report(new, &[new])), []);
+}
