@@ -152,3 +152,21 @@ fn three_hundred_clusters_show_only_published_state_and_agree_after_their_faults
     let missing = report.missing();
     assert!(missing.is_empty(), "these never happened: {missing:?}");
 }
+
+#[test]
+fn a_hundred_clusters_keep_their_members_in_and_outsiders_out_for_years() {
+    let report = sim::credentials::campaign(FIRST_SEED, 100, threads(), false);
+    println!("{:#?}", report.tally);
+    let replay = "replay one with ./run bench sim --credentials --seeds 1 --from SEED";
+    let violations = &report.violations;
+    assert!(violations.is_empty(), "{violations:#?}\n{replay}");
+    let missing = report.missing();
+    assert!(missing.is_empty(), "these never happened: {missing:?}");
+
+    let again = || sim::credentials::campaign(FIRST_SEED, 10, 1, false).tally;
+    assert_eq!(
+        again(),
+        again(),
+        "a seed repeats its run, whatever the keys are"
+    );
+}

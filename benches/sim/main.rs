@@ -21,6 +21,7 @@ use std::{collections::BTreeMap, fs, io, io::IsTerminal as _, process::ExitCode,
 
 use sim::{
     campaign::{Plan, Report, campaign},
+    credentials,
     generate::generate,
     leases,
     run::run,
@@ -43,6 +44,7 @@ usage: ./run bench sim [OPTIONS]
                   campaign: shrink the first seed that breaks
   --leases        play leases instead of membership; prints what happened
   --state         play shared state instead of membership; prints what happened
+  --credentials   play years of certificates instead of membership; prints what happened
   --planted       plant each fault of tests/planted in a copy of the source and count the seeds
                   (default 10000) until one breaks, from three beginnings
   --only NAME     with --planted: this fault alone
@@ -62,6 +64,7 @@ struct Arguments {
     first: bool,
     leases: bool,
     state: bool,
+    credentials: bool,
     planted: bool,
     only: Option<String>,
     shrink: bool,
@@ -97,6 +100,7 @@ fn arguments() -> Result<Arguments, String> {
             "--stop-at-first" => out.first = true,
             "--leases" => out.leases = true,
             "--state" => out.state = true,
+            "--credentials" => out.credentials = true,
             "--planted" => out.planted = true,
             "--only" => out.only = Some(value()?),
             "--shrink" => out.shrink = true,
@@ -129,7 +133,7 @@ fn main() -> ExitCode {
                 ExitCode::from(2)
             });
     }
-    if arguments.leases || arguments.state {
+    if arguments.leases || arguments.state || arguments.credentials {
         return play_core(&arguments);
     }
     let script = match (&arguments.script, arguments.seed) {
@@ -157,13 +161,16 @@ fn threads(arguments: &Arguments) -> usize {
     arguments.threads.unwrap_or_else(all)
 }
 
-/// Plays leases or shared state, and prints the seeds that broke a rule.
+/// Plays leases, certificates or shared state, and prints the seeds that broke a rule.
 fn play_core(arguments: &Arguments) -> ExitCode {
     let from = arguments.from.unwrap_or(1);
     let seeds = arguments.seeds.unwrap_or(2_000);
     let (bench, violations, tally) = if arguments.leases {
         let report = leases::campaign(from, seeds, threads(arguments), arguments.first);
         ("leases", report.violations, report.tally)
+    } else if arguments.credentials {
+        let report = credentials::campaign(from, seeds, threads(arguments), arguments.first);
+        ("credentials", report.violations, report.tally)
     } else {
         let report = state::campaign(from, seeds, threads(arguments), arguments.first);
         ("state", report.violations, report.tally)

@@ -7,7 +7,7 @@
 //! - `sharing` runs shared state on the nodes, and `completeness` tests what they say about their views.
 //! - `campaign` plays many scripts, `tally` counts what happened, and `shrink` makes a failing
 //!   script shorter.
-//! - `leases` and `state` are simulations of their own, for those two cores.
+//! - `credentials`, `leases` and `state` are simulations of their own, for those cores.
 //! - `planted` puts known bugs into the code under test.
 //!
 //! The simulation has its own time. Only `campaign` measures real time.
@@ -21,6 +21,7 @@ pub(crate) mod check;
 pub(crate) mod completeness;
 pub(crate) mod conditions;
 pub(crate) mod connections;
+pub(crate) mod credentials;
 pub(crate) mod generate;
 pub(crate) mod hostile;
 pub(crate) mod leases;

@@ -66,6 +66,7 @@ impl Planted {
         self.file.iter().find_map(|part| match part.to_str()? {
             "lease" | "leases" | "leases.rs" => Some("--leases"),
             "state" => Some("--state"),
+            "credentials" | "trust" => Some("--credentials"),
             _ => None,
         })
     }
