@@ -143,7 +143,7 @@ pub use wire::{
 #[doc(hidden)]
 pub use {
     node::{StateLock, roster_in},
-    observe::certificates::TrustReport,
+    observe::certificates::{Silence, TrustReport},
 };
 
 // Old names, which existing programs use.

@@ -146,6 +146,9 @@ pub enum Warning {
         "the deny-list has bare fingerprints ({0}); issuers may renew another certificate of the same key"
     )]
     BareFingerprints(usize),
+    /// The start will wait for an issuer, which alone knows whether it renews the certificate.
+    #[error("{0}; the node starts when an issuer has renewed it")]
+    NeedsRenewal(String),
     /// A CA above the node's certificate expires soon.
     #[error("a CA above the certificate expires soon")]
     CaExpires(CaExpiry),
@@ -175,7 +178,7 @@ pub fn decide(inputs: &Inputs, now: SystemTime) -> Result<Decision, Conflict> {
     let credentials = Credentials::new(identity, inputs.issuer.clone())?;
     let step = step_of(inputs, &credentials, now)?;
     Ok(Decision {
-        warnings: warnings(inputs, &credentials, now),
+        warnings: warnings(inputs, &credentials, step, now),
         plan: Plan::Start(Box::new(credentials), step),
     })
 }
@@ -364,11 +367,21 @@ fn has_met_issuers(inputs: &Inputs) -> bool {
     inputs.sees_issuers || inputs.roster.as_ref().is_some_and(|it| it.has_issuers)
 }
 
-fn warnings(inputs: &Inputs, credentials: &Credentials, now: SystemTime) -> Vec<Warning> {
+fn warnings(
+    inputs: &Inputs,
+    credentials: &Credentials,
+    step: Step,
+    now: SystemTime,
+) -> Vec<Warning> {
     let identity = credentials.identity();
     let mut warnings = Vec::new();
     warnings.extend(credentials.idle().map(Warning::Idle));
     warnings.extend(credentials.leftover().map(Warning::Leftover));
+    if step == Step::AwaitRenewal
+        && let Err(error) = identity.check(now)
+    {
+        warnings.push(Warning::NeedsRenewal(error.to_string()));
+    }
 
     if let Some(Ok(token)) = &inputs.token
         && token.competes_with(identity, now)

@@ -64,7 +64,7 @@ pub enum Step {
     SignOwn,
     /// It asks for a renewal until an issuer answers.
     AwaitRenewal,
-    /// It asks once. Issuers may have come to the cluster, or this host's clock may be the one that is wrong.
+    /// It knows of no issuer, and asks once, because one may have come to the cluster.
     TryRenewal,
 }
 
@@ -193,15 +193,13 @@ impl Credentials {
             return Step::SignOwn;
         }
 
-        let is_expired = now >= self.identity.not_after();
-        let is_from_issuer = self.identity.source() == CertificateSource::Issuer;
-        if is_expired && (has_met_issuers || is_from_issuer) {
-            Step::AwaitRenewal
-        } else if is_expired || self.identity.is_postdated(now) {
-            Step::TryRenewal
-        } else {
-            Step::Ready
+        if now < self.identity.not_after() && !self.identity.is_postdated(now) {
+            return Step::Ready;
         }
+        if has_met_issuers || self.identity.source() == CertificateSource::Issuer {
+            return Step::AwaitRenewal;
+        }
+        Step::TryRenewal
     }
 
     /// Returns the issuer's identity with a new certificate.

@@ -25,4 +25,4 @@ pub use denials::Denials;
 pub use held::{Credentials, Idle, Leftover, Step};
 pub use issuing::{Counter, Issued, TokenEntries, ask_in_turn};
 pub use renewal::{Action, Notice, Renewal};
-pub use rounds::{Lag, Round, laggards};
+pub use rounds::{Lag, Round, Target, laggards};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     names::{CaId, NodeId},
-    observe::certificates::TrustReport,
+    observe::certificates::{Silence, TrustReport},
 };
 
 /// A round of a rotation. Each includes the earlier ones.
@@ -18,12 +18,27 @@ pub enum Round {
     Remove,
 }
 
+/// The CAs that the members trust after the last round.
+#[derive(Debug, Clone, Default)]
+pub struct Target {
+    /// All of them.
+    pub cas: Vec<CaId>,
+    /// Those that have signed another one of them. The old CA may be below these too, so they prove nothing.
+    pub parents: Vec<CaId>,
+}
+
+impl Target {
+    fn is_new(&self, ca: CaId) -> bool {
+        self.cas.contains(&ca) && !self.parents.contains(&ca)
+    }
+}
+
 /// Why a member keeps a round from being complete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Lag {
     /// There is no report, for this reason.
     #[error("{0}")]
-    Silent(String),
+    Silent(Silence),
     /// A restart would undo what the member has now.
     #[error("{0}")]
     Problem(String),
@@ -44,11 +59,11 @@ pub enum Lag {
     StillTrusts(CaId),
 }
 
-/// Returns the members that lag in `round`. `target` are the CAs that the members trust after the last round.
+/// Returns the members that lag in `round`.
 pub fn laggards(
-    reports: &BTreeMap<NodeId, Result<TrustReport, String>>,
+    reports: &BTreeMap<NodeId, Result<TrustReport, Silence>>,
     round: Round,
-    target: &[CaId],
+    target: &Target,
 ) -> BTreeMap<NodeId, Lag> {
     let mut lags = BTreeMap::new();
     for (node, report) in reports {
@@ -72,20 +87,20 @@ pub fn laggards(
     lags
 }
 
-fn lag_of(report: &TrustReport, round: Round, target: &[CaId]) -> Option<Lag> {
+fn lag_of(report: &TrustReport, round: Round, target: &Target) -> Option<Lag> {
     if let Some(problem) = &report.problem {
         return Some(Lag::Problem(problem.clone()));
     }
-    if let Some(missing) = target.iter().find(|ca| !report.trusted.contains(ca)) {
+    if let Some(missing) = target.cas.iter().find(|ca| !report.trusted.contains(ca)) {
         return Some(Lag::Distrusts(*missing));
     }
     if round == Round::Trust {
         return None;
     }
 
-    let is_new = report.chain.iter().any(|ca| target.contains(ca));
+    let is_new = report.chain.iter().any(|ca| target.is_new(*ca));
     if let Some(ca) = report.signs_with
-        && !target.contains(&ca)
+        && !target.is_new(ca)
         && !(is_new && report.chain.contains(&ca))
     {
         return Some(Lag::SignsWith(ca));
@@ -100,10 +115,10 @@ fn lag_of(report: &TrustReport, round: Round, target: &[CaId]) -> Option<Lag> {
     old_cas(report, target).next().map(Lag::StillTrusts)
 }
 
-fn old_cas(report: &TrustReport, target: &[CaId]) -> impl Iterator<Item = CaId> {
+fn old_cas(report: &TrustReport, target: &Target) -> impl Iterator<Item = CaId> {
     report
         .trusted
         .iter()
         .copied()
-        .filter(|ca| !target.contains(ca))
+        .filter(|ca| !target.cas.contains(ca))
 }

@@ -186,6 +186,47 @@ fn a_running_node_keeps_its_name_and_gets_no_other_identity() {
 }
 
 #[test]
+fn a_renewal_beats_its_origin_whatever_their_dates() {
+    let ca = authority();
+    let own = member(&ca);
+    let issuer = Credentials::new(own.identity().clone(), ca.to_issuer().ok()).unwrap();
+    let now = SystemTime::now();
+    let behind = now - 2 * MINUTE;
+    let renewed = issuer
+        .sign_own(Policy::default(), &BTreeSet::new(), behind)
+        .unwrap();
+    assert!(renewed.not_before() < own.identity().not_before());
+
+    let inputs = Inputs {
+        stored: Some(own.identity().clone()),
+        renewed: Some(renewed.certificates()),
+        ..Inputs::default()
+    };
+    let Plan::Start(chosen, _) = decide(&inputs, now).unwrap().plan else {
+        panic!("it has an identity");
+    };
+    assert_eq!(chosen.identity().fingerprint(), renewed.fingerprint());
+}
+
+#[test]
+fn a_certificate_from_the_future_waits_for_an_issuer_like_an_expired_one() {
+    let ca = authority();
+    let issuer = Credentials::new(member(&ca).identity().clone(), ca.to_issuer().ok()).unwrap();
+    let now = SystemTime::now();
+    let signed = issuer.sign_own(Policy::default(), &BTreeSet::new(), now + 100 * DAY);
+    let inputs = Inputs {
+        stored: signed.ok(),
+        ..Inputs::default()
+    };
+
+    for wall in [now, now + 200 * DAY] {
+        let decision = decide(&inputs, wall).unwrap();
+        assert!(matches!(decision.plan, Plan::Start(_, Step::AwaitRenewal)));
+        assert!(matches!(decision.warnings[..], [Warning::NeedsRenewal(_)]));
+    }
+}
+
+#[test]
 fn round_two_waits_until_all_have_seen_the_new_certificates() {
     let [old, new] = [1, 2].map(|byte| CaId([byte; 8]));
     let report = |own: CaId, of_members: &[CaId]| {
@@ -203,7 +244,11 @@ fn round_two_waits_until_all_have_seen_the_new_certificates() {
     let lags = |first, second| {
         let names = ["n1", "n2"].map(|name| name.parse().unwrap());
         let reports: BTreeMap<_, _> = names.into_iter().zip([first, second]).collect();
-        let lags = laggards(&reports, Round::Switch, &[new]);
+        let target = Target {
+            cas: vec![new],
+            parents: Vec::new(),
+        };
+        let lags = laggards(&reports, Round::Switch, &target);
         lags.into_values().collect::<Vec<_>>()
     };
 

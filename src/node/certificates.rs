@@ -15,7 +15,7 @@ use crate::{
     credentials::Credentials,
     error::{CommandError, IdentityError, RenewError},
     names::{Fingerprint, NodeId},
-    observe::certificates::TrustReport,
+    observe::certificates::{Silence, TrustReport},
     reactor::issuing::Issuing,
     trust::{self, Identity},
     wire::trust::Question,
@@ -105,7 +105,7 @@ impl Node {
         nodes: &[NodeId],
         question: Question,
         timeout: Duration,
-    ) -> BTreeMap<NodeId, Result<TrustReport, String>> {
+    ) -> BTreeMap<NodeId, Result<TrustReport, Silence>> {
         self.handle.shared.ask_for_reports(nodes, question, timeout)
     }
 

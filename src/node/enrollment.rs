@@ -271,8 +271,8 @@ impl Builder {
     /// with a timeout of 30 s. Call it yourself to wait longer, or in steps.
     ///
     /// An issuer renews its own certificate. Any other node asks its seeds and the members in its
-    /// [`state_dir`](Self::state_dir), if its certificate has expired. It asks only once if it has never met an issuer,
-    /// or if its certificate is from an issuer and not valid yet. Before it asks, it locks the state directory, until the
+    /// [`state_dir`](Self::state_dir), if its certificate has expired, or is from an issuer and not valid yet. It asks
+    /// only once if it has never met an issuer. Before it asks, it locks the state directory, until the
     /// builder or its node is dropped.
     ///
     /// # Errors

@@ -133,3 +133,20 @@ pub struct TrustReport {
     /// See [`CertificateStatus::request_error`].
     pub request_error: Option<String>,
 }
+
+/// Why a member has given no [`TrustReport`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Silence {
+    /// It is dead, and was not asked.
+    #[error("it is dead")]
+    Dead,
+    /// There is no connection to it now.
+    #[error("it is not connected")]
+    NotConnected,
+    /// It does not know the question.
+    #[error("its version of nodosum is too old to be asked")]
+    TooOld,
+    /// The request has failed.
+    #[error("{0}")]
+    Failed(String),
+}

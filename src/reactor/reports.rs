@@ -10,7 +10,7 @@ use crate::{
     apps::{app::App, context::AppContext},
     error::RequestError,
     names::NodeId,
-    observe::certificates::TrustReport,
+    observe::certificates::{Silence, TrustReport},
     reactor::shared::Shared,
     sys::waker::deadline_after,
     wire::trust::{Question, decode_report, encode_report},
@@ -51,7 +51,7 @@ impl Shared {
         nodes: &[NodeId],
         question: Question,
         timeout: Duration,
-    ) -> BTreeMap<NodeId, Result<TrustReport, String>> {
+    ) -> BTreeMap<NodeId, Result<TrustReport, Silence>> {
         let deadline = deadline_after(Instant::now(), timeout);
         let mut reports = BTreeMap::new();
 
@@ -63,7 +63,7 @@ impl Shared {
                     reports.insert(node.clone(), Ok(self.answer(question)));
                 } else if self.snapshot.peer(node).is_none() && !self.snapshot.is_on_demand(node) {
                     // A request would wait for a connection, and hold up the others.
-                    reports.insert(node.clone(), Err("it is not connected".to_owned()));
+                    reports.insert(node.clone(), Err(Silence::NotConnected));
                 } else {
                     let sent = self
                         .reports
@@ -75,11 +75,11 @@ impl Shared {
 
             for (node, sent) in pending {
                 let report = match sent.and_then(|reply| reply.wait()) {
-                    Ok(bytes) => decode_report(&bytes).map_err(|error| error.to_string()),
-                    Err(RequestError::NoHandler { .. }) => {
-                        Err("its version of nodosum cannot be asked".to_owned())
+                    Ok(bytes) => {
+                        decode_report(&bytes).map_err(|error| Silence::Failed(error.to_string()))
                     }
-                    Err(error) => Err(error.to_string()),
+                    Err(RequestError::NoHandler { .. }) => Err(Silence::TooOld),
+                    Err(error) => Err(Silence::Failed(error.to_string())),
                 };
                 reports.insert(node.clone(), report);
             }

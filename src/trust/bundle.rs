@@ -44,6 +44,13 @@ impl Bundle {
     pub fn ids(&self) -> Vec<CaId> {
         ca_ids(&self.0)
     }
+
+    /// Returns the ids of those that have signed another one in this list.
+    pub fn parents(&self) -> Vec<CaId> {
+        let mut parents = self.0.clone();
+        parents.retain(|ca| self.0.iter().any(|it| !is_root(it) && is_signer(ca, it)));
+        ca_ids(&parents)
+    }
 }
 
 pub(super) fn ca_id(ca: &X509) -> Option<CaId> {

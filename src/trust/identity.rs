@@ -285,8 +285,9 @@ impl Identity {
             return self.clone();
         }
 
-        // An issuer whose clock is behind dates a renewal before the certificate that it replaces.
-        if renewed.not_before() >= self.not_before() || !self.is_trusted_by(self) {
+        // The dates alone cannot tell: issuers date their certificates back, and their clocks can be behind.
+        let is_origin = marks::origins(&chain.0[0]).contains(&Fingerprint(self.fingerprint()));
+        if is_origin || renewed.not_before() >= self.not_before() || !self.is_trusted_by(self) {
             return renewed;
         }
         self.clone()

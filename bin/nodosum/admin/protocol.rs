@@ -180,6 +180,8 @@ pub(crate) struct Survey {
     pub(crate) round: Option<u8>,
     /// The ids of the CAs that remain after the rotation.
     pub(crate) to: Vec<String>,
+    /// Those of them that have signed another one.
+    pub(crate) parents: Vec<String>,
 }
 
 /// Makes the client the application `app` of the node, until the connection closes.

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use nodosum::{
-    CaId, MemberStatus, Node, NodeId, TrustReport,
-    credentials::{Lag, Round, laggards},
+    CaId, MemberStatus, Node, NodeId, Silence, TrustReport,
+    credentials::{Lag, Round, Target, laggards},
     program::{Question, json::SCHEMA},
 };
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,8 @@ pub(crate) struct Member {
     pub(crate) signs_with: Option<String>,
     /// Why it has not answered, would not survive a restart, or lags in the round.
     pub(crate) problem: Option<String>,
+    /// True if it will not answer before an upgrade.
+    pub(crate) too_old: bool,
     pub(crate) renewing: bool,
     pub(crate) renewal_error: Option<String>,
 }
@@ -41,8 +43,10 @@ pub(super) fn survey(
     timeout: Duration,
 ) -> Result<Trust, Failure> {
     let round = survey.round.map(round).transpose()?;
-    let target: Option<Vec<CaId>> = survey.to.iter().map(|id| CaId::from_hex(id)).collect();
-    let target = target.ok_or_else(|| Failure::usage("'to' is no list of the ids of CAs"))?;
+    let target = Target {
+        cas: ids(&survey.to)?,
+        parents: ids(&survey.parents)?,
+    };
     // A node that has not joined knows no members, and would call every round complete.
     if round.is_some() && !node.status().ready {
         return Err(Failure::new(Exit::Unmet, "the node is not ready"));
@@ -60,7 +64,7 @@ pub(super) fn survey(
     let living: Vec<NodeId> = living.into_iter().map(|member| member.node).collect();
     let mut reports = node.trust_reports(&living, question, timeout);
     for member in dead {
-        reports.insert(member.node, Err("it is dead".to_owned()));
+        reports.insert(member.node, Err(Silence::Dead));
     }
 
     let mut lags = match round {
@@ -78,6 +82,11 @@ pub(super) fn survey(
     })
 }
 
+fn ids(texts: &[String]) -> Result<Vec<CaId>, Failure> {
+    let ids: Option<Vec<CaId>> = texts.iter().map(|text| CaId::from_hex(text)).collect();
+    ids.ok_or_else(|| Failure::usage("the id of a CA has 16 hexadecimal digits"))
+}
+
 fn round(number: u8) -> Result<Round, Failure> {
     match number {
         1 => Ok(Round::Trust),
@@ -87,7 +96,7 @@ fn round(number: u8) -> Result<Round, Failure> {
     }
 }
 
-fn member(lag: Option<Lag>, node: NodeId, report: Result<TrustReport, String>) -> Member {
+fn member(lag: Option<Lag>, node: NodeId, report: Result<TrustReport, Silence>) -> Member {
     match report {
         Ok(report) => Member {
             node,
@@ -96,6 +105,7 @@ fn member(lag: Option<Lag>, node: NodeId, report: Result<TrustReport, String>) -
             trusted_cas: report.trusted.iter().map(CaId::to_string).collect(),
             signs_with: report.signs_with.map(|ca| ca.to_string()),
             problem: lag.map(|lag| lag.to_string()).or(report.problem),
+            too_old: false,
             renewing: report.is_renewal_requested,
             renewal_error: report.request_error,
         },
@@ -105,7 +115,8 @@ fn member(lag: Option<Lag>, node: NodeId, report: Result<TrustReport, String>) -
             ca: None,
             trusted_cas: Vec::new(),
             signs_with: None,
-            problem: Some(why),
+            problem: Some(why.to_string()),
+            too_old: why == Silence::TooOld,
             renewing: false,
             renewal_error: None,
         },

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fs::File, io, path::Path, thread, time::Duratio
 
 use nodosum::{
     CaId, NodeId, Secret,
+    credentials::Target,
     program::{Bundle, text_file},
 };
 
@@ -55,15 +56,23 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
         return show(&ask(admin, Command::Trust(Survey::default()))?);
     };
 
+    let target = target(file)?;
+    for parent in &target.parents {
+        note(&format!(
+            "warning: every CA below {parent} stays valid, also a replaced one; leave {parent} out of ca.pem to end those"
+        ));
+    }
+
     let survey = Survey {
         nodes: None,
         round: Some(round),
-        to: target(file)?.iter().map(CaId::to_string).collect(),
+        to: target.cas.iter().map(CaId::to_string).collect(),
+        parents: target.parents.iter().map(CaId::to_string).collect(),
     };
     let deadline = Deadline::after(args.timeout);
     let trust = loop {
         match ask(admin, Command::Trust(survey.clone())) {
-            Ok(trust) if deadline.is_over() || problems(&trust).is_empty() => break trust,
+            Ok(trust) if deadline.is_over() || is_settled(&trust) => break trust,
             Err(failure) if deadline.is_over() || failure.exit != Exit::Unmet => {
                 return Err(failure);
             }
@@ -77,13 +86,19 @@ pub(crate) fn status(args: &TlsStatus) -> Result<Exit, Failure> {
     if !lags.is_empty() {
         return Err(
             unmet(&format!("round {round} is not complete"), &lags).hint(
-                "do the round on these members; 'nodosum force-leave NODE' gives up a dead one",
+                "repeat the round's commands for these members; 'nodosum force-leave NODE' gives up a dead one",
             ),
         );
     }
     let members = plural(trust.members.len(), "member");
     note(&format!("round {round} is complete on {members}"));
     shown
+}
+
+/// Returns whether waiting can change nothing.
+fn is_settled(trust: &Trust) -> bool {
+    let mut members = trust.members.iter();
+    members.all(|member| member.problem.is_none() || member.too_old)
 }
 
 fn problems(trust: &Trust) -> BTreeMap<NodeId, String> {
@@ -94,7 +109,7 @@ fn problems(trust: &Trust) -> BTreeMap<NodeId, String> {
 }
 
 /// Returns the ids of the CAs or secrets in a file.
-fn target(path: &Path) -> Result<Vec<CaId>, Failure> {
+fn target(path: &Path) -> Result<Target, Failure> {
     let path = if path.is_dir() {
         &path.join("ca.pem")
     } else {
@@ -118,7 +133,10 @@ fn target(path: &Path) -> Result<Vec<CaId>, Failure> {
             "{shown} has neither the certificate of a CA nor a secret"
         ))
     })?;
-    Ok(bundles.iter().flat_map(Bundle::ids).collect())
+    Ok(Target {
+        cas: bundles.iter().flat_map(Bundle::ids).collect(),
+        parents: bundles.iter().flat_map(Bundle::parents).collect(),
+    })
 }
 
 /// How far the renewal of one member is.
@@ -214,8 +232,10 @@ fn advance(admin: &Admin, members: &mut BTreeMap<NodeId, Progress>) -> Result<()
 
 fn next(progress: Progress, answer: Member) -> Progress {
     let Some(certificate) = answer.fingerprint_sha256 else {
+        let why = answer.problem.unwrap_or_default();
         return match progress {
-            Progress::Unasked(_) => Progress::Unasked(answer.problem.unwrap_or_default()),
+            _ if answer.too_old => Progress::Failed(why),
+            Progress::Unasked(_) => Progress::Unasked(why),
             other => other,
         };
     };

@@ -76,8 +76,8 @@ fn describe_identity(run: &Run) -> Result<String, Failure> {
         note(&format!("warning: {message}\nhint: {hint}"));
     }
 
-    // Only an issuer can say whether it renews a certificate, so one that needs that is not good.
-    if let Plan::Start(own, Step::AwaitRenewal | Step::TryRenewal) = &decision.plan {
+    // Nothing says that the cluster has an issuer, so the start will probably fail.
+    if let Plan::Start(own, Step::TryRenewal) = &decision.plan {
         own.identity()
             .check(Timestamp::now().into())
             .map_err(|error| configure::start_failure(error.into()))?;

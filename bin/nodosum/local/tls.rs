@@ -80,6 +80,7 @@ pub(crate) fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure
             _ => dir,
         };
         Failure::configuration(format!("{}: {error}", path.display()))
+            .hint("'nodosum tls inspect DIR' shows the CA; docs/IDENTITIES.md says what it needs, and how to replace it")
     })
 }
 

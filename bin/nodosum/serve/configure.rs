@@ -37,8 +37,8 @@ pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
             "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
         }
         IdentityError::Untrusted { .. } => {
-            "ca.pem needs the CA, and node.pem the intermediate certificates after its own; \
-             'nodosum tls inspect FILE' shows the issuers"
+            "ca.pem needs the CA, and node.pem the intermediate certificates after its own; 'nodosum tls inspect FILE' \
+             shows the ids of the CAs; if the CA has been replaced, the node needs a new certificate"
         }
         IdentityError::Denied { .. } => {
             "remove its line from denied_file, or give the node a new certificate with a new key"

@@ -26,7 +26,7 @@ use crate::{
     admin::socket::shared_group,
     args::Run,
     local::tls::load_authority,
-    print::Failure,
+    print::{Failure, until},
     serve::{
         configure::{NEW_CERTIFICATE, identity_hint, start_failure},
         lists::deny_list_of,
@@ -266,7 +266,9 @@ fn explain(conflict: Conflict, run: &Run) -> Failure {
 pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
     let hint = match &error {
         EnrollError::Identity(error) => identity_hint(error),
-        EnrollError::TokenExpired { .. } => "make a new one with 'nodosum token create'",
+        EnrollError::TokenExpired { .. } => {
+            "make a new one with 'nodosum token create'; no token outlasts its CA"
+        }
         EnrollError::NoSeed => "add --seed HOST:PORT with the address of any member",
         EnrollError::OtherCluster { .. } => {
             "check --seed, and compare the CAs in 'nodosum token inspect' or 'nodosum tls inspect' with 'nodosum tls status'"
@@ -276,7 +278,7 @@ pub(crate) fn enroll_failure(error: EnrollError) -> Failure {
             "leave out --node, or make a token for this name with 'nodosum token create --node'"
         }
         EnrollError::Refused(IssuerRefusal::Denied) => {
-            "remove its line from the members' denied_file, or give the node a new token and empty directories"
+            "the members' denied_file locks it out; if this host may join again, give it a new token and empty directories"
         }
         EnrollError::Refused(IssuerRefusal::CaExpiring) => REPLACE_CA,
         _ => {
@@ -348,6 +350,11 @@ fn concern(warning: &Warning) -> Concern {
             warning,
             "take it out of ca.pem in the directory of --ca; the node would trust it again after the loss of its other files",
         ),
+        Warning::NeedsRenewal(_) => Concern::new(
+            "renewal",
+            warning,
+            "check the clock, and keep an issuer running; it renews a certificate until renewal_grace after its expiry",
+        ),
         Warning::UnusedToken(_) => Concern::new(
             "token",
             warning,
@@ -359,10 +366,13 @@ fn concern(warning: &Warning) -> Concern {
             "write 'key KEY' as in 'nodosum members -o wide', 'node NAME', or a line of 'nodosum token inspect'",
         ),
         Warning::CaExpires(expiry) => {
-            let message = format!(
-                "a CA above the certificate expires on {}",
-                date(expiry.expires_at)
-            );
+            let verb = if until(expiry.expires_at).is_zero() {
+                "expired"
+            } else {
+                "expires"
+            };
+            let on = date(expiry.expires_at);
+            let message = format!("a CA above the certificate {verb} on {on}");
             Concern::new("CA", message, REPLACE_CA)
         }
     }

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
+use jiff::Timestamp;
 use nodosum::{
     Builder, EnrollError, Enrollment, Identity, JoinToken, NodeId, StartError, StateLock,
     TokenScope,
@@ -220,7 +221,12 @@ impl Start {
             }))),
             Err(StartError::Enroll(error @ EnrollError::Unavailable { .. })) => {
                 self.lock = run.state_dir.clone().zip(builder.into_state_lock());
-                Ok(Progress::Waiting(error.to_string()))
+                Ok(Progress::Waiting(
+                    match own.identity().check(Timestamp::now().into()) {
+                        Err(why) => format!("{why}, and {error}"),
+                        Ok(()) => error.to_string(),
+                    },
+                ))
             }
             Err(StartError::Enroll(error)) => {
                 let failure = enroll_failure(error);

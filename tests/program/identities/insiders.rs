@@ -72,8 +72,8 @@ fn a_host_that_trusts_both_cas_joins_with_a_token_of_the_old_one() {
     assert_eq!(read(&lab, "web/ca.pem"), both);
 }
 
-/// Returns the certificate of a company's root CA that expires at `not_after`, and an intermediate CA below it.
-fn company(not_after: SystemTime) -> (String, CertificateAuthority) {
+/// Returns the certificate of a company's root CA that expires at `not_after`, and two intermediate CAs below it.
+fn company(not_after: SystemTime) -> (String, [CertificateAuthority; 2]) {
     let params = |name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -90,10 +90,12 @@ fn company(not_after: SystemTime) -> (String, CertificateAuthority) {
         permitted_subtrees: vec![GeneralSubtree::DnsName("shop.nodosum".into())],
         excluded_subtrees: Vec::new(),
     });
-    let key = KeyPair::generate().unwrap();
-    let certificate = own.signed_by(&key, &root).unwrap().pem();
-    let ca = CertificateAuthority::from_pem(&certificate, &key.serialize_pem()).unwrap();
-    (root.pem(), ca)
+    let cas = [(); 2].map(|()| {
+        let key = KeyPair::generate().unwrap();
+        let certificate = own.signed_by(&key, &root).unwrap().pem();
+        CertificateAuthority::from_pem(&certificate, &key.serialize_pem()).unwrap()
+    });
+    (root.pem(), cas)
 }
 
 /// Writes the files of a node that trusts only `root`.
@@ -108,7 +110,7 @@ fn certify_below(lab: &Lab, name: &str, root: &str, ca: &CertificateAuthority) {
 #[test]
 fn a_token_of_an_intermediate_ca_works_where_members_trust_only_the_root() {
     let lab = Lab::new("intermediate");
-    let (root, ca) = company(SystemTime::now() + 1_000 * DAY);
+    let (root, [ca, _]) = company(SystemTime::now() + 1_000 * DAY);
     certify_below(&lab, "n1", &root, &ca);
     let own = Identity::from_dir(lab.path("n1")).unwrap();
     let issuer = nodosum::Node::builder(own).issuer(&ca).start().unwrap();
@@ -125,10 +127,29 @@ fn a_token_of_an_intermediate_ca_works_where_members_trust_only_the_root() {
 }
 
 #[test]
+fn another_ca_below_the_same_root_does_not_count_as_the_new_one() {
+    let lab = Lab::new("siblings");
+    let (root, [old, new]) = company(SystemTime::now() + 1_000 * DAY);
+    let target = new.certificate_pem() + &root;
+    certify_below(&lab, "n1", &target, &old);
+    let node = started(lab.node("n1"));
+
+    let shown = exited(
+        4,
+        &node.client(&words("tls status --round 3 --to n1/ca.pem --timeout 1s")),
+    );
+    assert!(
+        shown.contains("n1: its certificate is not of the new CA"),
+        "{shown}"
+    );
+    assert!(shown.contains("warning: every CA below"), "{shown}");
+}
+
+#[test]
 fn a_root_that_expires_before_the_certificate_gets_a_warning_and_a_metric() {
     let lab = Lab::new("root");
     let expires = SystemTime::now() + 30 * DAY;
-    let (root, ca) = company(expires);
+    let (root, [ca, _]) = company(expires);
     certify_below(&lab, "n1", &root, &ca);
     write(&lab, "n1.toml", "tls_dir = 'n1'\nhttp = '127.0.0.1:0'\n");
 

@@ -158,6 +158,14 @@ fn configured_identity(run: &Run) -> Vec<Finding> {
                 format!("{name}, which the issuer renews at its start"),
             )
         }
+        Plan::Start(own, Step::AwaitRenewal) => {
+            let name = own.identity().certificate_name();
+            warn(
+                CERTIFICATE,
+                format!("{name}, is not valid now"),
+                "start an issuer, and then the node",
+            )
+        }
         Plan::Start(own, _) => certificate(Ok(own.identity().clone())),
         first => ok(
             CERTIFICATE,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nodosum::{
-    Fingerprint, Identity, JoinToken, NodeId, Secret,
+    CertificateSource, Fingerprint, Identity, JoinToken, NodeId, Secret,
     credentials::{Counter, Credentials, Denials, Inputs, Renewal, Roster, Warning},
     trust::{Bundle, DenyList, Policy, Unsaved},
 };
@@ -141,7 +141,12 @@ impl Host {
             // The next start makes another key.
             return Ok(());
         };
-        match self.storage {
+        // What a node has got with a token, it has written itself.
+        let storage = match stored.source() {
+            CertificateSource::Issuer => Storage::Both,
+            _ => self.storage,
+        };
+        match storage {
             Storage::Both => self.store(&identity.trusting_only(stored.trusted())),
             Storage::State => self.disk.renewed = Some(identity.certificates()),
             Storage::Nothing => return Err(Unsaved::NoPlace),

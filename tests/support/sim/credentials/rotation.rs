@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, slice};
 
 use nodosum::{
-    Secret,
-    credentials::{Round, laggards},
+    Secret, Silence,
+    credentials::{Round, Target, laggards},
 };
 
 use super::{
@@ -96,12 +96,16 @@ impl World {
         for host in &self.hosts {
             let report = match &host.process {
                 Some(it) => Ok(it.renewal.report(&it.own, it.reload_error.clone())),
-                None => Err("it is dead".to_owned()),
+                None => Err(Silence::Dead),
             };
             reports.insert(host.name.clone(), report);
         }
 
-        let lags = laggards(&reports, rotation.round, &[rotation.new.id()]);
+        let target = Target {
+            cas: vec![rotation.new.id()],
+            parents: Vec::new(),
+        };
+        let lags = laggards(&reports, rotation.round, &target);
         let mut indices: Vec<usize> = (0..self.hosts.len()).collect();
         indices.retain(|index| lags.contains_key(&self.hosts[*index].name));
         indices

@@ -31,7 +31,7 @@ use super::{
 };
 
 /// A run covers this time, which is several lifetimes of a certificate.
-const LENGTH: Duration = Duration::from_secs(900 * 86_400);
+const LENGTH: Duration = Duration::from_secs(730 * 86_400);
 
 /// The longest step of time. Nodes look at their clock only that often, and still renew well before a warning is due.
 pub(super) const MAX_STEP: Duration = Duration::from_secs(45 * 86_400);
@@ -409,7 +409,10 @@ impl World {
             match warning {
                 Warning::Idle(_) => self.count("idle_issuers"),
                 Warning::CaExpires(_) => self.count("ca_warnings"),
-                Warning::Leftover(_) | Warning::UnusedToken(_) | Warning::BareFingerprints(_) => {}
+                Warning::NeedsRenewal(_)
+                | Warning::Leftover(_)
+                | Warning::UnusedToken(_)
+                | Warning::BareFingerprints(_) => {}
             }
         }
     }
