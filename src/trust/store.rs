@@ -81,12 +81,12 @@ impl Identity {
         files::replace(&dir.join(CERTIFICATE), &to_pem(self.chain())?)
     }
 
-    /// Saves a renewed certificate. Returns the file, or `None` if no later start has this key.
+    /// Saves a renewed certificate. Returns the file, or `None` if the node has no place and needs none.
     pub(crate) fn save_renewed(
         &self,
         state_dir: Option<&Path>,
     ) -> Result<Option<PathBuf>, Unsaved> {
-        if self.is_ephemeral() {
+        if self.is_ephemeral() && state_dir.is_none() {
             return Ok(None);
         }
 

@@ -333,7 +333,7 @@ fn a_wrong_secret_or_token_gets_an_error_that_says_why_and_does_not_repeat_it() 
     let lab = Lab::new("wrong-text");
     let secret = new_secret(&lab);
     let token = lab
-        .done(&["token", "create", "--ca", "ca"])
+        .done(&["token", "create", "--ca", "ca", "--node", "n0"])
         .trim()
         .to_owned();
     let brief = lab.done(&["token", "create", "--ca", "ca", "--valid-for", "1s"]);
@@ -1192,6 +1192,13 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
 
     let error = refusal(&lab, &[&with_token[..], &["--node", "n0"]].concat());
     assert!(error.contains("does not allow this node name"), "{error}");
+    // The program knows that without asking, so this asks the issuer.
+    let as_voter = Enrollment::new(token.clone()).expect_node(id("n0"));
+    let refused = as_voter.seeds([&issuer.quic]).identity(TIMEOUT);
+    assert!(matches!(
+        refused,
+        Err(EnrollError::Refused(IssuerRefusal::Name))
+    ));
     assert!(requests("name") >= 1.0);
 
     let own = certificate_of(&token);

@@ -85,8 +85,10 @@ impl World {
         host.earlier = Some(ca.certify(name, &key, self.now - lifetime, lifetime));
         let mut identity = ca.certify(name, &key, self.now, lifetime);
 
-        if let Some(stored) = &host.disk.stored {
-            identity = identity.trusting_only(stored.trusted());
+        // The host keeps the CAs that it trusts.
+        let running = host.own().map(|own| own.identity());
+        if let Some(before) = host.disk.stored.as_ref().or(running) {
+            identity = identity.trusting_only(before.trusted());
         }
         host.store(&identity);
     }
