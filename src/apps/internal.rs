@@ -19,5 +19,8 @@ pub(super) const RECEIPTS: &str = "nodosum.receipts";
 pub(super) const LEASES: &str = "nodosum.lease";
 
 pub(super) fn is_reserved(name: &str) -> bool {
-    matches!(name, CERTIFICATES | TRUST | QUERIES | RTTS | RECEIPTS | LEASES)
+    matches!(
+        name,
+        CERTIFICATES | TRUST | QUERIES | RTTS | RECEIPTS | LEASES
+    )
 }

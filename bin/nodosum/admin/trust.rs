@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use nodosum::{
-    CaId, MemberStatus, Node, NodeId, Silence, TrustReport,
+    CaId, MemberStatus, NoContact, Node, NodeId, Silence, TrustReport,
     credentials::{Lag, Round, Target, laggards},
     program::{Question, json::SCHEMA},
 };
@@ -47,9 +47,15 @@ pub(super) fn survey(
         cas: ids(&survey.to)?,
         parents: ids(&survey.parents)?,
     };
-    // A node that has not joined knows no members, and would call every round complete.
-    if round.is_some() && !node.status().ready {
-        return Err(Failure::new(Exit::Unmet, "the node is not ready"));
+    // A node that has not joined knows no members, and would call every round complete. One in a minority names them.
+    if round.is_some()
+        && let Err(why) = node.status().contact
+        && !matches!(why, NoContact::Minority { .. })
+    {
+        return Err(Failure::new(
+            Exit::Unmet,
+            format!("the node has no contact: {why}"),
+        ));
     }
 
     let mut members = node.members();
