@@ -1,6 +1,7 @@
 //! The rules.
 //!
 //! - A node that has not warned starts again. With a healthy issuer, a new or an expired one gets its certificate.
+//! - A node warns when its CA is about to expire, and when its disk has an older certificate than it uses.
 //! - A refused start leaves no identity.
 //! - While the operator follows the manual, all members trust each other.
 //! - With a healthy issuer, no certificate comes near its expiry.
@@ -13,7 +14,7 @@ use nodosum::{
 };
 
 use super::{
-    host::{Clock, Host},
+    host::{Clock, Host, Storage},
     world::{MAX_STEP, Refusal, Root, World},
 };
 
@@ -94,6 +95,38 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Checks the warnings of a node that has just reviewed its settings.
+    pub(super) fn check_warnings(&self, index: usize) -> Result<(), String> {
+        let host = &self.hosts[index];
+        let Some(process) = &host.process else {
+            return Ok(());
+        };
+        if host.clock != Clock::Right || process.reload_error.is_some() {
+            return Ok(());
+        }
+
+        let is_warning = |warning| matches!(warning, &Warning::CaExpires(_));
+        if let Root::Ca(ca) = &self.root
+            && process.own.chain().contains(&ca.id)
+            && ca.not_after < self.now + MAX_STEP
+            && !process.warnings.iter().any(is_warning)
+        {
+            return Err(format!("{} does not warn of its CA's expiry", host.name));
+        }
+
+        if let Some(stored) = &host.disk.stored
+            && host.storage == Storage::Nothing
+            && stored.fingerprint() != process.own.identity().fingerprint()
+            && process.renewal.status(&process.own).save_error.is_none()
+        {
+            return Err(format!(
+                "{} does not warn of its unsaved certificate",
+                host.name
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn check_renewals(&self) -> Result<(), String> {

@@ -28,9 +28,7 @@ impl World {
 
         match self.rng.below(20) {
             0..=3 => {
-                self.count("restarts");
-                self.stop(index);
-                self.start_or_replace(index)?;
+                self.restart(index)?;
             }
             4 => self.stop(index),
             5 | 6 => self.set_clock(index),
@@ -46,6 +44,28 @@ impl World {
             _ => self.begin_rotation(),
         }
         self.try_outsider()
+    }
+
+    fn restart(&mut self, index: usize) -> Result<(), String> {
+        self.count("restarts");
+        self.reload(index);
+        self.check_warnings(index)?;
+        self.stop(index);
+        if !self.start(index)? {
+            self.hosts.remove(index);
+            return Ok(());
+        }
+
+        // What an issuer has learned about denied keys must survive its restart.
+        for outsider in 0..self.outsiders.len() {
+            if let Outsider::Key {
+                witnesses: Some(_), ..
+            } = self.outsiders[outsider]
+            {
+                self.check_outsider(outsider, index)?;
+            }
+        }
+        Ok(())
     }
 
     /// Starts a host. The operator gives up one that does not start.

@@ -148,6 +148,12 @@ impl World {
             self.poll(index);
         }
         self.check_renewals()?;
+        if matches!(&self.root, Root::Ca(ca) if ca.not_after < self.now + MAX_STEP) {
+            for index in self.running() {
+                self.reload(index);
+                self.check_warnings(index)?;
+            }
+        }
 
         self.happen()?;
         self.advance_rotation()?;
