@@ -24,9 +24,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &["names", "pure", "observe", "wire", "error", "sys"],
     ),
     ("ca", &["names", "observe", "wire", "trust"]),
+    // Only its tests use `ca`.
     (
         "credentials",
-        &["names", "observe", "wire", "error", "trust"],
+        &["names", "observe", "wire", "error", "trust", "ca"],
     ),
     (
         "membership",
