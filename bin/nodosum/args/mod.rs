@@ -144,7 +144,7 @@ Example:
     )]
     Token(Token),
 
-    /// Create and inspect certificates
+    /// Create, inspect and renew certificates
     #[command(
         subcommand,
         after_help = "\
