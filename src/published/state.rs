@@ -150,6 +150,10 @@ impl StateStore {
         self.inner.lock().incomplete.clone()
     }
 
+    pub(crate) fn wake_watchers(&self) {
+        self.inner.lock().wake_watchers();
+    }
+
     pub(crate) fn moment(&self, watcher: WatcherId) -> Moment {
         let inner = self.inner.lock();
         let grace = inner.graces.get(&watcher);

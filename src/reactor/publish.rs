@@ -169,7 +169,7 @@ impl Shared {
             uptime: self.context.started_at.elapsed(),
             ready: stage == Stage::Started && contact != Err(NoContact::Displaced),
             contact,
-            state_incomplete: snapshot.state.incomplete(),
+            state_incomplete: snapshot.qualify(snapshot.state.incomplete()),
             leaving: matches!(stage, Stage::Leaving | Stage::Stopped),
             members: snapshot.member_counts(),
             connections: ConnectionCounts {

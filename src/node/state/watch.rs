@@ -125,7 +125,8 @@ impl StateWatch {
         }
 
         let mut reported = self.reported.lock();
-        let present = self.snapshot.state.moment(self.id);
+        let mut present = self.snapshot.state.moment(self.id);
+        present.incomplete = self.snapshot.qualify(present.incomplete);
         let changes = differences(&reported, &present, &self.prefix);
         *reported = present;
 
