@@ -502,7 +502,7 @@ impl Cluster {
             let has_left = entry.status == MemberStatus::Left;
             self.mesh.member_gone(now, node, has_left);
             if entry.status.is_here() {
-                self.contact.losses.remember(node);
+                self.contact.losses.remember(node, entry.status);
             }
         }
     }

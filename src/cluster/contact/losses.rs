@@ -48,10 +48,15 @@ pub(in crate::cluster) struct Losses {
 }
 
 impl Losses {
-    /// Adds a member that was alive when this node last saved its roster.
-    pub(in crate::cluster) fn remember(&mut self, node: &NodeId) {
+    /// Adds a member that was not known to be gone when this node last saved its roster.
+    ///
+    /// If it was already suspect or missing, this node may have been cut off. Then its seeds may be on its own side, and
+    /// it proves nothing that they do not know the member after a restart.
+    pub(in crate::cluster) fn remember(&mut self, node: &NodeId, status: MemberStatus) {
         self.missing.insert(node.clone());
-        self.remembered.insert(node.clone());
+        if status == MemberStatus::Alive {
+            self.remembered.insert(node.clone());
+        }
         self.recovery = Recovery::Due;
     }
 
@@ -172,14 +177,10 @@ impl Cluster {
         }
     }
 
-    /// Returns true if all missing members are from before the restart, and each is dead for a peer or has failed to
-    /// answer a dial.
+    /// Returns true if all missing members are from before the restart, and a peer has said that they are dead.
     fn are_all_ruled_out(&self) -> bool {
         let losses = &self.contact.losses;
-        losses.remembered.len() == losses.missing.len()
-            && losses.missing.iter().all(|node| {
-                self.swim.member(node).is_some()
-                    || self.mesh.peer(node).is_none_or(|peer| peer.is_failing)
-            })
+        let is_known = |node| self.swim.member(node).is_some();
+        losses.remembered.len() == losses.missing.len() && losses.missing.iter().all(is_known)
     }
 }

@@ -105,7 +105,12 @@ impl Cluster {
             Some(_) if self.contact.is_superseded => {
                 return Standing::without_contact(NoContact::Displaced);
             }
-            Some(why) => return Standing::without_contact(why),
+            Some(why) => {
+                return Standing {
+                    unaccounted: self.contact.losses.unaccounted(),
+                    ..Standing::without_contact(why)
+                };
+            }
             None => self.contact.is_superseded = false,
         }
 

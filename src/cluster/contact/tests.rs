@@ -33,13 +33,17 @@ struct Transcript {
 
 impl Transcript {
     fn new(remembered: &[u8], seeds: &[u8]) -> Self {
+        Self::remembering(remembered, MemberStatus::Alive, seeds)
+    }
+
+    fn remembering(remembered: &[u8], status: MemberStatus, seeds: &[u8]) -> Self {
         let (mut cluster, now) = first_of_two();
         for &number in remembered {
             let saved = record(number, 1, number);
             let entry = roster::Entry {
                 record: saved.signed.clone(),
                 certificate: Arc::default(),
-                status: MemberStatus::Alive,
+                status,
                 gone_for: Duration::ZERO,
             };
             cluster.remember(now, &saved.record, &entry);
@@ -252,6 +256,29 @@ fn a_restarted_node_counts_whom_it_remembers_unless_all_seeds_know_better() {
     assert_eq!(standing.unaccounted.unwrap().count, 3);
     let standing = node.wait(RECOVERY + TICK);
     assert!(standing.incomplete().is_none() && !standing.has_majority);
+}
+
+#[test]
+fn a_restart_beside_the_seeds_does_not_turn_a_minority_into_the_cluster() {
+    let mut node = Transcript::remembering(&[2, 3, 4, 5], MemberStatus::Suspect, &[2]);
+    let link = node.connect(2, 1);
+    node.sync(link, &[]);
+    assert_eq!(node.wait(RECOVERY * 3).contact, minority(2, 5));
+}
+
+#[test]
+fn after_a_restart_of_all_a_seed_that_refuses_the_dial_still_gets_its_time() {
+    let mut node = Transcript::new(&[2, 3], &[2, 3]);
+    let link = node.connect(2, 1);
+    node.sync(link, &[]);
+    for _ in 0..3 {
+        while let Some(dial) = node.take_dial(3) {
+            node.cluster
+                .handle_down(node.now, dial, &CloseReason::Refused);
+        }
+        node.wait(Duration::from_secs(1));
+    }
+    assert_eq!(node.standing().unaccounted.unwrap().first, name(3));
 }
 
 #[test]

@@ -279,6 +279,7 @@ fn a_node_that_is_cut_off_says_so_in_status_waits_and_views() {
         4,
     );
     assert!(error.contains("only 1 of 2"), "{error}");
+    assert!(error.contains("n2 may still be alive"), "{error}");
 
     n2.signal(Signal::CONT);
     members.await_json(|view| view["incomplete"].is_null() && view["members"][1].is_object());
