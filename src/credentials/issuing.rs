@@ -153,6 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
     fn a_holder_uses_up_only_its_own_quota() {
         let now = Instant::now();
         let node = |number: usize| NodeId::new(&format!("n{number}")).unwrap();
