@@ -19,6 +19,28 @@ tests:
         exp_samples: [{labels: '{alertname="NodosumNodeNotReady", instance="n1"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'nodosum_in_contact{job="nodosum",instance="n1"}', values: '0x60'}
+      - {series: 'nodosum_ready{job="nodosum",instance="n1"}', values: '1x60'}
+      - {series: 'nodosum_alone{job="nodosum",instance="n1"}', values: '0x60'}
+      - {series: 'nodosum_in_contact{job="nodosum",instance="n2"}', values: '0x60'}
+      - {series: 'nodosum_ready{job="nodosum",instance="n2"}', values: '1x60'}
+      - {series: 'nodosum_alone{job="nodosum",instance="n2"}', values: '1x60'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumNodeOutOfContact", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="NodosumNodeOutOfContact", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'nodosum_state_complete{job="nodosum",instance="n1"}', values: '0x60'}
+      - {series: 'nodosum_in_contact{job="nodosum",instance="n1"}', values: '1x60'}
+      - {series: 'nodosum_state_complete{job="nodosum",instance="n2"}', values: '0x60'}
+      - {series: 'nodosum_in_contact{job="nodosum",instance="n2"}', values: '0x60'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumStateIncomplete", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="NodosumStateIncomplete", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'nodosum_alone{job="nodosum",instance="n1"}', values: '1x60'}
       - {series: 'nodosum_alone{job="nodosum",instance="n2"}', values: '0x60'}
     promql_expr_test:

@@ -2,7 +2,8 @@
 //!
 //! 1. A complete view holds the map of every member that was alive and reachable throughout the life of its process. That
 //!    is a member that nobody has taken for dead in that time, and that the process could learn of: from a seed whose
-//!    dial and connection have not failed, or from its own roster.
+//!    dial and connection have not failed, or from its own roster. A seed does not count if another seed lists it, but
+//!    has not yet got the news of that member: the process need not ask both.
 //! 2. It also holds each map that it has held before, as long as it lists that process as living.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node that has lost half of
@@ -23,6 +24,9 @@ use super::{
 
 /// How long a restarted node waits for the members that it remembers. Its clock may run a little fast.
 const REMEMBERED_FOR: u64 = 9 * SEC;
+
+/// The age of a process up to which a seed that is itself joining may not have heard of it.
+const NEW_FOR: u64 = 10 * SEC;
 
 /// The time after the agreement on the members in which all views must become complete.
 const COMPLETE_WITHIN: u64 = 90 * SEC;
@@ -110,6 +114,7 @@ impl World {
             if is_announced
                 && replica.is_some_and(|it| it.boot == own.boot)
                 && !self.is_taken_for_gone(seed)
+                && !self.is_news_on_its_way(node, seed, owner)
             {
                 routes.push(Route::Seed(seed));
             }
@@ -125,6 +130,21 @@ impl World {
             }
         }
         routes
+    }
+
+    /// Returns true if a seed of `node` knows the seed `informed`, but not yet that `owner` has a map.
+    fn is_news_on_its_way(&self, node: usize, informed: usize, owner: &Process) -> bool {
+        let name = &owner.cluster.swim.me().record.node;
+        let is_new = self.now < owner.observer.born_at + NEW_FOR;
+        let seeds = self.nodes[node].via.iter();
+        seeds.filter_map(|seed| self.process(seed)).any(|other| {
+            let cluster = &other.cluster;
+            let has_heard = cluster.living_process(name) == Some(owner.boot)
+                && cluster.announced_state(name) != Some(0);
+            let joining = Some(Incomplete::NoContact(NoContact::Joining));
+            let is_excused = is_new || other.state.incomplete != joining;
+            !has_heard && is_excused && cluster.swim.member(&name_of(informed)).is_some()
+        })
     }
 
     /// Returns true if some node lists the running process of `member` as gone, or lists another process.
