@@ -192,7 +192,7 @@ impl Reactor {
 
     /// Handles a change of this node's gossip keys. Sends the keys to all peers, and each peer adds them to its own.
     /// The exchange ends when all nodes have the same keys.
-    fn on_keyring_changed(&mut self, now: Instant) {
+    pub(super) fn on_keyring_changed(&mut self, now: Instant) {
         *self.shared.context.keyring_digest.lock() = self.keyring.digest().to_vec();
         let frames = vec![Control::Keyring(self.keyring.encode()), self.keys_held()];
         let mesh = &self.cluster.mesh;
@@ -202,9 +202,10 @@ impl Reactor {
             }
         }
 
+        // The first keys that a restarted node gets may be of any age.
         let newest = self.newest_key();
         if let Some(rekey) = &mut self.rekey
-            && now < rekey.denied_at + REKEY_DOUBT
+            && (rekey.known.is_none() || now < rekey.denied_at + REKEY_DOUBT)
         {
             rekey.known = newest;
         }
@@ -330,7 +331,8 @@ impl Reactor {
             log::warn!(target: "node", error:%;
                 "no new gossip key after certificates were denied");
         }
-        if rekey.is_repeated {
+        // A node that has no key yet must rotate the one that it will get.
+        if rekey.is_repeated || rekey.known.is_none() {
             self.plan_rekey(now);
         }
     }

@@ -510,3 +510,20 @@ fn events_without_a_certificate_are_held_within_limits_and_then_given_up() {
         assert_eq!((last - now).as_secs(), 45);
     });
 }
+
+#[test]
+fn a_key_that_arrives_long_after_a_restart_with_a_denial_is_still_rotated() {
+    let node = nodes(1).remove(0);
+    let generations = on_reactor(&node, |reactor, now| {
+        let of_the_cluster = std::mem::take(&mut reactor.keyring);
+        let first = of_the_cluster.keys().last().unwrap().generation();
+        reactor.request_rekey(now);
+        reactor.rekey_if_due(now + 20 * SECOND);
+
+        reactor.keyring = of_the_cluster;
+        reactor.on_keyring_changed(now + 23 * SECOND);
+        reactor.rekey_if_due(now + 100 * SECOND);
+        (first, reactor.keyring.keys().last().unwrap().generation())
+    });
+    assert_eq!(generations.1, generations.0 + 1);
+}
