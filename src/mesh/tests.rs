@@ -1393,24 +1393,28 @@ fn the_other_addresses_of_a_seed_are_dialled_later_but_never_those_of_connected_
     story.up(dial, "x", 1, Side::Dialed);
     assert_eq!(story.dials(), [], "gossip brings the others");
     story.connect_accepted("y");
-    let next = |story: &mut Story, tried: SocketAddr, reason| {
-        while story.mesh.actions.is_empty() {
-            story.pass(SECOND);
-        }
-        story.resolved("s:1", &all);
+    let only_dial = |story: &mut Story, expected: SocketAddr| {
         let dials = story.dials();
-        assert_eq!((dials.len(), dials[0].1), (1, addr(1)));
-        story.down(dials[0].0, reason);
-        let dials = story.dials();
-        assert_eq!((dials.len(), dials[0].1), (1, tried));
+        assert_eq!((dials.len(), dials[0].1), (1, expected));
         dials[0].0
     };
-    let dial = next(&mut story, home("z"), CloseReason::Refused);
+
+    story.pass(seeds::NEXT_ADDRESS_DELAY);
+    let dial = only_dial(&mut story, home("z"));
     story.up(dial, "z", 1, Side::Dialed);
     story.member("z", 1);
+    story.pass(seeds::NEXT_ADDRESS_DELAY);
+    let dial = only_dial(&mut story, addr(2));
+    story.down(dial, CloseReason::Refused);
     story.actions();
-    let itself = CloseReason::Peer(CloseCode::SelfDial);
-    let dial = next(&mut story, addr(2), itself);
+
+    while story.mesh.actions.is_empty() {
+        story.pass(SECOND);
+    }
+    story.resolved("s:1", &all);
+    let dial = only_dial(&mut story, addr(1));
+    story.down(dial, CloseReason::Peer(CloseCode::SelfDial));
+    let dial = only_dial(&mut story, addr(2));
     story.events();
     story.join(&["s:1"]);
     story.down(dial, CloseReason::Refused);

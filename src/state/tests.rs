@@ -378,7 +378,9 @@ fn a_map_is_stale_if_no_peer_offers_it_or_its_owner_announces_a_newer_one() {
     let now = Instant::now();
     let mut members = Owner { announced: Some(1) };
     let mut node = caught_up(now, &mut members);
-    node.handle_frame(now, &mut members, FIRST, offering(0, 0));
+    let mut withdrawal = offering(0, 0);
+    withdrawal.offers[0].boot.clear();
+    node.handle_frame(now, &mut members, FIRST, withdrawal);
     assert!(!is_complete(&mut node));
     node.handle_frame(now, &mut members, SECOND, offering(1, 200));
     assert!(is_complete(&mut node));

@@ -240,9 +240,11 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
         lines.any(|line| line["mend"].as_str().unwrap().starts_with(mend))
     };
     eventually("the address is named", || told(&n3, "add --bind"));
-    let doctor = n3.client(&["doctor"]);
-    let doctor = String::from_utf8(doctor.stdout).unwrap();
-    assert!(doctor.contains("hint: add --bind"), "{doctor}");
+    // The log goes by the seeds, but the doctor by the members.
+    eventually("the doctor names the address", || {
+        let doctor = n3.client(&["doctor"]);
+        String::from_utf8_lossy(&doctor.stdout).contains("hint: add --bind")
+    });
     // The doctor also finds that in the settings, before a node runs.
     let file = lab.path("n3.toml");
     let settings = format!("bind = \"127.0.0.1:{PORT}\"\nseeds = [\"{seed}\"]\n");

@@ -2,7 +2,7 @@
 
 use std::{os::unix::net::UnixStream, thread, time::Duration};
 
-use nodosum::{Node, NotReady, Ready, VoterState};
+use nodosum::{NoContact, Node, NotReady, Ready, VoterState};
 
 use super::socket::is_gone;
 use crate::{
@@ -62,7 +62,7 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
     if let Err(why) = status.contact
         && (is_unready || wanted.in_contact || voter_state.is_some())
     {
-        missing.push(why.to_string());
+        missing.extend(explain(node, why));
     }
     if let Some(state) = voter_state
         && state != VoterState::Voting
@@ -70,6 +70,17 @@ fn missing(node: &Node, wanted: &Conditions) -> Vec<String> {
         missing.push(format!("not voting: {state}"));
     }
     missing
+}
+
+/// Returns why the node is not in contact. For a minority, also names a missing member, which `force-leave` needs.
+fn explain(node: &Node, why: NoContact) -> Vec<String> {
+    if let NoContact::Minority { .. } = why
+        && let Err(NotReady::Timeout { missing, .. }) =
+            node.wait_ready(Ready::InContact, Duration::ZERO)
+    {
+        return missing;
+    }
+    vec![why.to_string()]
 }
 
 /// Returns a text such as `2 of 3 members alive` if `found` is less than `wanted`.

@@ -33,7 +33,7 @@ impl World {
         let earlier = &self.script.acts[..act];
         let slot = self.script.nodes + earlier.iter().filter(|it| it.what.needs_slot()).count();
         self.nodes[slot].name = name_of(node);
-        self.nodes[slot].disturbances = 1;
+        self.nodes[slot].disturbances += 1;
         self.nodes[node].twin = Some(slot);
         self.nodes[node].ended_by = Some(act);
         self.expect_no_more(Some(node));
