@@ -121,7 +121,7 @@ impl Cluster {
 
         // If this node already has all of the peer's records, it counts as synced without asking the peer.
         if !is_behind {
-            self.on_synced(&peer);
+            self.on_synced(now, &peer);
         }
     }
 
@@ -130,7 +130,7 @@ impl Cluster {
         self.syncs.finish(connection);
         if let Some(peer) = self.peers.get(&connection).cloned() {
             self.absorb_entries(now);
-            self.on_synced(&peer);
+            self.on_synced(now, &peer);
         }
     }
 
@@ -146,8 +146,8 @@ impl Cluster {
         self.note_who_left(now);
     }
 
-    fn on_synced(&mut self, peer: &NodeId) {
-        self.contact.joining.note_synced(peer);
+    fn on_synced(&mut self, now: Instant, peer: &NodeId) {
+        self.contact.joining.note_synced(now, peer);
         self.has_synced = true;
         self.swim.is_joining = false;
         if let Start::Syncing { .. } = self.start {

@@ -46,7 +46,7 @@ use eviction::Eviction;
 use near::Near;
 use peers::{Peer, PeerKind};
 use seeds::Seeds;
-pub use seeds::{RESOLVE_TIMEOUT, SEED_INTERVAL};
+pub use seeds::{OpenAddr, RESOLVE_TIMEOUT, SEED_INTERVAL};
 
 /// The default maximum number of seeds. A seed is an address through which a node joins the
 /// cluster.

@@ -3,7 +3,7 @@
 //! **Attempts.** In each attempt, this node looks up the seed's host name and dials its addresses. It begins the next
 //! dial when one has failed, or after [`NEXT_ADDRESS_DELAY`], so that dead addresses do not hold up the others. A new
 //! peer does not end the attempt, because it may know no more than this node. But while this node has any connection, it
-//! skips the addresses of living members. If a dial finds a peer that is already connected, this node closes the
+//! skips the addresses of living members, except in a seed's very first dial. If a dial finds a peer that is already connected, this node closes the
 //! duplicate connection.
 //! Attempts for different seeds do not wait for each other.
 //!
@@ -69,6 +69,15 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 const STILL_ALONE_AFTER: Duration = Duration::from_secs(600);
 
 pub(super) const STOPPING: &str = "this node has left or is leaving; it can be started again";
+
+/// An address of a seed that has neither answered nor failed yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenAddr {
+    /// The address.
+    pub addr: SocketAddr,
+    /// False while the address waits for its turn.
+    pub is_dialled: bool,
+}
 
 /// The current step of the attempt to reach a seed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -527,17 +536,33 @@ impl Mesh {
         self.has_other_seeds() && self.others().all(|seed| seed.connected)
     }
 
-    /// Returns true if the first attempt to reach a seed, or one that has just led to a peer, may still find another
-    /// node. Addresses for which `is_known` returns true do not count.
-    pub fn awaits_seeds(&self, is_known: impl Fn(SocketAddr) -> bool) -> bool {
+    /// Returns true if the first lookup of a seed's name is still running.
+    pub fn is_resolving_seeds(&self) -> bool {
+        self.promising_seeds()
+            .any(|seed| seed.state == SeedState::Resolving)
+    }
+
+    /// Returns the addresses at which a joining node may still find another peer.
+    pub fn open_seed_addrs(&self) -> impl Iterator<Item = OpenAddr> {
+        self.promising_seeds().flat_map(|seed| {
+            let dialled = seed.dials.values().map(|&addr| OpenAddr {
+                addr,
+                is_dialled: true,
+            });
+            let untried = seed.untried.iter().map(|&addr| OpenAddr {
+                addr,
+                is_dialled: false,
+            });
+            dialled.chain(untried)
+        })
+    }
+
+    /// Returns the seeds whose current attempt is their first, or has just led to a peer.
+    fn promising_seeds(&self) -> impl Iterator<Item = &Seed> {
         self.seeds
             .table
             .values()
             .filter(|seed| !seed.has_been_tried || seed.is_reached)
-            .any(|seed| {
-                let mut open = seed.untried.iter().chain(seed.dials.values());
-                seed.state == SeedState::Resolving || open.any(|addr| !is_known(*addr))
-            })
     }
 
     fn try_seed(&mut self, now: Instant, name: &str) {
@@ -551,10 +576,18 @@ impl Mesh {
 
     /// Dials the next address of a seed. Ends the attempt if none is left, and no dial runs.
     fn try_next_address(&mut self, now: Instant, name: &str) {
-        let mut untried = std::mem::take(&mut self.seeds.seed_mut(name).untried);
+        let seed = self.seeds.seed_mut(name);
+        let mut untried = std::mem::take(&mut seed.untried);
+        let is_first_dial = !seed.has_been_tried && seed.state != SeedState::Dialling;
         if self.up > 0 {
-            // The module `dialling` is responsible for the addresses of living members.
-            untried.retain(|addr| *addr != self.addr && !self.is_member_at(*addr));
+            untried.retain(|addr| *addr != self.addr);
+        }
+
+        // The module `dialling` is responsible for the addresses of living members. But a new seed is asked even if
+        // another one was faster and has listed it, because it may know more.
+        let is_needed = is_first_dial && !untried.iter().any(|addr| self.is_connected_to(*addr));
+        if self.up > 0 && !is_needed {
+            untried.retain(|addr| !self.is_member_at(*addr));
         }
         if self.is_full() && !untried.is_empty() {
             untried.clear();
@@ -668,6 +701,12 @@ impl Mesh {
         self.peers
             .values()
             .any(|peer| peer.kind == PeerKind::Alive && peer.addr == Some(addr))
+    }
+
+    fn is_connected_to(&self, addr: SocketAddr) -> bool {
+        self.peers
+            .values()
+            .any(|peer| peer.addr == Some(addr) && peer.is_connected())
     }
 
     /// Returns the peer that has this address, if it is connected, or if it is alive and this node

@@ -1375,10 +1375,10 @@ fn dead_addresses_of_a_seed_are_dialled_side_by_side() {
     assert_eq!(Vec::from_iter(dials.iter().map(|dial| dial.1)), addrs);
 
     for (dial, _) in dials {
-        assert!(story.mesh.awaits_seeds(|_| false));
+        assert!(story.mesh.open_seed_addrs().count() > 0);
         story.down(dial, CloseReason::HandshakeTimeout(5 * SECOND));
     }
-    assert!(!story.mesh.awaits_seeds(|_| false));
+    assert_eq!(story.mesh.open_seed_addrs().count(), 0);
     story.pass(100 * MS);
     assert_eq!(story.actions(), [resolve("pods:1")]);
 }

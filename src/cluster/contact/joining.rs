@@ -1,10 +1,15 @@
 //! Decides when a new node has learned who is in its cluster.
 //!
-//! The first peer is not enough, because it may have just started too. So this node waits until each address of each
-//! seed has answered or failed, and until it has synced with those that have answered. It does not wait for the
-//! address of a member that a peer has told it about. That member is alive or dead by the usual rules.
+//! The first peer is not enough, because it may have just started too, or gossip may not have reached it yet. So this
+//! node waits until each address of each seed has answered or failed, and until it has synced with those that have
+//! answered. It waits less for an address at which a peer knows a member, because the usual rules find out whether
+//! that member is alive.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use crate::{
     cluster::{Cluster, sync_schedule::SyncCause},
@@ -12,9 +17,23 @@ use crate::{
     observe::rows::MemberStatus,
 };
 
+/// How long after its first sync a node waits for the seeds that a peer lists as alive. A handshake between continents
+/// takes less, and an unreachable seed holds up the start no longer.
+pub(super) const LISTED_SEED_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The wait for the seeds that a peer lists as alive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum ListedSeeds {
+    #[default]
+    NoListYet,
+    AwaitedUntil(Instant),
+    GivenUp,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Joining {
     is_over: bool,
+    listed_seeds: ListedSeeds,
     /// The peers at the seeds' addresses whose members this node has not got yet.
     awaited: BTreeSet<NodeId>,
     /// The peers whose members this node has got.
@@ -28,10 +47,28 @@ impl Joining {
         self.is_over
     }
 
-    pub(in crate::cluster) fn note_synced(&mut self, peer: &NodeId) {
-        if !self.is_over {
-            self.awaited.remove(peer);
-            self.synced.insert(peer.clone());
+    pub(in crate::cluster) fn note_synced(&mut self, now: Instant, peer: &NodeId) {
+        if self.is_over {
+            return;
+        }
+        if self.listed_seeds == ListedSeeds::NoListYet {
+            self.listed_seeds = ListedSeeds::AwaitedUntil(now + LISTED_SEED_TIMEOUT);
+        }
+        self.awaited.remove(peer);
+        self.synced.insert(peer.clone());
+        self.needs_review = true;
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        match self.listed_seeds {
+            ListedSeeds::AwaitedUntil(deadline) => Some(deadline),
+            ListedSeeds::NoListYet | ListedSeeds::GivenUp => None,
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if self.poll_timeout().is_some_and(|at| at <= now) {
+            self.listed_seeds = ListedSeeds::GivenUp;
             self.needs_review = true;
         }
     }
@@ -83,7 +120,7 @@ impl Cluster {
         if joining.synced.is_empty() || !joining.awaited.is_empty() {
             return;
         }
-        if self.mesh.awaits_seeds(|addr| self.is_member_at(addr)) {
+        if self.awaits_seeds() {
             return;
         }
 
@@ -94,11 +131,28 @@ impl Cluster {
         self.discount_outdated_memory();
     }
 
-    /// Returns true if a member that is alive, suspect or dead has this address. One that has left may be back there,
-    /// and nobody dials it often.
-    fn is_member_at(&self, addr: SocketAddr) -> bool {
-        self.swim.members().any(|member| {
-            member.record.record.quic_addr == addr && member.status != MemberStatus::Left
+    fn awaits_seeds(&self) -> bool {
+        if self.mesh.is_resolving_seeds() {
+            return true;
+        }
+
+        let awaits_listed = self.contact.joining.listed_seeds != ListedSeeds::GivenUp;
+        self.mesh.open_seed_addrs().any(|open| {
+            match self.status_at(open.addr) {
+                // A member that has left may be back there, and nobody dials it often.
+                None | Some(MemberStatus::Left) => true,
+                Some(MemberStatus::Alive) => open.is_dialled && awaits_listed,
+                Some(MemberStatus::Suspect | MemberStatus::Dead) => false,
+            }
         })
+    }
+
+    /// Returns the status of the member at `addr`. Of several, a living one counts first, and one that has left last.
+    fn status_at(&self, addr: SocketAddr) -> Option<MemberStatus> {
+        self.swim
+            .members()
+            .filter(|member| member.record.record.quic_addr == addr)
+            .map(|member| member.status)
+            .max_by_key(|status| (status.is_here(), *status != MemberStatus::Left))
     }
 }

@@ -74,7 +74,11 @@ pub(super) struct Contact {
 
 impl Contact {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let deadlines = [self.hearing.poll_timeout(), self.losses.poll_timeout()];
+        let deadlines = [
+            self.hearing.poll_timeout(),
+            self.joining.poll_timeout(),
+            self.losses.poll_timeout(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }
@@ -145,6 +149,7 @@ impl Cluster {
             self.distrust_all_answers(now);
         }
         self.expire_pings(now);
+        self.contact.joining.handle_timeout(now);
         self.contact.losses.handle_timeout(now);
     }
 

@@ -185,6 +185,28 @@ fn a_joiner_waits_for_each_seed_unless_a_peer_knows_who_is_there() {
 }
 
 #[test]
+fn a_joiner_asks_a_seed_although_another_seed_has_listed_it() {
+    let mut node = Transcript::new(&[], &[2, 3]);
+    let fresh = node.connect(2, 1);
+    let standing = node.sync(fresh, &[(3, MemberStatus::Alive)]);
+    assert_eq!(standing.contact, Err(NoContact::Joining));
+
+    let informed = node.connect(3, 1);
+    assert_eq!(node.standing().contact, Err(NoContact::Joining));
+    assert_eq!(node.sync(informed, &[]).contact, Ok(()));
+}
+
+#[test]
+fn a_listed_seed_that_does_not_answer_holds_up_a_joiner_only_briefly() {
+    let mut node = Transcript::new(&[], &[2, 3]);
+    let link = node.connect(2, 1);
+    node.sync(link, &[(3, MemberStatus::Alive)]);
+
+    let standing = node.wait(joining::LISTED_SEED_TIMEOUT);
+    assert_eq!(standing.contact, Ok(()));
+}
+
+#[test]
 fn a_joiner_that_hears_both_dead_and_alive_of_a_member_waits_for_it() {
     let mut node = Transcript::new(&[], &[2, 3]);
     let links = [node.connect(2, 1), node.connect(3, 1)];

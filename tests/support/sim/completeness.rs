@@ -2,14 +2,15 @@
 //!
 //! 1. A complete view holds the map of every member that was alive and reachable throughout the life of its process. That
 //!    is a member that nobody has taken for dead in that time, and that the process could learn of: from a seed whose
-//!    dial and connection have not failed, or from its own roster. A seed does not count if another seed lists it, but
-//!    has not yet got the news of that member: the process need not ask both.
-//! 2. It also holds each map that it has held before, as long as it lists that process as living.
+//!    dial and connection have not failed, or from its own roster. A seed that a peer lists is reachable only if it
+//!    answers within a second. In a large cluster, a busy seed sends a part of its list, and the rest has 10 s to arrive.
+//! 2. It also holds each map that it has held before, as long as it lists that process as living. This ends when it
+//!    forgets a member that announces no state.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node that has lost half of
 //!    its members at once needs an operator for that, who forces them out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nodosum::{
     BootId, Incomplete, MemberStatus, NoContact,
@@ -19,14 +20,14 @@ use nodosum::{
 use super::{
     check::index_of,
     script::{Hostility, What},
-    world::{Process, SEC, World, name_of},
+    world::{MS, Process, SEC, World, name_of},
 };
 
-/// How long a restarted node waits for the members that it remembers. Its clock may run a little fast.
-const REMEMBERED_FOR: u64 = 9 * SEC;
+/// How long a node waits for members that it remembers, or knows only from an offer. Its clock may run a little fast.
+const AWAITED_FOR: u64 = 9 * SEC;
 
-/// The age of a process up to which a seed that is itself joining may not have heard of it.
-const NEW_FOR: u64 = 10 * SEC;
+/// How long a node waits for a seed that a peer lists. Again, its clock may run fast.
+const LISTED_SEED_AWAITED_FOR: u64 = 900 * MS;
 
 /// The time after the agreement on the members in which all views must become complete.
 const COMPLETE_WITHIN: u64 = 90 * SEC;
@@ -49,6 +50,8 @@ struct Expected {
 #[derive(Default)]
 pub(crate) struct Expectations {
     from_the_start: Vec<Expected>,
+    /// The seeds with which this process has shaken hands.
+    answered: BTreeSet<usize>,
     /// The process of each member whose map the view has held.
     held: BTreeMap<usize, BootId>,
     /// A member that this process has declared dead while it was cut off, which it still is.
@@ -58,6 +61,10 @@ pub(crate) struct Expectations {
 impl Expectations {
     pub(super) fn note_held(&mut self, member: usize, boot: BootId) {
         self.held.insert(member, boot);
+    }
+
+    pub(super) fn note_answered(&mut self, peer: usize) {
+        self.answered.insert(peer);
     }
 
     /// Notes that a dial of `peer` has failed, or that the connection to it has ended.
@@ -114,7 +121,6 @@ impl World {
             if is_announced
                 && replica.is_some_and(|it| it.boot == own.boot)
                 && !self.is_taken_for_gone(seed)
-                && !self.is_news_on_its_way(node, seed, owner)
             {
                 routes.push(Route::Seed(seed));
             }
@@ -130,21 +136,6 @@ impl World {
             }
         }
         routes
-    }
-
-    /// Returns true if a seed of `node` knows the seed `informed`, but not yet that `owner` has a map.
-    fn is_news_on_its_way(&self, node: usize, informed: usize, owner: &Process) -> bool {
-        let name = &owner.cluster.swim.me().record.node;
-        let is_new = self.now < owner.observer.born_at + NEW_FOR;
-        let seeds = self.nodes[node].via.iter();
-        seeds.filter_map(|seed| self.process(seed)).any(|other| {
-            let cluster = &other.cluster;
-            let has_heard = cluster.living_process(name) == Some(owner.boot)
-                && cluster.announced_state(name) != Some(0);
-            let joining = Some(Incomplete::NoContact(NoContact::Joining));
-            let is_excused = is_new || other.state.incomplete != joining;
-            !has_heard && is_excused && cluster.swim.member(&name_of(informed)).is_some()
-        })
     }
 
     /// Returns true if some node lists the running process of `member` as gone, or lists another process.
@@ -182,6 +173,9 @@ impl World {
                     ..
                 },
             ) => self.expect_no_more(index_of(member)),
+            Event::Member(membership::Event::Forgotten { node: member }) => {
+                self.release_if_unannounced(node, index_of(member));
+            }
             Event::Peer(mesh::Event::SeedFailed { seed, .. }) => {
                 let seed = seed.parse().ok().and_then(|name| index_of(&name));
                 self.note_unreachable(node, seed);
@@ -192,6 +186,19 @@ impl World {
                 self.note_unreachable(node, index_of(peer));
             }
             _ => {}
+        }
+    }
+
+    /// Releases `node` from rule 2 for a forgotten member, if that member's record will not say that it has a map.
+    fn release_if_unannounced(&mut self, node: usize, member: Option<usize>) {
+        let Some(member) = member else {
+            return;
+        };
+        let announces = self
+            .cluster(member)
+            .is_some_and(|it| it.swim.me().record.state_version.is_some());
+        if !announces && let Some(process) = &mut self.nodes[node].process {
+            process.state.expected.held.remove(&member);
         }
     }
 
@@ -232,6 +239,9 @@ impl World {
         if !is_cut_off {
             process.state.expected.lost_in_isolation = None;
         }
+        if self.now > process.observer.born_at + LISTED_SEED_AWAITED_FOR {
+            give_up_on_slow_seeds(process);
+        }
         if process.state.incomplete.is_some() {
             return;
         }
@@ -252,8 +262,8 @@ impl World {
             let is_running = self
                 .process(it.member)
                 .is_some_and(|now| now.boot == it.boot);
-            let has_given_up =
-                it.route == Route::Roster && self.now > process.observer.born_at + REMEMBERED_FOR;
+            let may_give_up = it.route == Route::Roster || process.cluster.swim.is_large();
+            let has_given_up = may_give_up && self.now > process.observer.born_at + AWAITED_FOR;
             if is_running && !has_given_up && !holds(it.member, it.boot) {
                 let member = name_of(it.member);
                 let route = it.route;
@@ -354,4 +364,16 @@ impl World {
         }
         None
     }
+}
+
+/// Releases a process from asking the seeds that a peer has listed, and that have not answered so far.
+fn give_up_on_slow_seeds(process: &mut Process) {
+    let members = &process.cluster.swim;
+    let expected = &mut process.state.expected;
+    expected.from_the_start.retain(|it| match it.route {
+        Route::Seed(seed) => {
+            expected.answered.contains(&seed) || members.member(&name_of(seed)).is_none()
+        }
+        Route::Roster => true,
+    });
 }

@@ -938,8 +938,10 @@ impl World {
         };
         if !was_up && end == 0 {
             self.note_unreachable(node, self.owner_of(self.conns[conn].addr));
-        } else if !matches!(reason, CloseReason::Local(_) | CloseReason::Peer(_)) {
-            // A connection can break before the node has reported it.
+        } else if *reason == CloseReason::Peer(CloseCode::Overloaded)
+            || !matches!(reason, CloseReason::Local(_) | CloseReason::Peer(_))
+        {
+            // A connection can break, or be refused, before the node has reported it.
             self.note_unreachable(node, peer);
         }
         if let Some(process) = &mut self.nodes[node].process {

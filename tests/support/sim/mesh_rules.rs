@@ -120,7 +120,11 @@ fn check_dial(process: &Process, conn: &Conn) -> Result<(), String> {
         && member.status == MemberStatus::Alive
         && member.record.record.quic_addr != conn.addr
     {
-        return Err(format!("dials {name} at {}, where it is not", conn.addr));
+        let addr = member.record.record.quic_addr;
+        return Err(format!(
+            "dials {name} with {id} at {}, but it is at {addr}",
+            conn.addr
+        ));
     }
 
     let dead_since = index_of(name).and_then(|peer| process.observer.dead_since(peer));

@@ -14,7 +14,7 @@ use std::{
 };
 
 use nodosum::{
-    BootId, MemberStatus,
+    BootId, MemberStatus, NodeId,
     unversioned::{cluster::Cluster, membership, mesh, record::Record},
 };
 
@@ -53,6 +53,9 @@ const CALL: Duration = Duration::from_secs(5);
 
 /// How long after a change of its members a large cluster must be linked by connections again.
 const RELINKED: u64 = 10 * SEC;
+
+/// The further time for a node that has lost all its neighbours at once. It covers a suspicion in the profile `wan`.
+const RELINKED_AFTER_SUSPICION: u64 = 60 * SEC;
 
 /// Says that `node` has an old record of `about`, or does not see it alive.
 struct Lag {
@@ -442,9 +445,28 @@ impl World {
 
     fn expect_linked(&mut self, nodes: &[usize], change: &str) {
         self.run_until(self.now + RELINKED);
+        if nodes.iter().any(|node| self.suspects_all_neighbours(*node)) {
+            // The node chooses new neighbours only when it has declared the old ones dead.
+            self.run_until(self.now + RELINKED_AFTER_SUSPICION);
+        }
         if let Some(why) = self.split(nodes).filter(|_| self.violation.is_none()) {
             self.violation = Some(format!("10 s after {change}: {why}"));
         }
+    }
+
+    /// Returns true if a node suspects all members to which it keeps a connection.
+    fn suspects_all_neighbours(&self, node: usize) -> bool {
+        let Some(cluster) = self.cluster(node) else {
+            return false;
+        };
+        let is_kept = |name: &NodeId| cluster.mesh.peer(name).is_some_and(|it| it.is_kept);
+        let mut kept = cluster
+            .swim
+            .members()
+            .filter(|member| matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect))
+            .filter(|member| is_kept(&member.record.record.node))
+            .peekable();
+        kept.peek().is_some() && kept.all(|member| member.status == MemberStatus::Suspect)
     }
 
     fn disagreement_of(&self, a: usize, b: usize, is_core: bool) -> Option<String> {

@@ -44,6 +44,9 @@ impl Sharing {
     }
 
     pub(super) fn handle_up(&mut self, cluster: &Cluster, connection: ConnectionId, peer: &NodeId) {
+        if let Some(peer) = index_of(peer) {
+            self.expected.note_answered(peer);
+        }
         self.core.handle_up(connection, peer.clone());
         self.core.handle_kept(connection, is_kept(cluster, peer));
     }
