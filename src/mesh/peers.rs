@@ -225,8 +225,11 @@ impl Mesh {
             peer.needs_redial = false;
         }
 
-        // Stops the dial to the old address, because another node could answer there now.
-        if was_elsewhere && let Some(dial) = peer.contact().dialling {
+        // Stops the dial to an old address, because another node could answer there now. A hint may have changed the
+        // peer's address after the dial began.
+        if let Some(dial) = peer.contact().dialling
+            && self.dial(dial).is_some_and(|dial| dial.addr != addr)
+        {
             self.abandon_dial(dial, CloseCode::AddressChanged);
         }
         if let Some(current) = self.current(node)

@@ -847,6 +847,19 @@ fn nobody_who_is_gone_is_dialled_at_the_address_of_this_node() {
 }
 
 #[test]
+fn a_dial_to_an_outdated_hint_ends_when_the_member_is_known_elsewhere() {
+    let mut story = Story::new();
+    story.mesh.handle_hint(story.now, &id("z"), addr(1));
+    story.dial_within(SECOND);
+    story.mesh.handle_hint(story.now, &id("z"), home("z"));
+    story.member("z", 1);
+
+    story.pass(SECOND);
+    let dials = story.dials();
+    assert!(dials.iter().any(|dial| dial.1 == home("z")), "{dials:?}");
+}
+
+#[test]
 fn a_new_address_is_dialled_while_the_connection_to_the_old_one_lasts() {
     let mut story = Story::new();
     let old = story.connect("z");

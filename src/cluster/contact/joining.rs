@@ -17,11 +17,11 @@ use crate::{
     observe::rows::MemberStatus,
 };
 
-/// How long after its first sync a node waits for the seeds that a peer lists as alive. A handshake between continents
+/// How long after its first sync a node waits for the seeds that a peer lists as living. A handshake between continents
 /// takes less, and an unreachable seed holds up the start no longer.
 pub(super) const LISTED_SEED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The wait for the seeds that a peer lists as alive.
+/// The wait for the seeds that a peer lists as living.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum ListedSeeds {
     #[default]
@@ -141,8 +141,10 @@ impl Cluster {
             match self.status_at(open.addr) {
                 // A member that has left may be back there, and nobody dials it often.
                 None | Some(MemberStatus::Left) => true,
-                Some(MemberStatus::Alive) => open.is_dialled && awaits_listed,
-                Some(MemberStatus::Suspect | MemberStatus::Dead) => false,
+                Some(MemberStatus::Alive | MemberStatus::Suspect) => {
+                    open.is_dialled && awaits_listed
+                }
+                Some(MemberStatus::Dead) => false,
             }
         })
     }

@@ -444,29 +444,28 @@ impl World {
     }
 
     fn expect_linked(&mut self, nodes: &[usize], change: &str) {
-        self.run_until(self.now + RELINKED);
-        if nodes.iter().any(|node| self.suspects_all_neighbours(*node)) {
-            // The node chooses new neighbours only when it has declared the old ones dead.
-            self.run_until(self.now + RELINKED_AFTER_SUSPICION);
+        let mut time = RELINKED;
+        if nodes.iter().any(|node| self.has_lost_all_neighbours(*node)) {
+            time += RELINKED_AFTER_SUSPICION;
         }
+        self.run_until(self.now + time);
         if let Some(why) = self.split(nodes).filter(|_| self.violation.is_none()) {
-            self.violation = Some(format!("10 s after {change}: {why}"));
+            self.violation = Some(format!("{} s after {change}: {why}", time / SEC));
         }
     }
 
-    /// Returns true if a node suspects all members to which it keeps a connection.
-    fn suspects_all_neighbours(&self, node: usize) -> bool {
+    /// Returns true if all peers of a node with several rings have crashed. It chooses new neighbours only when it has
+    /// declared them dead.
+    fn has_lost_all_neighbours(&self, node: usize) -> bool {
         let Some(cluster) = self.cluster(node) else {
             return false;
         };
-        let is_kept = |name: &NodeId| cluster.mesh.peer(name).is_some_and(|it| it.is_kept);
-        let mut kept = cluster
-            .swim
-            .members()
-            .filter(|member| matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect))
-            .filter(|member| is_kept(&member.record.record.node))
-            .peekable();
-        kept.peek().is_some() && kept.all(|member| member.status == MemberStatus::Suspect)
+        let is_running = |peer: &NodeId| {
+            self.index_of(peer)
+                .and_then(|it| self.process(it))
+                .is_some()
+        };
+        !self.has_one_ring() && !cluster.mesh.connected().any(|(peer, _)| is_running(peer))
     }
 
     fn disagreement_of(&self, a: usize, b: usize, is_core: bool) -> Option<String> {
