@@ -15,8 +15,8 @@ use crate::{
     transport::{Connection, History},
 };
 
-/// A function that reads the statistics of a connection: either `Connection::info` or `Connection::last_info`. `info`
-/// updates the statistics before it returns them. `last_info` is cheaper, because it returns the statistics that were
+/// A function that reads the statistics of a connection: either `Connection::fresh_info` or `Connection::last_info`. The
+/// first updates the statistics before it returns them. `last_info` is cheaper, because it returns the statistics that were
 /// last published.
 type ReadInfo = fn(&Connection) -> Arc<ConnectionInfo>;
 

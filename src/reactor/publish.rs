@@ -146,7 +146,7 @@ impl Shared {
     }
 
     pub(crate) fn connections(&self) -> Vec<ConnectionInfo> {
-        self.snapshot.connections(Connection::info)
+        self.snapshot.connections(Connection::fresh_info)
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -148,6 +148,9 @@ pub(super) struct State {
 
 pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
+/// How long a caller waits for fresh statistics. A turn takes less, unless its thread has lost the CPU.
+const INFO_TIMEOUT: Duration = Duration::from_millis(100);
+
 impl State {
     /// Locks `state` for a call from the application. Returns `None` if this thread already holds the lock of a
     /// connection, because locking again could deadlock. For example, quiche logs a line while the lock is held, and
@@ -319,6 +322,19 @@ impl Connection {
             None => self.wants_info.store(true, Relaxed),
         }
         self.last_info()
+    }
+
+    /// Like [`info`](Self::info), but waits for the turn of another thread to end, for at most [`INFO_TIMEOUT`].
+    pub(crate) fn fresh_info(&self) -> Arc<ConnectionInfo> {
+        if !holds_lock()
+            && let Some(state) = self.state.try_lock_for(INFO_TIMEOUT)
+        {
+            if !state.is_over() {
+                self.publish_info(&state.session);
+            }
+            return self.last_info();
+        }
+        self.info()
     }
 
     /// Returns the statistics that `publish_info` has last stored. Their counters may be old. But
