@@ -40,9 +40,10 @@ use crate::{
     },
     transport::{
         Command, Connection, Context, Datagram, connection,
-        quic::choose_congestion_control,
+        distance::Distance,
+        quic::Quic,
         sender::Path,
-        session::Start,
+        session::{Probe, Start},
         timer,
         tls::closing_config,
         token::{ID_BYTES, ResetTokens, RetryTokens},
@@ -263,13 +264,18 @@ impl Endpoint {
         let local = socket.local_addr().map_err(refused)?;
         self.context.gate.claim(local);
         let name = node.map(|node| full_name(node, &self.context.cluster));
-        let scid: [u8; ID_BYTES] = random_bytes().map_err(refused)?;
-        let quic = {
-            let mut config = self.context.quic.lock();
-            choose_congestion_control(&mut config, local, addr);
-            let scid = quiche::ConnectionId::from_ref(&scid);
-            quiche::connect_with_buffer_factory(name.as_deref(), &scid, local, addr, &mut config)
-                .map_err(|error| error.to_string())?
+        let name = name.as_deref();
+
+        let known = Distance::known(local, addr);
+        let quic = self.connect(name, local, addr, known.unwrap_or(Distance::Far))?;
+        let probe = match known {
+            Some(_) => None,
+            None => Some(Probe::new(self.connect(
+                name,
+                local,
+                addr,
+                Distance::Near,
+            )?)),
         };
 
         let start = Start {
@@ -277,12 +283,30 @@ impl Endpoint {
             side: Side::Dialed,
             addr,
             quic,
+            probe,
             expected: node.cloned(),
             local,
         };
 
         self.start(start, Path::Own(socket), Vec::new(), None, Vec::new())
             .map_err(refused)
+    }
+
+    /// Creates the QUIC connection for a dial of the node with the full name `name`. It sends nothing yet.
+    fn connect(
+        &self,
+        name: Option<&str>,
+        local: SocketAddr,
+        addr: SocketAddr,
+        distance: Distance,
+    ) -> Result<Quic, String> {
+        let scid = distance.mark(random_bytes().map_err(|error| error.to_string())?);
+        let scid = quiche::ConnectionId::from_ref(&scid);
+
+        let mut config = self.context.quic.lock();
+        config.set_cc_algorithm(distance.controller());
+        quiche::connect_with_buffer_factory(name, &scid, local, addr, &mut config)
+            .map_err(|error| error.to_string())
     }
 
     /// Creates a connection and gives it to a worker. The worker begins with the commands in `first`.
@@ -465,9 +489,11 @@ impl Endpoint {
             None => self.listener.addr,
         };
 
+        let distance =
+            Distance::known(local, addr).unwrap_or_else(|| Distance::marked_in(&header.scid));
         let quic = {
             let mut config = self.context.quic.lock();
-            choose_congestion_control(&mut config, local, addr);
+            config.set_cc_algorithm(distance.controller());
             config.set_stateless_reset_token(Some(self.reset.token(&scid)));
             let odcid = odcid.map(quiche::ConnectionId::from_ref);
             let scid = quiche::ConnectionId::from_ref(&scid);
@@ -488,6 +514,7 @@ impl Endpoint {
             side: Side::Accepted,
             addr,
             quic,
+            probe: None,
             expected: None,
             local,
         };

@@ -37,6 +37,7 @@ mod calls;
 mod config;
 pub(crate) mod connection;
 mod delivery;
+mod distance;
 mod drive;
 mod due;
 mod ending;

@@ -1,12 +1,9 @@
 //! How this node sets up the QUIC library, quiche.
 
-use std::net::SocketAddr;
-
 use bytes::Bytes;
-use quiche::CongestionControlAlgorithm;
 
 use super::{Config, tls::tls_context};
-use crate::{sys::is_without, trust::Identity};
+use crate::trust::Identity;
 
 /// A quiche connection that does not copy outgoing bytes.
 pub(super) type Quic = quiche::Connection<Pieces>;
@@ -36,6 +33,9 @@ pub(super) const DATAGRAM_QUEUE: usize = 256;
 /// The maximum size of a datagram that a peer can send to this node. The value is as large as possible, so that only
 /// the path MTU limits the size.
 const MAX_RECEIVED_DATAGRAM_BYTES: usize = crate::sys::udp::MAX_BATCH_BYTES;
+
+/// The first congestion window. A request or a reply of 40 KB needs no second round trip.
+pub(super) const INITIAL_WINDOW_PACKETS: usize = 32;
 
 /// The name of this protocol in the TLS handshake (ALPN, RFC 7301).
 pub(crate) const ALPN: &[u8] = b"nodosum/1";
@@ -77,27 +77,10 @@ pub(crate) fn quic_config(identity: &Identity, config: &Config) -> Result<quiche
     // limit for active connection ids is still 2, because QUIC allows no lower limit (RFC 9000 §18.2).
     quic.set_active_connection_id_limit(2);
     quic.set_disable_active_migration(true);
-    quic.set_initial_congestion_window_packets(32);
+    quic.set_initial_congestion_window_packets(INITIAL_WINDOW_PACKETS);
+    // Once a packet that seemed lost has arrived, BBR waits longer for late ones, however many have overtaken them.
+    quic.set_enable_relaxed_loss_threshold(true);
     quic.grease(false);
     quic.enable_dgram(true, DATAGRAM_QUEUE, DATAGRAM_QUEUE);
     Ok(quic)
-}
-
-/// Chooses the congestion control of the next connection, which is between `local` and `peer`.
-///
-/// BBR paces its packets, and does not take random loss for congestion. CUBIC needs less CPU time, so it serves within
-/// one host, where there is no bottleneck to find. quiche cannot switch later, when the round-trip time is known.
-pub(super) fn choose_congestion_control(
-    quic: &mut quiche::Config,
-    local: SocketAddr,
-    peer: SocketAddr,
-) {
-    let peer = peer.ip().to_canonical();
-    let is_same_host = peer.is_loopback() || peer == local.ip().to_canonical();
-
-    if is_without("bbr") || (is_same_host && !is_without("cubic")) {
-        quic.set_cc_algorithm(CongestionControlAlgorithm::CUBIC);
-    } else {
-        quic.set_cc_algorithm(CongestionControlAlgorithm::Bbr2Gcongestion);
-    }
 }

@@ -8,6 +8,7 @@
 //! and the *acceptor* is the other one.
 
 mod abort;
+mod bbr;
 mod black_hole;
 mod drain;
 mod enrollment;
@@ -17,6 +18,7 @@ mod health;
 mod incoming;
 pub(super) mod outbox;
 mod pace;
+mod probe;
 mod raw_read;
 pub(super) mod send_buffer;
 pub(super) mod send_stream;
@@ -33,6 +35,7 @@ use std::{
 
 pub(crate) use self::outbox::MAX_RAW_STREAMS;
 pub(super) use self::pace::{LITTLE_BYTES, MIN_ROOM_BYTES};
+pub(super) use self::probe::Probe;
 pub(super) use self::raw_read::RawRead;
 use self::{
     black_hole::BlackHole,
@@ -167,6 +170,8 @@ pub(super) struct Start {
     pub(super) side: Side,
     pub(super) addr: SocketAddr,
     pub(super) quic: Quic,
+    /// Set if this node dials, and must first find out whether the peer is near.
+    pub(super) probe: Option<Box<Probe>>,
     /// The name of the node that this node wants to reach, if the name is known.
     pub(super) expected: Option<NodeId>,
     pub(super) local: SocketAddr,
@@ -179,6 +184,7 @@ pub(super) struct Session {
     config: Arc<Config>,
     counters: Arc<Counters>,
     pub(super) quic: Quic,
+    probe: Option<Box<Probe>>,
     pub(super) phase: Phase,
     /// Why the connection has ended. `None` until then.
     pub(super) reason: Option<String>,
@@ -252,6 +258,7 @@ impl Session {
             config: Arc::clone(config),
             counters: Arc::clone(counters),
             quic: start.quic,
+            probe: start.probe,
             phase: Phase::Handshaking,
             reason: None,
             outbox: Outbox::new(start.side == Side::Dialed, config.max_message_bytes),
@@ -304,6 +311,10 @@ impl Session {
         if bytes.is_empty() && is_from_peer {
             // An empty datagram is not a QUIC packet, so it does not prove that the peer is alive.
             return;
+        }
+
+        if self.probe.is_some() && is_from_peer {
+            return self.take_probe_answer(bytes, now);
         }
 
         self.pace.note_received(bytes.len(), segment);
@@ -557,6 +568,7 @@ impl Session {
             self.pace.ack_due,
             self.pace.paused_until,
             self.deadline,
+            self.probe.as_ref().and_then(|probe| probe.deadline),
             self.outbox.next_expiry,
             self.refused_until(),
             self.health.ping_at,

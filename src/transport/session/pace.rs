@@ -15,7 +15,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Phase, Refusal, Session};
+use super::{
+    Phase, Refusal, Session,
+    bbr::{self, Rests},
+};
 use crate::{
     sys::udp::{MAX_BATCH_BYTES, MAX_SEGMENTS},
     transport::{MIN_DATAGRAM_BYTES, quic::Quic, token::ID_BYTES},
@@ -98,6 +101,7 @@ pub(crate) struct Pace {
     /// True if QUIC has ever declared a packet lost. After a loss, even a packet with only an ACK can
     /// be long. So `fill` can no longer tell from a packet's length whether it carries data.
     has_lost: bool,
+    pub(super) rests: Rests,
 }
 
 impl Pace {
@@ -261,6 +265,11 @@ impl Session {
     /// Fills `buffer` with datagrams for one system call. `together` is true if the kernel can split the buffer into
     /// several datagrams (UDP segmentation offload, GSO).
     pub(crate) fn fill(&mut self, buffer: &mut [u8], together: bool, now: Instant) -> Batch {
+        if self.probe.is_some()
+            && let Some(bytes) = self.fill_probe(buffer, now)
+        {
+            return Batch::last(bytes);
+        }
         if let Some(Refusal { code, .. }) = self.closing
             && self.quic.local_error().is_none()
         {
@@ -304,6 +313,16 @@ impl Session {
             Some(bytes)
         };
         let mut batch = gather(buffer, max, together, make);
+        if is_paced && batch.bytes == 0 {
+            return self.end_sending(buffer);
+        }
+        if is_paced {
+            let rest = self
+                .pace
+                .rests
+                .note_sent(&self.quic, self.config.max_packet_bytes(), now);
+            paused_until = paused_until.max(rest);
+        }
         if paused_until.is_some() {
             self.pace.paused_until = paused_until;
             batch.is_last = true;
@@ -311,8 +330,9 @@ impl Session {
 
         // Sets `is_last` early, to save a `quic.send` that would return nothing. If `lone_bytes` is
         // set, QUIC had just one chunk of that size to send. So QUIC has nothing left if the packet is
-        // long enough to contain the chunk, but is not full.
+        // long enough to contain the chunk, but is not full. BBR needs the last call.
         if let Some(lone) = self.pace.lone_bytes.take()
+            && !is_paced
             && size.is_some()
             && batch.bytes >= lone + MIN_OVERHEAD
             && batch.bytes + ROOM_FOR_A_FRAME < max
@@ -325,6 +345,16 @@ impl Session {
             self.pace.expect_more(now);
         }
         batch
+    }
+
+    /// Handles that BBR has no further packet, although pacing would allow one.
+    fn end_sending(&mut self, buffer: &mut [u8]) -> Batch {
+        self.pace.rests.note_break();
+        self.pace.lone_bytes = None;
+        if self.outbox.has_work() {
+            return Batch::last(0);
+        }
+        Batch::last(bbr::note_app_limited(&mut self.quic, buffer).unwrap_or(0))
     }
 
     /// Updates the maximum size of application datagrams when QUIC has discovered the path MTU.
@@ -364,6 +394,17 @@ pub(crate) struct Batch {
     pub(crate) segment: usize,
     /// True if QUIC has nothing more to send, or pacing allows no more now.
     pub(crate) is_last: bool,
+}
+
+impl Batch {
+    /// Returns a batch of at most one datagram, after which nothing follows.
+    fn last(bytes: usize) -> Self {
+        Self {
+            bytes,
+            segment: bytes,
+            is_last: true,
+        }
+    }
 }
 
 /// Fills `buffer` with a batch of datagrams. Each call of `make` writes one datagram into a slice

@@ -35,6 +35,12 @@ const MAX_AT_ONCE_BYTES: usize = 16 << 20;
 pub(super) const MAX_SMALL_BYTES: usize = 4 * 1_024;
 const MAX_TAIL_BYTES: usize = 16 * 1_024;
 
+/// quiche keeps each unread piece of a stream by itself, at a cost of about 150 bytes. So once the peer is this many
+/// messages behind, small ones leave only in pieces of [`GATHERED_BYTES`]. Such a piece has far fewer messages than this,
+/// so an acknowledgement of earlier ones is still to come, and ends the wait.
+const GATHER_AFTER_MESSAGES: u64 = 2_048;
+const GATHERED_BYTES: usize = 1_024;
+
 /// The maximum number of bytes that may wait to be sent on all connections of the process together. This is 256 MiB, or
 /// a quarter of the container's memory limit if that is less.
 static MAX_PROCESS_QUEUED_BYTES: LazyLock<usize> =
@@ -147,7 +153,12 @@ impl SendStream {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.stopped.is_none() && (self.fin || self.queued_bytes > 0)
+        self.stopped.is_none() && (self.fin || (self.queued_bytes > 0 && !self.is_gathering()))
+    }
+
+    /// Returns true if the queued messages wait for more, or for the peer's next acknowledgement.
+    fn is_gathering(&self) -> bool {
+        self.queued_bytes < GATHERED_BYTES && self.unacknowledged() > GATHER_AFTER_MESSAGES
     }
 
     pub(super) fn is_empty(&self) -> bool {

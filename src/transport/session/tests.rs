@@ -57,7 +57,8 @@ mod of_two {
         names::{BootId, ClusterName},
         transport::{
             calls::Waiter,
-            quic::{choose_congestion_control, quic_config},
+            distance::{Distance, NEAR_WITHIN},
+            quic::quic_config,
             session::{health::SentPing, pace::SEND_AHEAD, send_stream::Unit},
         },
         trust::testing::Authority,
@@ -231,7 +232,8 @@ mod of_two {
             } else {
                 (addrs[1], addrs[0])
             };
-            choose_congestion_control(&mut settings, local, addr);
+            let distance = Distance::known(local, addr).unwrap_or(Distance::Far);
+            settings.set_cc_algorithm(distance.controller());
             let quic = if is_first {
                 let name = Some("n2.test.nodosum");
                 quiche::connect_with_buffer_factory(name, &id, local, addr, &mut settings)
@@ -243,6 +245,7 @@ mod of_two {
                 side,
                 addr,
                 quic: quic.unwrap(),
+                probe: None,
                 expected: None,
                 local,
             };
@@ -808,16 +811,167 @@ mod of_two {
         ends
     }
 
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-    fn between_two_hosts_packets_wait_for_their_time_and_the_timer_ends_the_pause() {
-        let now = Instant::now();
+    /// Returns two ends in use that are far apart, and so use BBR.
+    fn far_apart(now: Instant) -> [End; 2] {
         let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
         settle(&mut ends, now);
         ends[0].turn(now, |session, turn| {
             session.handle_command(turn, Command::Use)
         });
         settle(&mut ends, now);
+        ends
+    }
+
+    /// Lets two ends exchange small messages, which carry all acknowledgements. `next_datagram` takes what an end has
+    /// to send. Returns true if BBR has then ended its startup.
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn ends_startup_after_small_messages(
+        next_datagram: fn(&mut End, Instant) -> Option<Vec<u8>>,
+    ) -> bool {
+        let mut ends = far_apart(Instant::now());
+        for _ in 0..400 {
+            let now = Instant::now();
+            let [sender, receiver] = &mut ends;
+            let unit = Unit::new(&[], &[7; 100]);
+            assert!(sender.session.outbox.offer(
+                StreamKind::Messages,
+                &"orders".into(),
+                &unit,
+                None
+            ));
+            sender.session.outbox.write(&mut sender.session.quic);
+
+            while let Some(mut bytes) = next_datagram(sender, now) {
+                let segment = bytes.len();
+                let from = receiver.session.addr;
+                receiver
+                    .session
+                    .receive(&mut bytes, segment, from, &mut receiver.node, now);
+            }
+            receiver.turn(now, |session, turn| session.proceed(turn));
+            ends.swap(0, 1);
+        }
+
+        assert_eq!(ends[0].node.messages.len(), 200);
+        let path = ends[0].session.quic.path_stats().next().unwrap();
+        path.startup_exit.is_some()
+    }
+
+    #[test]
+    fn small_messages_do_not_end_the_startup_of_bbr() {
+        assert!(!ends_startup_after_small_messages(|end, now| {
+            end.next_batch(false, now).map(|(bytes, _)| bytes)
+        }));
+    }
+
+    /// If this fails after an update of quiche, `bbr::note_app_limited` can go.
+    #[test]
+    fn quiche_alone_takes_small_messages_for_a_narrow_path() {
+        assert!(ends_startup_after_small_messages(|end, _| {
+            let mut bytes = vec![0; 1_500];
+            let (length, _) = end.session.quic.send(&mut bytes).ok()?;
+            bytes.truncate(length);
+            Some(bytes)
+        }));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_session_rests_only_if_it_sends_at_the_smallest_window_without_a_break() {
+        let now = Instant::now();
+        let ends = far_apart(now);
+        let quic = &ends[0].session.quic;
+        let path = quic.path_stats().next().unwrap();
+        let later = now + Duration::from_secs(2);
+        let rest_at = |packet_bytes: usize, has_break: bool| {
+            let mut rests = bbr::Rests::default();
+            assert_eq!(rests.note_sent(quic, packet_bytes, now), None);
+            if has_break {
+                rests.note_break();
+            }
+            rests.note_sent(quic, packet_bytes, later)
+        };
+
+        assert_eq!(rest_at(path.cwnd, false), Some(later + path.rtt));
+        assert_eq!(rest_at(path.cwnd, true), None);
+        assert_eq!(rest_at(1, false), None, "the window is above its floor");
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_dial_takes_the_connection_for_a_near_peer_only_if_the_probe_is_answered_in_time() {
+        let now = Instant::now();
+        for (delay, uses_bbr) in [(NEAR_WITHIN / 2, false), (NEAR_WITHIN, true)] {
+            let [mut dialler, _] =
+                pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
+            let [near, _] = pair_with(Config::default(), 8, now);
+            let near_uses_bbr = near.session.quic.gcongestion_enabled() == Some(true);
+            dialler.session.probe = Some(Probe::new(near.session.quic));
+
+            let (mut probe, _) = dialler.next_batch(true, now).unwrap();
+            assert!(
+                dialler.next_batch(true, now).is_none(),
+                "the handshake waits"
+            );
+            assert_eq!(dialler.session.next_deadline(), Some(now + NEAR_WITHIN));
+
+            let header = quiche::Header::from_slice(&mut probe, ID_BYTES).unwrap();
+            let mut answer = [0; 100];
+            let length =
+                quiche::negotiate_version(&header.scid, &header.dcid, &mut answer).unwrap();
+            let End { session, node } = &mut dialler;
+            session.receive(
+                &mut answer[..length],
+                length,
+                session.addr,
+                node,
+                now + delay,
+            );
+
+            assert!(
+                dialler.next_batch(true, now + delay).is_some(),
+                "the handshake begins"
+            );
+            let expected = Some(uses_bbr || near_uses_bbr);
+            assert_eq!(dialler.session.quic.gcongestion_enabled(), expected);
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn small_messages_to_a_slow_reader_share_packets_and_all_arrive_when_it_reads() {
+        let now = Instant::now();
+        let mut ends = in_use(3, now);
+        ends[1].node.has_room = false;
+        let send = |ends: &mut [End; 2], count: usize| {
+            for _ in 0..count {
+                let unit = Unit::new(&[], b"tick");
+                assert!(ends[0].session.outbox.offer(
+                    StreamKind::Messages,
+                    &"orders".into(),
+                    &unit,
+                    None
+                ));
+                exchange(ends, now);
+            }
+            ends[0].session.quic.stats().sent
+        };
+
+        let before = send(&mut ends, 2_100);
+        let after = send(&mut ends, 1_000);
+        assert!(after - before < 50, "{} packets", after - before);
+
+        ends[1].node.has_room = true;
+        ends[1].turn(now, |session, turn| session.proceed(turn));
+        settle(&mut ends, now);
+        assert_eq!(ends[1].node.messages.len(), 3_100);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn between_two_hosts_packets_wait_for_their_time_and_the_timer_ends_the_pause() {
+        let now = Instant::now();
+        let mut ends = far_apart(now);
 
         // The session's clock is far behind quiche's. So only the few packets of the first burst are due.
         let long_ago = now - 10 * SEND_AHEAD;

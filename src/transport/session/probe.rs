@@ -1,0 +1,59 @@
+//! Holds back the handshake of a dial until the [distance](crate::transport::distance) of the peer is known.
+
+use std::time::Instant;
+
+use super::Session;
+use crate::transport::{
+    distance::{self, NEAR_WITHIN},
+    quic::Quic,
+};
+
+/// The measurement at the start of a dial. Until it ends, the session has the QUIC connection for a far peer.
+pub(in crate::transport) struct Probe {
+    /// The QUIC connection for a near peer. Neither of the two has sent anything yet.
+    near: Quic,
+    /// `None` until the probe is sent.
+    pub(super) deadline: Option<Instant>,
+}
+
+impl Probe {
+    pub(in crate::transport) fn new(near: Quic) -> Box<Self> {
+        Box::new(Self {
+            near,
+            deadline: None,
+        })
+    }
+}
+
+impl Session {
+    /// Writes what this session sends during its probe into `buffer`, and returns the length. Returns `None` if the
+    /// probe is over.
+    #[cold]
+    pub(super) fn fill_probe(&mut self, buffer: &mut [u8], now: Instant) -> Option<usize> {
+        let probe = self.probe.as_mut()?;
+        if self.closing.is_some() || probe.deadline.is_some_and(|at| at <= now) {
+            self.probe = None;
+            return None;
+        }
+        if probe.deadline.is_some() {
+            return Some(0);
+        }
+
+        probe.deadline = Some(now + NEAR_WITHIN);
+        let datagram = distance::probe(&probe.near.source_id());
+        buffer[..datagram.len()].copy_from_slice(&datagram);
+        Some(datagram.len())
+    }
+
+    /// Handles a datagram of the peer during the probe. quiche itself ignores an answer that comes later.
+    #[cold]
+    pub(super) fn take_probe_answer(&mut self, datagram: &[u8], now: Instant) {
+        let answered = self.probe.take_if(|probe| {
+            let is_in_time = probe.deadline.is_some_and(|at| now < at);
+            is_in_time && distance::is_answer(datagram, &probe.near.source_id())
+        });
+        if let Some(probe) = answered {
+            self.quic = probe.near;
+        }
+    }
+}
