@@ -18,6 +18,7 @@ use crate::{
     error::{RegisterError, StartError},
     membership, mesh,
     names::{Fingerprint, NodeId},
+    sys::group,
     transport::{self, gate::Gate},
     trust::{Identity, Issuer, Policy, Unsaved},
 };
@@ -26,8 +27,13 @@ use crate::{
 /// serves applications.
 const MIN_CONNECTIONS: usize = 3;
 
-/// The default of [`Builder::state_capacity`]. It has room for 128 members that use their whole limit.
+/// The default of [`Builder::state_capacity`]. It has room for about 100 members that use their whole limit.
 const STATE_CAPACITY: usize = 256 << 20;
+
+/// Returns the default of [`Builder::state_capacity`]. It leaves most of a container's memory to the application and to the buffers of connections.
+pub fn default_state_capacity() -> usize {
+    group::memory().map_or(STATE_CAPACITY, |all| STATE_CAPACITY.min(all / 4))
+}
 
 /// The speed of the failure detector, which probes the members to find dead ones. If a member does not answer a direct
 /// probe in time, other members probe it too. The times are the defaults of HashiCorp's memberlist.
@@ -383,7 +389,8 @@ impl Builder {
         self.state.clone()
     }
 
-    /// Sets how many bytes of shared state this node holds of all other members together. Default: 256 MiB.
+    /// Sets how many bytes of memory the shared state of all other members may take on this node. Default: 256 MiB, or a
+    /// quarter of the container's memory if that is less.
     ///
     /// The state of a member that does not fit is missing as a whole, and this node does not pass it on. The node logs a
     /// warning, names the member in [`State::stats`], and fetches the state as soon as there is room.
@@ -436,7 +443,7 @@ impl Node {
         let context = AppContext::new(identity.node().clone());
         Builder {
             state: State::new(identity.node().clone(), Arc::clone(&context.snapshot)),
-            state_capacity: STATE_CAPACITY,
+            state_capacity: default_state_capacity(),
             apps: Unstarted {
                 context,
                 is_started: false,

@@ -46,7 +46,7 @@ use crate::{
 };
 
 pub use crate::reactor::commands::LeaveReport;
-pub use builder::{Builder, Profile};
+pub use builder::{Builder, Profile, default_state_capacity};
 pub use checks::check_seed;
 pub use enrollment::{Enrollment, StateLock, roster_in};
 pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};

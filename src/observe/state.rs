@@ -10,7 +10,7 @@ use crate::names::NodeId;
 pub struct StateStats {
     /// The members whose state this node has, including this node. A member that has never written is missing.
     pub members: BTreeMap<NodeId, MemberState>,
-    /// The size of the state of all other members.
+    /// The memory that the state of all other members takes.
     pub held_bytes: usize,
     /// The limit for `held_bytes`; see [`Builder::state_capacity`](crate::Builder::state_capacity).
     pub capacity_bytes: usize,

@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn a_complete_view_expires_with_the_contact_and_watchers_learn_of_its_renewal() {
         let snapshot = Snapshot::default();
-        let (_, woken) = snapshot.state.subscribe();
+        let (_, woken) = snapshot.state.subscribe("");
         let in_contact = Standing {
             contact: Ok(()),
             has_majority: true,

@@ -61,10 +61,13 @@ impl Grace {
         }
     }
 
-    pub(super) fn expire(&mut self, now: Instant) {
-        if self.next_expiry().is_some_and(|at| at <= now) {
+    /// Drops the entries whose period is over. Returns true if there were any.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        let is_due = self.next_expiry().is_some_and(|at| at <= now);
+        if is_due {
             Arc::make_mut(&mut self.kept).retain(|_, entry| now < entry.until);
         }
+        is_due
     }
 
     pub(super) fn next_expiry(&self) -> Option<Instant> {

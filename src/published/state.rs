@@ -21,7 +21,7 @@ use crate::{
         contact::{Incomplete, NoContact},
         state::{MemberState, StateStats},
     },
-    state::{Counters, Map},
+    state::{Counters, Edit, Map},
     sys::waker::now,
 };
 
@@ -72,14 +72,39 @@ pub(crate) struct StateStore {
     progress: Mutex<Progress>,
 }
 
+struct Watcher {
+    prefix: String,
+    /// `None` after the node has stopped.
+    signal: Option<Sender<()>>,
+    grace: Option<Grace>,
+}
+
+impl Watcher {
+    fn wake(&self) {
+        // A full channel wakes its watcher too.
+        if let Some(signal) = &self.signal {
+            let _ = signal.try_send(());
+        }
+    }
+
+    /// Wakes the watcher if it follows one of these sorted keys.
+    fn wake_for(&self, keys: &[Arc<str>]) {
+        let first = keys.partition_point(|key| **key < *self.prefix);
+        if keys
+            .get(first)
+            .is_some_and(|key| key.starts_with(&self.prefix))
+        {
+            self.wake();
+        }
+    }
+}
+
 struct Inner {
     view: View,
     /// The process of each other node in `view`.
     processes: BTreeMap<NodeId, BootId>,
     incomplete: Option<Incomplete>,
-    watchers: BTreeMap<WatcherId, Sender<()>>,
-    /// Has an entry for each watcher with a grace period.
-    graces: BTreeMap<WatcherId, Grace>,
+    watchers: BTreeMap<WatcherId, Watcher>,
     next_watcher: u64,
     is_closed: bool,
 }
@@ -91,7 +116,6 @@ impl Default for Inner {
             processes: BTreeMap::new(),
             incomplete: Some(Incomplete::NoContact(NoContact::Joining)),
             watchers: BTreeMap::new(),
-            graces: BTreeMap::new(),
             next_watcher: 0,
             is_closed: false,
         }
@@ -101,29 +125,48 @@ impl Default for Inner {
 impl Inner {
     fn wake_watchers(&self) {
         for watcher in self.watchers.values() {
-            // A full channel wakes its watcher too.
-            let _ = watcher.try_send(());
+            watcher.wake();
         }
     }
 
-    fn apply(&mut self, now: Instant, node: NodeId, change: Change) {
-        let view = Arc::make_mut(&mut self.view);
-        if let Change::Arrived { boot, map } = change {
-            for grace in self.graces.values_mut() {
-                grace.hand_over(&node, &map);
+    fn wake_watchers_for(&self, keys: &[Arc<str>]) {
+        for watcher in self.watchers.values() {
+            watcher.wake_for(keys);
+        }
+    }
+
+    fn graces(&mut self) -> impl Iterator<Item = &mut Grace> {
+        self.watchers
+            .values_mut()
+            .filter_map(|it| it.grace.as_mut())
+    }
+
+    fn apply(&mut self, now: Instant, node: &NodeId, change: Change) {
+        let before = Arc::make_mut(&mut self.view)
+            .remove(node)
+            .unwrap_or_default();
+        self.processes.remove(node);
+
+        let mut after = Arc::default();
+        match change {
+            Change::Arrived { boot, map } => {
+                for grace in self.graces() {
+                    grace.hand_over(node, &map);
+                }
+                self.processes.insert(node.clone(), boot);
+                Arc::make_mut(&mut self.view).insert(node.clone(), Arc::clone(&map));
+                after = map;
             }
-            self.processes.insert(node.clone(), boot);
-            view.insert(node, map);
-            return;
+            Change::Retired => {
+                for grace in self.graces() {
+                    grace.keep(now, node, &before);
+                }
+            }
+            Change::Dropped => {}
         }
 
-        self.processes.remove(&node);
-        if let Some(last) = view.remove(&node)
-            && matches!(change, Change::Retired)
-        {
-            for grace in self.graces.values_mut() {
-                grace.keep(now, &node, &last);
-            }
+        if !self.watchers.is_empty() {
+            self.wake_watchers_for(&before.keys_unlike(&after));
         }
     }
 }
@@ -156,7 +199,10 @@ impl StateStore {
 
     pub(crate) fn moment(&self, watcher: WatcherId) -> Moment {
         let inner = self.inner.lock();
-        let grace = inner.graces.get(&watcher);
+        let grace = inner
+            .watchers
+            .get(&watcher)
+            .and_then(|it| it.grace.as_ref());
         Moment {
             view: Arc::clone(&inner.view),
             kept: grace.map(|it| Arc::clone(&it.kept)).unwrap_or_default(),
@@ -165,13 +211,23 @@ impl StateStore {
     }
 
     /// Changes the map of this node, `me`. Returns true if the caller must wake the reactor.
-    pub(crate) fn write(&self, me: &NodeId, change: impl FnOnce(&mut Map)) -> bool {
+    pub(crate) fn write(&self, me: &NodeId, edit: Edit) -> bool {
+        let keys = edit.keys();
+        self.change_own(me, &keys, |map| map.commit(edit))
+    }
+
+    /// Raises the version of this node's map without a change. Returns true if the caller must wake the reactor.
+    pub(crate) fn touch(&self, me: &NodeId) -> bool {
+        self.change_own(me, &[], Map::touch)
+    }
+
+    fn change_own(&self, me: &NodeId, keys: &[Arc<str>], change: impl FnOnce(&mut Map)) -> bool {
         let mut inner = self.inner.lock();
         let own = Arc::make_mut(&mut inner.view)
             .entry(me.clone())
             .or_default();
         change(Arc::make_mut(own));
-        inner.wake_watchers();
+        inner.wake_watchers_for(keys);
         !self.is_unpublished.swap(true, SeqCst)
     }
 
@@ -199,45 +255,56 @@ impl StateStore {
         self.progress.lock().omitted = omitted.iter().cloned().collect();
 
         let mut inner = self.inner.lock();
-        inner.incomplete = incomplete;
+        if inner.incomplete != incomplete {
+            inner.incomplete = incomplete;
+            inner.wake_watchers();
+        }
         for (node, change) in changes {
-            inner.apply(now, node, change);
+            inner.apply(now, &node, change);
         }
-        for grace in inner.graces.values_mut() {
-            grace.expire(now);
+        for watcher in inner.watchers.values_mut() {
+            if watcher
+                .grace
+                .as_mut()
+                .is_some_and(|grace| grace.expire(now))
+            {
+                watcher.wake();
+            }
         }
-        inner.wake_watchers();
-        inner.graces.values().filter_map(Grace::next_expiry).min()
+        inner.graces().filter_map(|grace| grace.next_expiry()).min()
     }
 
     pub(crate) fn show_progress(&self, progress: Progress) {
         *self.progress.lock() = progress;
     }
 
-    /// Returns a channel that is ready now and after each change. It disconnects when the node stops.
-    pub(crate) fn subscribe(&self) -> (WatcherId, Receiver<()>) {
+    /// Returns a channel that is ready now, after each change under `prefix`, and when the view becomes complete or
+    /// incomplete. It disconnects when the node stops.
+    pub(crate) fn subscribe(&self, prefix: &str) -> (WatcherId, Receiver<()>) {
         let (sender, receiver) = crossbeam_channel::bounded(1);
         sender.try_send(()).expect("the channel is new");
 
         let mut inner = self.inner.lock();
         let id = WatcherId(inner.next_watcher);
         inner.next_watcher += 1;
-        if !inner.is_closed {
-            inner.watchers.insert(id, sender);
-        }
+        let watcher = Watcher {
+            prefix: prefix.to_owned(),
+            signal: (!inner.is_closed).then_some(sender),
+            grace: None,
+        };
+        inner.watchers.insert(id, watcher);
         (id, receiver)
     }
 
-    /// Keeps for a watcher the entries under `prefix` of members that leave or restart from now on.
-    pub(crate) fn set_grace(&self, id: WatcherId, prefix: &str, period: Duration) {
-        let grace = Grace::new(prefix, period);
-        self.inner.lock().graces.insert(id, grace);
+    /// Keeps for a watcher the entries of members that leave or restart from now on.
+    pub(crate) fn set_grace(&self, id: WatcherId, period: Duration) {
+        if let Some(watcher) = self.inner.lock().watchers.get_mut(&id) {
+            watcher.grace = Some(Grace::new(&watcher.prefix, period));
+        }
     }
 
     pub(crate) fn unsubscribe(&self, id: WatcherId) {
-        let mut inner = self.inner.lock();
-        inner.watchers.remove(&id);
-        inner.graces.remove(&id);
+        self.inner.lock().watchers.remove(&id);
     }
 
     /// Ends all subscriptions, because the node has stopped.
@@ -245,7 +312,9 @@ impl StateStore {
         let mut inner = self.inner.lock();
         inner.is_closed = true;
         inner.incomplete = Some(Incomplete::NoContact(NoContact::Left));
-        inner.watchers.clear();
+        for watcher in inner.watchers.values_mut() {
+            watcher.signal = None;
+        }
     }
 
     pub(crate) fn stats(&self) -> StateStats {

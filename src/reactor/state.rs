@@ -237,7 +237,7 @@ impl Reactor {
             .is_some_and(|old| old != certificate)
         {
             replication.signed_with = None;
-            store.write(me, state::Map::touch);
+            store.touch(me);
         }
 
         if !store.is_unpublished() || now < replication.publish_at {

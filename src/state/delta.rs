@@ -2,15 +2,18 @@
 //!
 //! A delta has the entries that were written after the old version, and the numbers of the old entries that remain.
 //! Every other old entry was removed or overwritten. So any node that has the new version can make a delta for any old
-//! version, without a history and without tombstones. The receiver compares its result with the hash that the owner has
+//! version, without tombstones. The receiver compares its result with the hash that the owner has
 //! signed.
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use prost::Message as _;
+use prost::{Message as _, encoding};
 
-use super::map::{Entry, MAX_STATE_BYTES, MAX_STATE_KEYS, Map, check_key, check_size};
+use super::{
+    map::{Entry, MAX_STATE_BYTES, MAX_STATE_KEYS, Map, check_key, check_size},
+    removals::LostSince,
+};
 use crate::{
     names::{BootId, NodeId},
     wire::{
@@ -25,6 +28,13 @@ const MAX_HEAD_BYTES: usize = 512;
 
 /// The maximum size of a delta with its values. The size of a map includes the framing of its entries.
 pub(super) const MAX_DELTA_BYTES: usize = MAX_STATE_BYTES + 1_024;
+
+/// The numbers of the fields [`Delta::kept`] and [`Delta::added`].
+const KEPT_TAG: u32 = 2;
+const ADDED_TAG: u32 = 3;
+
+/// The maximum size of an encoded [`Delta::kept`]: two numbers of at most ten bytes for each key, and their framing.
+const MAX_KEPT_BYTES: usize = 22 * MAX_STATE_KEYS;
 
 /// A version of a node's map, with the owner's signature.
 #[derive(Debug, Clone)]
@@ -69,7 +79,7 @@ impl Replica {
 
         let delta = Delta {
             head: Some(self.head.clone()),
-            kept: encode_runs(kept),
+            kept: encode_runs(kept, &self.map.lost_since(base)),
             added,
         };
         pieces.push_front(delta.encode_length_delimited_to_vec().into());
@@ -91,10 +101,8 @@ impl Replica {
         let (delta, mut values) = bytes
             .split_at_checked(length)
             .ok_or_else(|| wrong("length"))?;
+        check_counts(delta)?;
         let delta: Delta = decode("delta", delta, MAX_DELTA_BYTES)?;
-        if delta.added.len() > MAX_STATE_KEYS {
-            return Err(wrong("added"));
-        }
 
         let signed = delta.head.ok_or_else(|| wrong("head"))?;
         let head: Head = decode("head", &signed.payload, MAX_HEAD_BYTES)?;
@@ -123,11 +131,13 @@ impl Replica {
             entries.push(Arc::new(Entry::new(added.number, &added.key, value)));
         }
 
-        let map = Map::of(head.version, entries);
+        let mut map = Map::of(head.version, entries);
         check_size(map.keys(), map.bytes()).map_err(|_| wrong("added"))?;
         if head.digest != map.digest() {
             return Err(wrong("digest"));
         }
+
+        map.follow(base);
         Ok(Self {
             boot,
             map: Arc::new(map),
@@ -140,15 +150,45 @@ fn wrong(field: &str) -> DecodeError {
     DecodeError::field("delta", field)
 }
 
-/// Returns the runs of consecutive numbers in the form of [`Delta::kept`].
-fn encode_runs(mut numbers: Vec<u64>) -> Vec<u64> {
+/// Checks the lengths of the lists in an encoded [`Delta`]. Decoded, their items can take twenty times their bytes.
+fn check_counts(mut delta: &[u8]) -> Result<(), DecodeError> {
+    let mut kept_bytes = 0;
+    let mut added = 0;
+    while !delta.is_empty() {
+        let before = delta.len();
+        let (tag, wire_type) = encoding::decode_key(&mut delta).map_err(|_| wrong("field"))?;
+        encoding::skip_field(
+            wire_type,
+            tag,
+            &mut delta,
+            encoding::DecodeContext::default(),
+        )
+        .map_err(|_| wrong("field"))?;
+        match tag {
+            KEPT_TAG => kept_bytes += before - delta.len(),
+            ADDED_TAG => added += 1,
+            _ => {}
+        }
+    }
+
+    if kept_bytes > MAX_KEPT_BYTES {
+        return Err(wrong("kept"));
+    }
+    if added > MAX_STATE_KEYS {
+        return Err(wrong("added"));
+    }
+    Ok(())
+}
+
+/// Returns runs in the form of [`Delta::kept`]. They cover `numbers`, and no other entry that the receiver has.
+fn encode_runs(mut numbers: Vec<u64>, lost: &LostSince) -> Vec<u64> {
     numbers.sort_unstable();
     numbers.dedup();
 
     let mut encoded = Vec::new();
     let mut end = 0;
-    for run in numbers.chunk_by(|previous, next| previous + 1 == *next) {
-        let length = run.len() as u64;
+    for run in numbers.chunk_by(|previous, next| lost.is_empty_between(*previous, *next)) {
+        let length = run[run.len() - 1] - run[0] + 1;
         encoded.extend([run[0] - end, length]);
         end = run[0] + length;
     }

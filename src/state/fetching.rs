@@ -60,7 +60,7 @@ impl Replicator {
 
         // A map that this node holds is dropped only for a signed size, never for an offered one.
         if !self.replicas.contains_key(node) {
-            candidates.retain(|it| self.held_bytes + it.claim.bytes <= self.capacity_bytes);
+            candidates.retain(|it| self.held_bytes + it.claim.heap_bytes <= self.capacity_bytes);
             if candidates.is_empty() {
                 self.omitted.insert(node.clone());
                 return;
@@ -230,8 +230,11 @@ impl Replicator {
         }
         self.signers.insert(node.clone(), signer);
 
-        let old_bytes = self.replicas.get(node).map_or(0, |old| old.map.bytes());
-        let held_bytes = self.held_bytes - old_bytes + replica.map.bytes();
+        let old_bytes = self
+            .replicas
+            .get(node)
+            .map_or(0, |old| old.map.heap_bytes());
+        let held_bytes = self.held_bytes - old_bytes + replica.map.heap_bytes();
         if held_bytes > self.capacity_bytes {
             // Readers could not tell that the old version is stale, so it goes too.
             self.drop_replica(node);
@@ -249,7 +252,7 @@ impl Replicator {
     pub(super) fn drop_replica(&mut self, node: &NodeId) {
         if let Some(replica) = self.replicas.remove(node) {
             self.floors.insert(node.clone(), Version::of(&replica));
-            self.note_changed(node, self.held_bytes - replica.map.bytes());
+            self.note_changed(node, self.held_bytes - replica.map.heap_bytes());
         }
     }
 }

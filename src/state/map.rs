@@ -1,12 +1,13 @@
 //! The entries of one node.
 //!
 //! The owner numbers its writes. An entry keeps the number of the write that has set it, and the version of the map is
-//! the number of the last write. A removal takes a number too, but leaves nothing behind.
+//! the number of the last write. A removal takes a number too, but leaves no tombstone.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
+use super::removals::{LostSince, Removals};
 use crate::{error::StateError, trust::sha256};
 
 /// The maximum length of a key of shared state, in bytes.
@@ -21,8 +22,17 @@ pub const MAX_STATE_KEYS: usize = 4_096;
 /// Every member keeps a copy in memory, and checks a new one in a single step, which takes some milliseconds.
 pub const MAX_STATE_BYTES: usize = 2 << 20;
 
-/// About the memory that an entry needs beside its key and its value. It also covers the entry's framing on the wire.
+/// What an entry counts towards [`MAX_STATE_BYTES`] beside its key and its value. It covers the entry's framing on the
+/// wire, and all nodes must agree on it.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// The memory that an entry needs beyond that: its place in the tree, and what the allocator adds to four blocks.
+const ENTRY_EXTRA_HEAP_BYTES: usize = 160;
+
+/// Returns the memory that a map of this size and number of keys takes at most.
+pub(super) fn heap_bytes(bytes: usize, keys: usize) -> usize {
+    bytes + keys * ENTRY_EXTRA_HEAP_BYTES
+}
 
 /// The new value for each key that changes. `None` removes the key.
 pub type Changes = BTreeMap<String, Option<Bytes>>;
@@ -59,6 +69,7 @@ pub struct Map {
     version: u64,
     entries: BTreeMap<Arc<str>, Arc<Entry>>,
     bytes: usize,
+    removals: Removals,
 }
 
 /// Changes that are checked and hashed. That is the slow part of a write, and needs no exclusive access to the map.
@@ -74,6 +85,14 @@ impl Edit {
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.written.is_empty()
     }
+
+    /// Returns the keys that change, sorted.
+    pub fn keys(&self) -> Vec<Arc<str>> {
+        let mut keys = self.removed.clone();
+        keys.extend(self.written.iter().map(|entry| Arc::clone(&entry.key)));
+        keys.sort_unstable();
+        keys
+    }
 }
 
 impl Map {
@@ -85,6 +104,11 @@ impl Map {
     /// Returns the size that counts against [`MAX_STATE_BYTES`].
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the memory that counts against the capacity of a node that holds this map.
+    pub fn heap_bytes(&self) -> usize {
+        heap_bytes(self.bytes, self.keys())
     }
 
     /// Returns the number of keys.
@@ -99,10 +123,37 @@ impl Map {
 
     /// Returns the keys that begin with `prefix` and their values, sorted by key.
     pub fn scan<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
+        self.entries_under(prefix)
+            .map(|entry| (&*entry.key, &entry.value))
+    }
+
+    /// Returns a map with only the keys that begin with `prefix`. It shares their values.
+    pub fn select(&self, prefix: &str) -> Self {
+        Self::of(self.version, self.entries_under(prefix).cloned())
+    }
+
+    /// Returns the keys that only one of the maps has, or whose entries they do not share, sorted.
+    pub fn keys_unlike(&self, other: &Self) -> Vec<Arc<str>> {
+        let mut keys = Vec::new();
+        let mut theirs = other.entries().peekable();
+        for entry in self.entries() {
+            while let Some(earlier) = theirs.next_if(|it| it.key < entry.key) {
+                keys.push(Arc::clone(&earlier.key));
+            }
+            let same_key = theirs.next_if(|it| it.key == entry.key);
+            if !same_key.is_some_and(|it| Arc::ptr_eq(it, entry)) {
+                keys.push(Arc::clone(&entry.key));
+            }
+        }
+        keys.extend(theirs.map(|entry| Arc::clone(&entry.key)));
+        keys
+    }
+
+    fn entries_under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Entry>> {
         self.entries
             .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .map(|(key, entry)| (&**key, &entry.value))
+            .map(|(_, entry)| entry)
+            .take_while(move |entry| entry.key.starts_with(prefix))
     }
 
     /// Checks `changes`, and drops those without an effect.
@@ -144,16 +195,22 @@ impl Map {
 
     /// Applies an edit that [`prepare`](Self::prepare) has made for this map.
     pub fn commit(&mut self, edit: Edit) {
+        let from = self.version;
+        let mut lost = Vec::new();
+
         for key in edit.removed {
             self.version += 1;
             let old = self.entries.remove(&key).expect("the edit is for this map");
             self.bytes -= old.bytes();
+            lost.push(old.number);
         }
         for mut entry in edit.written {
             self.version += 1;
             entry.number = self.version;
-            self.insert(Arc::new(entry));
+            lost.extend(self.insert(Arc::new(entry)));
         }
+
+        self.removals.push(from, lost, self.entries.len());
     }
 
     /// Raises the version without a change, so that other nodes fetch a new signature.
@@ -173,6 +230,22 @@ impl Map {
         map
     }
 
+    /// Notes that this map was rebuilt from `base`, and shares with it the entries that remain.
+    pub(super) fn follow(&mut self, base: &Self) {
+        let lost = self
+            .keys_unlike(base)
+            .iter()
+            .filter_map(|key| base.entries.get(key))
+            .map(|entry| entry.number)
+            .collect();
+        self.removals = base.removals.clone();
+        self.removals.push(base.version, lost, self.entries.len());
+    }
+
+    pub(super) fn lost_since(&self, base: u64) -> LostSince {
+        self.removals.since(base)
+    }
+
     pub(super) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.entries.values()
     }
@@ -187,11 +260,12 @@ impl Map {
         sha256(&[&bytes])
     }
 
-    fn insert(&mut self, entry: Arc<Entry>) {
+    /// Returns the number of the entry that this one replaces.
+    fn insert(&mut self, entry: Arc<Entry>) -> Option<u64> {
         self.bytes += entry.bytes();
-        if let Some(old) = self.entries.insert(Arc::clone(&entry.key), entry) {
-            self.bytes -= old.bytes();
-        }
+        let old = self.entries.insert(Arc::clone(&entry.key), entry)?;
+        self.bytes -= old.bytes();
+        Some(old.number)
     }
 }
 

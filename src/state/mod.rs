@@ -11,7 +11,7 @@
 //! Connections are reliable and ordered, so nothing is repeated, and nothing is sent while nothing changes. A new
 //! connection begins with a full list of offers, which repairs whatever the old one has lost.
 //!
-//! - `map` has the entries of one node, and `delta` the difference between two versions.
+//! - `map` has the entries of one node, and `delta` the difference between two versions, which `removals` keeps small.
 //! - `source` has what a peer offers, and `fetching` chooses whom to ask.
 //! - `outgoing` packs the frames for a peer, and `relay` decides when offers are passed on.
 //! - `completeness` knows which maps this node lacks.
@@ -24,6 +24,7 @@ mod fetching;
 mod map;
 mod outgoing;
 mod relay;
+mod removals;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -138,7 +139,7 @@ pub struct Replicator {
     floors: BTreeMap<NodeId, Version>,
     /// The certificate that vouches for the replica or the floor of each member.
     signers: BTreeMap<NodeId, Signer>,
-    /// The size of the maps of all other nodes, and the limit for it.
+    /// The memory that the maps of all other nodes take, and the limit for it.
     held_bytes: usize,
     capacity_bytes: usize,
     /// The members whose maps do not fit.
@@ -421,7 +422,7 @@ impl Replicator {
         self.replicas.get(node)
     }
 
-    /// Returns the size of the maps of all other nodes.
+    /// Returns the memory that the maps of all other nodes take.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }

@@ -217,6 +217,7 @@ fn offer(node: &NodeId, replica: Option<&Replica>) -> Offer {
         boot: replica.boot.0.to_vec(),
         version: replica.map.version(),
         bytes: u32::try_from(replica.map.bytes()).expect("a map is small"),
+        keys: u32::try_from(replica.map.keys()).expect("a map is small"),
     }
 }
 

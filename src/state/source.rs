@@ -10,7 +10,7 @@ use std::{
 use super::{
     MAX_OFFERS, Version,
     delta::MAX_DELTA_BYTES,
-    map::{MAX_STATE_BYTES, Map},
+    map::{MAX_STATE_BYTES, MAX_STATE_KEYS, Map, heap_bytes},
 };
 use crate::{
     names::{BootId, NodeId},
@@ -36,6 +36,8 @@ const MAX_DOUBLINGS: u32 = 6;
 pub(super) struct Claim {
     pub(super) version: Version,
     pub(super) bytes: usize,
+    /// What the map would count against this node's capacity. A peer of an earlier release understates it.
+    pub(super) heap_bytes: usize,
     /// The version number in the peer's first list of offers, or 0.
     pub(super) first_number: u64,
 }
@@ -88,7 +90,7 @@ impl Source {
         }
 
         let boot = BootId::from_slice(&offer.boot)?;
-        if offer.bytes as usize > MAX_STATE_BYTES {
+        if offer.bytes as usize > MAX_STATE_BYTES || offer.keys as usize > MAX_STATE_KEYS {
             return None;
         }
         let first_number = match self.claims.get(&node) {
@@ -103,6 +105,7 @@ impl Source {
                 number: offer.version,
             },
             bytes: offer.bytes as usize,
+            heap_bytes: heap_bytes(offer.bytes as usize, offer.keys as usize),
             first_number,
         };
         self.claims.insert(node.clone(), claim);

@@ -72,6 +72,7 @@ fn offering(version: u64, bytes: usize) -> StateFrame {
         boot: BOOT.0.to_vec(),
         version,
         bytes: bytes.try_into().unwrap(),
+        keys: 0,
     };
     StateFrame {
         offers: vec![offer],
@@ -418,4 +419,54 @@ fn a_joiner_waits_for_the_owner_of_an_offered_map_to_become_a_member_but_not_for
 
     node.handle_timeout(now + completeness::STRANGER_TIMEOUT, &members);
     assert!(is_complete(&mut node));
+}
+
+#[test]
+fn a_change_after_much_churn_has_a_small_delta_also_from_a_relay() {
+    let mut rng = crate::pure::Rng::new(1);
+    let mut map = Map::default();
+    let mut replace_one = |map: &mut Map| {
+        write(
+            map,
+            &format!("users/{}", rng.index(1_000)),
+            Some(&rng.u64().to_be_bytes()),
+        )
+        .unwrap();
+    };
+    for _ in 0..10_000 {
+        replace_one(&mut map);
+    }
+    let follow = |held: &Map, source: &Map| {
+        let bytes = delta(source, held.version());
+        let copy = Replica::from_delta(&id("owner"), BOOT, held, &bytes).unwrap();
+        (Map::clone(&copy.map), bytes.len())
+    };
+
+    // The relay skips two versions of three. The reader has had one of those from the owner.
+    let (mut relay, _) = follow(&Map::default(), &map);
+    for _ in 0..100 {
+        replace_one(&mut map);
+        let (reader, from_owner) = follow(&relay, &map);
+        replace_one(&mut map);
+        replace_one(&mut map);
+        relay = follow(&relay, &map).0;
+
+        let (_, from_relay) = follow(&reader, &relay);
+        assert!(
+            from_owner < 200 && from_relay < 250,
+            "{from_owner} and {from_relay} bytes"
+        );
+    }
+}
+
+#[test]
+fn a_delta_with_too_many_items_is_refused_before_they_are_decoded() {
+    // Each of these is an entry whose key is no text, so decoding would fail at the first.
+    let items = [0x1a, 3, 0x12, 1, 0xff].repeat(MAX_STATE_KEYS + 1);
+    let mut bytes = Vec::new();
+    prost::encode_length_delimiter(items.len(), &mut bytes).unwrap();
+    bytes.extend(items);
+
+    let error = Replica::from_delta(&id("owner"), BOOT, &Map::default(), &bytes).unwrap_err();
+    assert_eq!(error, crate::wire::DecodeError::field("delta", "added"));
 }

@@ -48,6 +48,9 @@ pub struct Offer {
     /// The size of the map.
     #[prost(uint32, tag = "4")]
     pub bytes: u32,
+    /// The number of keys in the map. Earlier releases leave it out.
+    #[prost(uint32, tag = "5")]
+    pub keys: u32,
 }
 
 /// Asks for the newest version of a node's map.
@@ -83,7 +86,7 @@ pub struct Delta {
     #[prost(message, optional, tag = "1")]
     pub head: Option<Signed>,
     /// The numbers of the old entries that remain, as runs. Each run is its distance from the end of the previous
-    /// one, and then its length.
+    /// one, and then its length. A run can include numbers that the old version does not have.
     #[prost(uint64, repeated, tag = "2")]
     pub kept: Vec<u64>,
     /// The entries that were written after the old version.

@@ -96,6 +96,7 @@ fn frames(mut data: &[u8]) -> Vec<StateFrame> {
         boot: BOOT.0.to_vec(),
         version: 1,
         bytes: 0,
+        keys: 0,
     };
     let answer = Part {
         bytes: data.to_vec(),

@@ -98,8 +98,8 @@ pub(crate) struct Run {
     #[arg(long, value_name = "N", default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: u16,
-    /// Memory for the shared state of others
-    #[arg(long, value_name = "MIB", default_value = "256")]
+    /// Memory for the shared state of others; the default is at most a quarter of the container's
+    #[arg(long, value_name = "MIB", default_value = default_state_capacity())]
     pub(crate) state_capacity: u16,
     /// Time limit for leaving the cluster at shutdown
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = leave_timeout)]
@@ -161,3 +161,8 @@ pub(crate) enum LogFormat {
 /// The default log filter. `quiche` is the QUIC library that nodosum uses. `quiche` logs individual packets at INFO, so
 /// the default filter accepts only its warnings and errors.
 pub(crate) const DEFAULT_FILTER: &str = "info,quiche=warn";
+
+/// Returns the library's default for `--state-capacity`, in MiB.
+fn default_state_capacity() -> String {
+    (nodosum::unversioned::default_state_capacity() >> 20).to_string()
+}

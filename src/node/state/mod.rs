@@ -242,7 +242,7 @@ impl State {
         self.check_membership()?;
 
         let snapshot = &self.0.snapshot;
-        if !edit.is_empty() && snapshot.state.write(&self.0.me, |map| map.commit(edit)) {
+        if !edit.is_empty() && snapshot.state.write(&self.0.me, edit) {
             snapshot.wake_reactor();
         }
         Ok(())

@@ -1,11 +1,11 @@
 //! Follows shared state.
 //!
-//! A watch has no queue. It keeps the view that it has last reported, and compares it with the present one.
+//! A watch has no queue. It keeps the entries that it has last reported, and compares them with the present ones.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -44,7 +44,7 @@ pub enum StateChange {
 /// Each batch has all differences between the last batch and the present state, and is never empty. So if nothing
 /// matches the prefix, the first batch comes only with the first entry. A batch never splits an
 /// [`update`](crate::State::update). A slow reader skips values in between, but cannot overflow a queue, and always
-/// ends at the present state. Until it reads, it keeps the old values in memory.
+/// ends at the present state. Until it reads, it keeps the old values under its prefix in memory.
 ///
 /// A node that is cut off sees the entries of all others vanish. So ask [`incomplete`](Self::incomplete) before you act
 /// on a removal.
@@ -75,21 +75,53 @@ pub struct StateWatch {
     id: WatcherId,
     prefix: String,
     ready: Receiver<()>,
-    reported: Mutex<Moment>,
+    reported: Mutex<Reported>,
+}
+
+/// What a watch has last reported.
+#[derive(Default)]
+struct Reported {
+    /// Has only the entries under the prefix, so that a watch that nobody reads keeps no other values alive.
+    moment: Moment,
+    /// The whole maps from which those entries were selected.
+    sources: BTreeMap<NodeId, Weak<Map>>,
+}
+
+impl Reported {
+    /// Returns the part of `present` under `prefix`. It shares the maps that have not changed with this one.
+    fn select(&self, present: Moment, prefix: &str) -> Self {
+        let mut view = BTreeMap::new();
+        let mut sources = BTreeMap::new();
+        for (node, map) in present.view.iter() {
+            let source = Arc::downgrade(map);
+            let selected = match self.sources.get(node) {
+                Some(same) if same.ptr_eq(&source) => Arc::clone(&self.moment.view[node]),
+                _ if prefix.is_empty() => Arc::clone(map),
+                _ => Arc::new(map.select(prefix)),
+            };
+            view.insert(node.clone(), selected);
+            sources.insert(node.clone(), source);
+        }
+
+        let view = Arc::new(view);
+        Self {
+            moment: Moment { view, ..present },
+            sources,
+        }
+    }
 }
 
 impl StateWatch {
     pub(super) fn begin(snapshot: Arc<Snapshot>, prefix: &str) -> Self {
-        let (id, ready) = snapshot.state.subscribe();
+        let (id, ready) = snapshot.state.subscribe(prefix);
+        let mut reported = Reported::default();
+        reported.moment.incomplete = Some(Incomplete::NoContact(NoContact::Joining));
         Self {
             snapshot,
             id,
             prefix: prefix.to_owned(),
             ready,
-            reported: Mutex::new(Moment {
-                incomplete: Some(Incomplete::NoContact(NoContact::Joining)),
-                ..Moment::default()
-            }),
+            reported: Mutex::new(reported),
         }
     }
 
@@ -99,7 +131,7 @@ impl StateWatch {
     /// A kept entry is replaced as soon as the next process sets its key. An entry that its owner removes still goes at
     /// once, and so do the entries of a member that is declared dead.
     pub fn with_grace(self, period: Duration) -> Self {
-        self.snapshot.state.set_grace(self.id, &self.prefix, period);
+        self.snapshot.state.set_grace(self.id, period);
         self
     }
 
@@ -109,7 +141,7 @@ impl StateWatch {
     ///
     /// This can change while no entry does. [`ready`](Self::ready) signals that too.
     pub fn incomplete(&self) -> Option<Incomplete> {
-        self.reported.lock().incomplete.clone()
+        self.reported.lock().moment.incomplete.clone()
     }
 
     /// Returns the next batch without waiting.
@@ -127,7 +159,8 @@ impl StateWatch {
         let mut reported = self.reported.lock();
         let mut present = self.snapshot.state.moment(self.id);
         present.incomplete = self.snapshot.qualify(present.incomplete);
-        let changes = differences(&reported, &present, &self.prefix);
+        let present = reported.select(present, &self.prefix);
+        let changes = differences(&reported.moment, &present.moment, &self.prefix);
         *reported = present;
 
         match signal {
@@ -151,7 +184,7 @@ impl StateWatch {
                 Err(TryRecvError::Empty) => {}
             }
 
-            // Changes under other prefixes can keep the channel ready for ever.
+            // Changes that undo each other can keep the channel ready for ever.
             let is_late = Instant::now() >= deadline;
             if is_late || self.ready.recv_deadline(deadline) == Err(RecvTimeoutError::Timeout) {
                 return Err(RecvTimeoutError::Timeout);

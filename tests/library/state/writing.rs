@@ -126,3 +126,22 @@ fn kept_entries_go_when_the_grace_period_ends() {
     cluster.stop("n2");
     assert_eq!(next_batch(&watch), ["-n2:web"]);
 }
+
+#[test]
+fn a_watch_neither_wakes_for_other_prefixes_nor_keeps_their_values() {
+    let cluster = Cluster::start(1);
+    let state = cluster.node("n1").state();
+    state.wait_synced(TIMEOUT).unwrap();
+    let value = nodosum::Bytes::from(vec![7; 1_000]);
+    state.set("load", value.clone()).unwrap();
+    state.set("users/ada", "here").unwrap();
+    let watch = state.watch("users/");
+    assert_eq!(next_batch(&watch), ["+n1:users/ada=here"]);
+
+    state.set("load", "low").unwrap();
+    eventually("the old value is freed", || value.is_unique());
+    assert!(watch.ready().is_empty());
+
+    state.remove("users/ada").unwrap();
+    assert_eq!(next_batch(&watch), ["-n1:users/ada"]);
+}

@@ -61,7 +61,7 @@ impl World {
                 return Err(format!("n{host} still shows an ended process of {node}"));
             }
         }
-        let bytes: usize = process.shown.values().map(|map| map.bytes()).sum();
+        let bytes: usize = process.shown.values().map(|map| map.heap_bytes()).sum();
         if bytes != process.core.held_bytes() || bytes > capacity_bytes {
             return Err(format!(
                 "n{host} holds {bytes} bytes, and has miscounted them"
@@ -115,7 +115,7 @@ impl World {
                 let own = &other.process.as_ref().expect("all have started").own;
                 let has = reader.shown.get(node).map_or(0, |map| map.version());
                 let has_no_room =
-                    has == 0 && reader.core.held_bytes() + own.bytes() > host.capacity_bytes;
+                    has == 0 && reader.core.held_bytes() + own.heap_bytes() > host.capacity_bytes;
                 // A liar's offer of a small size can hide the reason for a while.
                 if has_no_room && (reader.core.omitted().contains(node) || self.has_liars) {
                     omitted += 1;
