@@ -482,8 +482,8 @@ pub enum RequestError {
     #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
     /// Too many requests to the peer are already waiting for a reply. Or the send queue is full,
-    /// and the caller is an inline handler, which cannot wait for room. The node did not send the
-    /// request.
+    /// and the caller cannot wait for room: an inline handler, or
+    /// [`App::try_request`](crate::App::try_request). The node did not send the request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
     /// This node could not open a connection to the peer in time, because all its connections have work in flight, and

@@ -90,6 +90,7 @@ pub use apps::{
     events::{Event, EventKind},
     fanout::Delivery,
     leases::{Campaign, CampaignEvent, Lease, LeaseHolder, LeaseList, LeaseState, LeaseWatch},
+    nonblocking::ReplyFuture,
     queries::{Answers, MAX_ANSWER_BYTES, Query, QueryHandler, QueryReport, QueryResponder},
     subscribers::Events,
 };

@@ -447,6 +447,7 @@ impl App {
 
     /// Sends a request, but does not wait for the reply. To get the reply, call [`PendingReply::wait`] on the returned
     /// value. This call may wait for room in the send queue, and for the peer to reconnect; see [`App`].
+    /// In async code, use [`try_request`](Self::try_request), which never waits.
     ///
     /// # Errors
     ///
@@ -483,7 +484,7 @@ impl App {
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `callback`
     /// once, with the reply or with an error. This call may wait for room in the send queue, and for the peer to
-    /// reconnect; see [`App`].
+    /// reconnect; see [`App`]. [`try_request_then`](Self::try_request_then) never waits.
     ///
     /// Normally, `callback` runs on the thread that reads from the peer. While `callback` is running, the node reads nothing
     /// else from this peer. So `callback` must not block; see [`on_request_inline`](Self::on_request_inline).

@@ -1,13 +1,14 @@
-//! Sends requests to members that are not connected yet, without holding up the caller.
+//! Keeps requests that cannot be sent yet, so that their callers need not wait.
 //!
 //! In a large cluster, a node connects to most members only when an application needs that. `request_async` and
 //! `request_then` do not wait for such a connection, but put the request into a list. One thread sends each request in
 //! the list as soon as its connection is there. So a program can ask thousands of members at the same time.
 //!
-//! The list also takes the answers to queries that cannot be sent at once, so that one asker holds up no other.
+//! `try_request` and the answers to queries never wait, so the list also takes them if a connection has no room. Each
+//! pair of peer and application, a *lane*, gets only a share of the list, so that a slow one does not use it up.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -26,8 +27,12 @@ use crate::{
 };
 
 /// The maximum memory for all requests that wait for a connection. At this limit, a new request is not queued. Instead,
-/// its caller blocks until the connection is up.
+/// its caller blocks until the connection is up, or gets `Busy` if it must not wait.
 const MAX_BYTES: usize = 64 << 20;
+
+/// The memory from which a lane takes no more requests of callers that must not wait; they get `Busy`. It has room for a
+/// burst of four times a connection's send queue, and it takes 16 slow lanes to fill the list.
+const MAX_LANE_BYTES: usize = 4 << 20;
 
 /// The memory that a waiting request needs beside its payload, rounded up.
 const OVERHEAD_BYTES: usize = 1_024;
@@ -36,7 +41,10 @@ const OVERHEAD_BYTES: usize = 1_024;
 /// not block on one connection, because its thread sends the requests to all other members too.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
-/// The requests that wait for a connection.
+/// A peer and the name of an application.
+type Lane = (NodeId, Arc<str>);
+
+/// The requests that wait for a connection, or for room in it.
 pub(crate) struct DeferredRequests {
     snapshot: Arc<Snapshot>,
     workers: Arc<Workers>,
@@ -49,6 +57,32 @@ struct Backlog {
     new: Vec<Waiting>,
     /// The bytes of memory that all waiting requests use. The sending thread runs while this number is not 0.
     bytes: usize,
+    /// The part of `bytes` that each lane uses. It has no entries of 0.
+    lanes: BTreeMap<Lane, usize>,
+}
+
+impl Backlog {
+    fn add(&mut self, request: Waiting) {
+        self.bytes += request.bytes();
+        *self.lanes.entry(request.lane()).or_default() += request.bytes();
+        self.new.push(request);
+    }
+
+    fn free(&mut self, request: &Waiting) {
+        self.bytes -= request.bytes();
+
+        let lane = request.lane();
+        let bytes = self.lanes.get_mut(&lane).expect("`add` has counted it");
+        *bytes -= request.bytes();
+        if *bytes == 0 {
+            self.lanes.remove(&lane);
+        }
+    }
+
+    fn has_room_for(&self, lane: &Lane, payload: &[u8]) -> bool {
+        let used = self.lanes.get(lane).copied().unwrap_or(0);
+        used < MAX_LANE_BYTES && self.bytes + payload.len() < MAX_BYTES
+    }
 }
 
 struct Waiting {
@@ -134,10 +168,9 @@ impl DeferredReply {
     }
 }
 
-/// The pairs of member and application for which a send has failed in the current pass of `serve`'s
-/// loop. The pass skips further requests of these pairs, because a failed send copies the payload
-/// for nothing.
-type Blocked = BTreeSet<(NodeId, Arc<str>)>;
+/// The lanes for which a send has failed in the current pass of `serve`'s loop. The pass skips their further requests,
+/// because a failed send copies the payload for nothing.
+type Blocked = BTreeSet<Lane>;
 
 impl DeferredRequests {
     pub(super) fn new(snapshot: Arc<Snapshot>, workers: Arc<Workers>) -> Arc<Self> {
@@ -164,36 +197,42 @@ impl DeferredRequests {
         self.backlog.lock().bytes < MAX_BYTES
     }
 
-    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. If it fails, now or
-    /// later, `then` gets the error.
-    pub(super) fn request_detached(
+    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. After `Ok`, `then` gets the
+    /// outcome.
+    pub(super) fn try_request(
         self: &Arc<Self>,
         inbox: &Arc<Inbox>,
         to: &NodeId,
         payload: &[u8],
         timeout: Duration,
-        then: impl Fn(Result<Vec<u8>, RequestError>) + Clone + Send + 'static,
-    ) {
-        let options = RequestOptions::new(inbox, timeout);
-        let mut callback: Option<Callback> = Some(Box::new(then.clone()));
-        let mut outcome = Ok(());
-        run_inline(|| {
-            outcome = self
-                .snapshot
-                .on_current(to, None, options.deadline, |connection| {
-                    connection.request_then(payload, &options, &mut callback)
-                });
-        });
+        then: Callback,
+    ) -> Result<(), RequestError> {
+        let lane = (to.clone(), Arc::clone(&inbox.name));
+        let mut then = Some(then);
 
-        if let Err(error) = &outcome
-            && is_worth_a_retry(error, &self.snapshot, to)
-            && self.has_room()
-        {
-            outcome = self.push(inbox, to, payload, timeout, Caller::Callback(callback));
+        // New requests must not take the room for which earlier ones wait.
+        let is_first = !self.backlog.lock().lanes.contains_key(&lane);
+        if is_first {
+            let options = RequestOptions::new(inbox, timeout);
+            let mut outcome = Ok(());
+            run_inline(|| {
+                // With the present time as its deadline, `on_current` does not wait for the successor of a connection.
+                outcome = self
+                    .snapshot
+                    .on_current(to, None, options.started_at, |connection| {
+                        connection.request_then(payload, &options, &mut then)
+                    });
+            });
+            match outcome {
+                Err(error) if is_worth_a_retry(&error, &self.snapshot, to) => {}
+                outcome => return outcome,
+            }
         }
-        if let Err(error) = outcome {
-            then(Err(error));
+
+        if !self.backlog.lock().has_room_for(&lane, payload) {
+            return Err(RequestError::Busy(to.clone()));
         }
+        self.push(inbox, to, payload, timeout, Caller::Callback(then))
     }
 
     /// Sends a request as soon as there is a connection. `caller` gets the outcome.
@@ -228,8 +267,7 @@ impl DeferredRequests {
                     _ => RequestError::Busy(to.clone()),
                 })?;
         }
-        backlog.bytes += request.bytes();
-        backlog.new.push(request);
+        backlog.add(request);
         drop(backlog);
 
         self.snapshot.wake();
@@ -250,20 +288,9 @@ impl DeferredRequests {
     /// Returns when no request is waiting.
     fn serve(&self) {
         let mut waiting: Vec<Waiting> = Vec::new();
-        let mut freed = 0;
         loop {
             let seen = self.snapshot.changes();
-            let mut backlog = self.backlog.lock();
-            backlog.bytes -= freed;
-            if backlog.bytes == 0 {
-                drop(backlog);
-                debug_assert!(waiting.is_empty());
-                // A shutdown may be waiting for this.
-                self.snapshot.wake();
-                return;
-            }
-            waiting.append(&mut backlog.new);
-            drop(backlog);
+            waiting.append(&mut self.backlog.lock().new);
 
             let mut blocked = Blocked::new();
             run_inline(|| {
@@ -271,10 +298,21 @@ impl DeferredRequests {
                     request.advance(&self.snapshot, &mut blocked);
                 }
             });
-            freed = waiting
-                .extract_if(.., |request| request.is_done)
-                .map(|request| request.bytes())
-                .sum();
+            let done: Vec<Waiting> = waiting.extract_if(.., |request| request.is_done).collect();
+
+            let mut backlog = self.backlog.lock();
+            for request in &done {
+                backlog.free(request);
+            }
+            let is_empty = backlog.bytes == 0;
+            drop(backlog);
+            drop(done);
+            if is_empty {
+                debug_assert!(waiting.is_empty());
+                // A shutdown may be waiting for this.
+                self.snapshot.wake();
+                return;
+            }
 
             if let Some(mut wake_at) = waiting.iter().map(|request| request.deadline).min() {
                 if !blocked.is_empty() {
@@ -291,6 +329,10 @@ impl Waiting {
         self.payload.len() + OVERHEAD_BYTES
     }
 
+    fn lane(&self) -> Lane {
+        (self.to.clone(), Arc::clone(&self.inbox.name))
+    }
+
     /// Tries to send the request. The request keeps waiting if the connection is missing or busy. It
     /// fails at its deadline, or after an error that a retry cannot fix.
     fn advance(&mut self, snapshot: &Snapshot, blocked: &mut Blocked) {
@@ -300,14 +342,14 @@ impl Waiting {
         }
 
         let has_time = now() < self.deadline;
-        let key = (to.clone(), Arc::clone(&self.inbox.name));
-        if has_time && blocked.contains(&key) {
+        let lane = self.lane();
+        if has_time && blocked.contains(&lane) {
             return;
         }
 
         if let Err(error) = self.send(snapshot) {
             if has_time && is_worth_a_retry(&error, snapshot, &self.to) {
-                blocked.insert(key);
+                blocked.insert(lane);
                 return;
             }
             self.fail(error);

@@ -3,9 +3,9 @@
 //! The files build on each other in this order:
 //!
 //! 1. `workers` has the threads for handlers. `loopback` delivers what a node sends to itself, and `deferred` holds
-//!    requests until their connection is up.
+//!    requests until their connection is up and has room.
 //! 2. `context` bundles these for all applications of a node.
-//! 3. `app` is the handle that programs use. `handlers` and `fanout` add methods to it.
+//! 3. `app` is the handle that programs use. `handlers`, `fanout` and `nonblocking` add methods to it.
 //! 4. `queries`, `rtts` and `leases` are applications of the library itself; `internal` has their names.
 //!
 //! `events` and `subscribers` stand apart: they carry what the node reports to the program.
@@ -19,6 +19,7 @@ mod handlers;
 mod internal;
 pub(crate) mod leases;
 mod loopback;
+pub(crate) mod nonblocking;
 pub(crate) mod queries;
 pub(crate) mod receipts;
 pub(crate) mod rtts;

@@ -543,13 +543,12 @@ impl Queries {
                 count_loss(Err(error));
             }
         } else {
-            self.context.deferred.request_detached(
-                self.app().inbox(),
-                to,
-                &answer,
-                timeout,
-                count_loss,
-            );
+            let inbox = self.app().inbox();
+            let then = Box::new(count_loss.clone());
+            let deferred = &self.context.deferred;
+            if let Err(error) = deferred.try_request(inbox, to, &answer, timeout, then) {
+                count_loss(Err(error));
+            }
         }
     }
 

@@ -16,6 +16,7 @@ mod isolation;
 mod keys;
 #[cfg(target_os = "linux")]
 mod large;
+mod nonblocking;
 #[cfg(unix)]
 mod outages;
 #[cfg(unix)]
