@@ -1,8 +1,8 @@
-//! Why a node did not get a lease.
+//! Why a call about leases has failed.
 
 use crate::names::NodeId;
 
-/// The reason why a node did not get a lease.
+/// The reason why a call about leases has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaseError {
@@ -13,8 +13,8 @@ pub enum LeaseError {
     /// Another node holds the lease.
     #[error("{0} holds the lease")]
     Taken(NodeId),
-    /// This node did not get the votes of a quorum. The string lists the voters whose votes are
-    /// missing, each with the reason.
+    /// No quorum has voted for this node, or has confirmed its release. The string lists the voters that are missing,
+    /// each with the reason.
     #[error("no quorum of the voters: {0}")]
     NoMajority(String),
     /// The name of the lease is empty, or longer than 128 bytes.

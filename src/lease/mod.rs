@@ -178,6 +178,37 @@ impl Core {
         self.observer.unwatch(id);
     }
 
+    /// Checks whether a quorum has told the watch `id` that `fence` does not hold the lease `name`. The watch must have
+    /// begun after the release of that claim.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoMajority`], which names the other voters.
+    pub fn check_release(
+        &self,
+        now: Now,
+        id: WatchId,
+        name: &str,
+        fence: Fence,
+    ) -> Result<(), LeaseError> {
+        let confirmed = self.observer.voters_without(id, name, fence);
+        if confirmed.len() >= self.config.quorum() {
+            return Ok(());
+        }
+
+        let mut missing = Vec::new();
+        for voter in &self.config.voters {
+            if confirmed.contains(&voter) {
+                continue;
+            }
+            missing.push(match self.voter_state(now, voter) {
+                VoterState::Voting => format!("{voter}: it has not confirmed the release"),
+                state => format!("{voter}: {state}"),
+            });
+        }
+        Err(LeaseError::NoMajority(missing.join("; ")))
+    }
+
     /// Asks the voters for all held leases. The caller must end the listing.
     pub fn begin_listing(&mut self, now: Now) -> ListingId {
         self.observer.begin_listing(now, &mut self.out)

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    Config, Event, Holder, Listing, Now, Observation, Uptime, VoterState,
+    Config, Event, Fence, Holder, Listing, Now, Observation, Uptime, VoterState,
     config::MAX_CLAIMS,
     message::{Answer, AnswerBody, Occupancy, RequestBody, Version},
     output::Output,
@@ -76,6 +76,21 @@ impl Observer {
             watches.retain(|watch| watch.id != id);
             !watches.is_empty()
         });
+    }
+
+    pub(super) fn voters_without(&self, id: WatchId, name: &str, fence: Fence) -> Vec<&NodeId> {
+        let mut watches = self.watches.get(name).into_iter().flatten();
+        let Some(watch) = watches.find(|watch| watch.id == id) else {
+            return Vec::new();
+        };
+
+        let mut voters = Vec::new();
+        for (voter, (_, occupancy)) in &watch.reports {
+            if !matches!(occupancy, Occupancy::Held(holder) if holder.fence == fence) {
+                voters.push(voter);
+            }
+        }
+        voters
     }
 
     pub(super) fn begin_listing(&mut self, now: Now, out: &mut Output) -> ListingId {

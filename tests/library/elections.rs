@@ -281,3 +281,41 @@ fn a_call_that_does_not_wait_for_a_lease_still_waits_for_the_dial_of_a_distant_v
         .unwrap();
     drop(asker.lease("job", Duration::ZERO).unwrap());
 }
+
+#[test]
+fn a_released_lease_is_free_for_the_next_node_at_once() {
+    let cluster = five();
+    for round in 0..200 {
+        let name = format!("job-{round}");
+        let lease = cluster.node("n4").lease(&name, TIMEOUT).unwrap();
+        lease.release(TIMEOUT).unwrap();
+
+        let next = cluster.node("n5").lease(&name, Duration::ZERO);
+        assert!(next.is_ok(), "round {round}: {next:?}");
+    }
+}
+
+#[test]
+fn a_release_needs_a_quorum_and_names_the_voters_that_are_missing() {
+    let cluster = five();
+    let holder = cluster.node("n4");
+    let first = holder.lease("first", TIMEOUT).unwrap();
+    let second = holder.lease("second", TIMEOUT).unwrap();
+    let third = holder.lease("third", TIMEOUT).unwrap();
+
+    cluster.partition(&["n3"]);
+    assert_eq!(first.release(TIMEOUT), Ok(()));
+
+    cluster.partition(&["n2"]);
+    let outcome = second.release(Duration::from_millis(200));
+    let Err(LeaseError::NoMajority(missing)) = outcome else {
+        panic!("{outcome:?}");
+    };
+    assert!(
+        missing.contains("n2: ") && missing.contains("n3: "),
+        "{missing}"
+    );
+
+    holder.abort();
+    assert_eq!(third.release(TIMEOUT), Err(LeaseError::Stopped));
+}

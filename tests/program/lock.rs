@@ -419,6 +419,29 @@ fn voter_and_holder<'lab>(lab: &'lab Lab, leave_timeout: &str) -> [Node<'lab>; 2
 const DRAINS: &str = "trap 'echo TERM; t=1' TERM; trap 'echo WINCH; t=1' WINCH; echo ready; \
                       t=1; while [ $t ]; do t=; read line; done; exit 7";
 
+#[test]
+fn lock_exits_only_when_the_voters_know_of_the_release_or_the_node_has_given_up() {
+    let lab = Lab::new("lock-release");
+    let [voter, holder] = voter_and_holder(&lab, "5s");
+    holder.text(&lock("true"));
+    assert!(!is_held(&voter));
+
+    let mut running = Running::start(holder.command(&lock(WAITS)));
+    running.pid_in_line();
+    voter.signal(Signal::STOP);
+    let stopped_at = uptime();
+    running.close_stdin();
+    let exit_code = running.exit_code();
+    let waited = uptime() - stopped_at;
+    voter.signal(Signal::CONT);
+
+    assert_eq!(exit_code, Some(0));
+    assert!(waited >= 1.0, "{waited} s");
+    eventually("the node warns", || {
+        has_logged(&holder, "release not confirmed")
+    });
+}
+
 fn has_logged(node: &Node<'_>, text: &str) -> bool {
     let log = node.log();
     log.iter()

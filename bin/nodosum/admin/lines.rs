@@ -84,6 +84,13 @@ impl Lines {
         let _ = send(&self.stream, &line, sys::SEND_NOW);
     }
 
+    /// Ends the sending direction, for all processes that share the connection.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn finish(&self) {
+        // This fails only if the other end is gone.
+        let _ = self.stream.shutdown(std::net::Shutdown::Write);
+    }
+
     fn read(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut chunk = [0; 4096];

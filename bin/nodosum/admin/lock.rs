@@ -9,7 +9,7 @@ use nodosum::{Lease, LeaseError, Node};
 use super::{
     jobs::{Jobs, Phase},
     lines::Lines,
-    protocol::{LockReply, LockRequest},
+    protocol::{LockReply, LockRequest, RELEASE_TIMEOUT},
     socket::is_gone,
 };
 use crate::{
@@ -53,19 +53,30 @@ pub(super) fn serve(
 
     while let Some(lease) = locker.acquire(name)? {
         let job = jobs.admit().ok_or(LeaseError::Stopped)?;
-        let is_accepted = locker.offer(&lease);
-        if is_accepted {
+        if locker.offer(&lease) {
             locker.hold(&lease);
-        }
-        drop(lease);
-        drop(job);
-
-        if is_accepted {
+            release(lease);
             break;
         }
+
+        drop(lease);
+        drop(job);
         locker.await_late_answer();
     }
     Ok(Ok(()))
+}
+
+/// Gives the lease back, and waits for the voters. `nodosum lock` exits when its connection closes after this.
+fn release(lease: Lease) {
+    if !lease.is_held() {
+        return;
+    }
+
+    let name = lease.name().to_owned();
+    if let Err(error) = lease.release(RELEASE_TIMEOUT) {
+        log::warn!(target: "lease", lease = name.as_str(), error:%;
+            "release not confirmed, so the lease may stay taken until it expires");
+    }
 }
 
 struct Locker<'a> {
@@ -130,7 +141,7 @@ impl Locker<'_> {
         if !self.is_accepted_within(ACCEPT_TIMEOUT) {
             return false;
         }
-        let fence = lease.fence();
+        let fence = lease.fencing_token();
         self.lines.send(&LockReply::Granted { fence });
         true
     }
@@ -155,8 +166,8 @@ impl Locker<'_> {
         false
     }
 
-    /// Returns when the lease is lost, or when all processes that share the client's connection have exited. Nothing
-    /// that they write ends the lease, because the job may still be running.
+    /// Returns when the lease is lost, or when the client's side of the connection closes, because the job has exited.
+    /// Nothing that it writes ends the lease, because the job may still be running.
     fn hold(&mut self, lease: &Lease) {
         let mut is_asked_to_exit = false;
         while lease.is_held() {
@@ -167,7 +178,7 @@ impl Locker<'_> {
             if !self.dialogue {
                 let until = uptime() + lease.remaining();
                 self.lines.send(&LockReply::Lease {
-                    fence: lease.fence(),
+                    fence: lease.fencing_token(),
                     until_seconds: Duration::from(until).as_secs_f64(),
                 });
             }

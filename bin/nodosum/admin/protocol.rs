@@ -285,6 +285,10 @@ pub(crate) struct NewEntry {
     pub(crate) value_bytes: usize,
 }
 
+/// How long the node waits for the voters to confirm the release of a lock. It covers a round trip between continents,
+/// and delays the exit of `nodosum lock` only briefly if the voters are gone.
+pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// What the node sends after [`Command::Lock`], apart from an error.
 ///
 /// ```text
@@ -293,7 +297,7 @@ pub(crate) struct NewEntry {
 /// ```
 ///
 /// If the client accepts too late, the node joins the queue again and sends another offer. The node releases the lease
-/// when the connection closes.
+/// when the client closes its side of the connection. It closes its own side when the voters have confirmed that.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub(crate) enum LockReply {

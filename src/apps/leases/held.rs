@@ -10,10 +10,11 @@ use std::{
 use crossbeam_channel::Receiver;
 
 use super::{Leases, Phase, claims::CampaignId, clocks};
-use crate::lease::{ClaimId, Fence, LeaseLoss};
+use crate::lease::{ClaimId, Fence, LeaseLoss, error::LeaseError};
 
 /// A lease that this node holds; see [`Node::lease`](crate::Node::lease). When you drop this value, the
-/// next node gets the lease at once. So drop it before this node leaves the cluster.
+/// next node gets the lease at once. So drop it before this node leaves the cluster. [`release`](Self::release) also
+/// waits until the voters know.
 #[must_use = "dropping it gives the lease back"]
 pub struct Lease {
     pub(super) leases: Arc<Leases>,
@@ -71,6 +72,27 @@ impl Lease {
     /// paused in the middle of a write cannot damage the work of the next holder.
     pub fn fencing_token(&self) -> u64 {
         self.fence.0
+    }
+
+    /// Gives the lease back, and waits until a quorum of the voters has confirmed that. This takes one round trip. Do not
+    /// call this function in an inline handler.
+    ///
+    /// Dropping the lease gives it back too, but does not wait. So use this call before you tell another node that it is
+    /// its turn. That node then finds the lease free, unless a waiting one has got it. If the lease is from a
+    /// [`Campaign`](crate::Campaign) that you still have, that campaign is such a waiting one.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoMajority`] if no quorum has confirmed within `timeout`, [`LeaseError::TooManyWatches`] or
+    /// [`LeaseError::Stopped`]. This node no longer holds the lease in any case, but others may have to wait until it
+    /// expires.
+    pub fn release(self, timeout: Duration) -> Result<(), LeaseError> {
+        let leases = Arc::clone(&self.leases);
+        let name = Arc::clone(&self.name);
+        let fence = self.fence;
+
+        drop(self);
+        leases.await_release(&name, fence, timeout)
     }
 
     /// The earlier name of [`fencing_token`](Self::fencing_token).

@@ -35,7 +35,8 @@ use crate::{
     apps::{app::App, context::AppContext, internal},
     error::{NotReady, RegisterError, SendErrorKind},
     lease::{
-        Config, Core, Event, MAX_NAME_BYTES, Now, Uptime, VoterState, WatchId, error::LeaseError,
+        Config, Core, Event, Fence, MAX_NAME_BYTES, Now, Uptime, VoterState, WatchId,
+        error::LeaseError,
     },
     names::NodeId,
     sys::{
@@ -186,6 +187,38 @@ impl Leases {
             return Err(LeaseError::Stopped);
         }
         Ok(LeaseList::new(listing, state.core.warnings()))
+    }
+
+    /// Waits until a quorum knows that the claim with `fence` is released.
+    ///
+    /// A release gets no answer. But a watch follows it on the same connections, and each voter answers that.
+    fn await_release(
+        self: &Arc<Self>,
+        name: &str,
+        fence: Fence,
+        timeout: Duration,
+    ) -> Result<(), LeaseError> {
+        let deadline = deadline_after(now(), timeout);
+        let id = self.update(|state, now| {
+            if !state.core.can_watch(name) {
+                return Err(LeaseError::TooManyWatches);
+            }
+            Ok(state.core.watch(now, name))
+        })?;
+
+        let mut state = self.state.lock();
+        let outcome = loop {
+            if state.phase == Phase::Stopped {
+                break Err(LeaseError::Stopped);
+            }
+            let outcome = state.core.check_release(clocks(), id, name, fence);
+            if outcome.is_ok() || now() >= deadline {
+                break outcome;
+            }
+            self.changed.wait_until(&mut state, deadline);
+        };
+        state.core.unwatch(id);
+        outcome
     }
 
     /// Leaves all queues, because the node leaves the cluster. Waits at most `timeout` for connections to the voters.

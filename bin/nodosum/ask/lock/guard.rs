@@ -61,7 +61,10 @@ pub(super) fn run() -> Result<Exit, Failure> {
     guard.children.kill_all(&mut guard.signals);
 
     match end.map_err(cannot_supervise)? {
-        End::Finished => Ok(guard.children.exit_of_main()),
+        End::Finished => {
+            guard.renewals.release();
+            Ok(guard.children.exit_of_main())
+        }
         End::LeaseLost => Err(guard.renewals.failure()),
     }
 }

@@ -16,7 +16,8 @@
 //! escapes them. If one of the three processes is killed, the guard or the keeper kills the job.
 //!
 //! The node holds the lease until its connection closes. Guard, keeper and job all have that connection, so the lease
-//! lasts until the last of them has exited.
+//! lasts until the last of them has exited. Normally, the guard closes it for all when the job is over, and waits for the
+//! release.
 
 mod acquire;
 mod alarm;

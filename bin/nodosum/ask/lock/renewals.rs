@@ -18,7 +18,7 @@ use super::expiry::{Expiry, Phase};
 use crate::{
     admin::{
         lines::Lines,
-        protocol::{LockReply, LockRequest},
+        protocol::{LockReply, LockRequest, RELEASE_TIMEOUT},
     },
     print::{
         Deadline, Exit, Failure, clean,
@@ -117,6 +117,19 @@ impl Renewals {
             return None;
         }
         Some(self.lines.as_fd())
+    }
+
+    /// Makes the node release the lease, and waits until it has. So the next command of a script finds the lease free,
+    /// also on another host. The job must have exited.
+    pub(super) fn release(&mut self) {
+        self.lines.finish();
+
+        // The node gives up first, unless it hangs.
+        let deadline = Deadline::after(2 * RELEASE_TIMEOUT);
+        while !self.lines.is_closed() && !deadline.is_over() {
+            self.lines.wait(deadline.remaining());
+            self.lines.discard();
+        }
     }
 
     /// Returns the failure of a job that had to end because the lease was not renewed.
