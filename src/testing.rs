@@ -1,4 +1,4 @@
-//! Runs a cluster inside a test, with partitions and crashes.
+//! Runs a cluster inside a test, with partitions, pauses and crashes.
 //!
 //! The nodes are real, and talk over loopback. They need no root, no files and no fixed ports, so tests can run in
 //! parallel. Their failure detector is four times as fast as usual.
@@ -23,6 +23,9 @@
 //! assert_eq!(known_to_n1(&cluster), 0);
 //! ```
 //!
+//! A node takes about @FD@ Many systems allow a process only
+//! 1,024, which all parallel tests share; `ulimit -n` raises that.
+//!
 //! Like an assertion, every function here panics with a reason if it fails.
 
 #![expect(
@@ -43,6 +46,7 @@ use crate::{
     names::{ClusterName, NodeId},
     node::{Builder, Node},
     observe::rows::{MemberInfo, MemberStatus},
+    sys::exclusive::Exclusive,
     transport::gate::Network,
 };
 
@@ -62,11 +66,14 @@ type Start<P> = dyn FnMut(&NodeId, Builder) -> Result<(Node, P), Box<dyn Error>>
 /// A cluster of nodes in this process, named `n1`, `n2` and so on. Dropping it stops them.
 ///
 /// `P` is what your program keeps for each node; see [`run`](Self::run).
+///
+/// Threads can share a cluster by reference, as in [`std::thread::scope`], if they can share `P`. So clients can work
+/// while another thread causes partitions and pauses. To crash a node meanwhile, call [`Node::abort`].
 #[must_use = "the nodes stop when the cluster is dropped"]
 pub struct Cluster<P = ()> {
     authority: CertificateAuthority,
     network: Arc<Network>,
-    start: Box<Start<P>>,
+    start: Exclusive<Box<Start<P>>>,
     hosts: Vec<Host<P>>,
 }
 
@@ -131,7 +138,7 @@ impl<P> Cluster<P> {
         let mut cluster = Self {
             authority: CertificateAuthority::new(&name, 2 * VALIDITY).expect("a CA for the test"),
             network: Arc::default(),
-            start: Box::new(start),
+            start: Exclusive::new(Box::new(start)),
             hosts: Vec::new(),
         };
         for _ in 0..count {
@@ -188,26 +195,63 @@ impl<P> Cluster<P> {
         self.network.cut_off(nodes);
     }
 
-    /// Ends all partitions. The nodes dial each other at once, instead of after their backoff.
+    /// Makes the datagrams from one node to another vanish. The other direction still works.
+    ///
+    /// No connection between the two survives that. But they stay members for each other as long as a third node reaches
+    /// both.
+    #[track_caller]
+    pub fn cut(&self, from: &str, to: &str) {
+        let from = self.hosts[self.index(from)].name.clone();
+        let to = self.hosts[self.index(to)].name.clone();
+        self.network.cut(from, to);
+    }
+
+    /// Ends all partitions and cuts. The nodes dial each other at once, instead of after their backoff.
     pub fn heal(&self) {
         self.network.heal();
         for node in self.nodes() {
-            // The node continues to dial after the timeout.
-            let _ = node.join(&self.seeds_for(node.id()), Duration::ZERO);
+            self.dial_others(node);
         }
+    }
+
+    /// Pauses a node, much as SIGSTOP or the migration of a virtual machine does. It sends and receives nothing, and
+    /// its view of the members stands still. The others declare it dead, and its leases expire.
+    ///
+    /// The threads of your program keep running, so they can act on that old view. Calls that need the node's own
+    /// thread, such as [`Node::set_tags`], time out.
+    #[track_caller]
+    pub fn pause(&self, name: &str) {
+        self.network.pause(self.node(name).id().clone());
+    }
+
+    /// Lets a paused node continue. It dials the others at once.
+    #[track_caller]
+    pub fn resume(&self, name: &str) {
+        let node = self.node(name);
+        self.network.resume(node.id());
+        self.dial_others(node);
+    }
+
+    fn dial_others(&self, node: &Node) {
+        // The node continues to dial after the timeout.
+        let _ = node.join(&self.seeds_for(node.id()), Duration::ZERO);
     }
 
     /// Stops a node like `kill -9`: it tells nobody. Then drops its program.
     #[track_caller]
     pub fn crash(&mut self, name: &str) {
-        self.node(name).abort();
+        let node = self.node(name);
+        self.network.resume(node.id());
+        node.abort();
         self.remove_process(name);
     }
 
     /// Lets a node leave the cluster and shut down. Then drops its program.
     #[track_caller]
     pub fn stop(&mut self, name: &str) {
-        self.node(name).shutdown(TIMEOUT);
+        let node = self.node(name);
+        self.network.resume(node.id());
+        node.shutdown(TIMEOUT);
         self.remove_process(name);
     }
 
@@ -225,7 +269,7 @@ impl<P> Cluster<P> {
         let builder = Node::builder(identity.expect("a certificate for the test"))
             .in_test_network(self.network.gate(&id))
             .seeds(self.seeds_for(&id));
-        match (self.start)(&id, builder) {
+        match (self.start.get_mut())(&id, builder) {
             Ok((node, program)) => self.hosts[index].process = Some(Process { node, program }),
             Err(error) => panic!("{name} does not start: {error}"),
         }
@@ -235,7 +279,9 @@ impl<P> Cluster<P> {
     /// Waits until each running node sees the cluster as it is:
     ///
     /// - The running nodes on its side are alive and reachable, and it has their tags and their shared state.
-    /// - All other nodes are dead or have left.
+    /// - All other nodes are dead or have left. That includes the paused ones.
+    ///
+    /// It ignores the view of a paused node, and what the two ends of a [`cut`](Self::cut) think of each other.
     ///
     /// What your program does in reaction can come later; wait for that with [`eventually`]. State that changes all the
     /// time need not stand still: this call waits for what was written before it.
@@ -258,16 +304,20 @@ impl<P> Cluster<P> {
     /// Returns a way in which the view of `observer` is wrong.
     fn divergence(&self, observer: &Node, written: &[Written<'_>]) -> Option<String> {
         let me = observer.id();
-        if !is_running(observer) {
+        if self.network.is_paused(me) || !is_running(observer) {
             return None;
         }
         let reachable: Vec<&Written<'_>> = written
             .iter()
             .filter(|it| is_running(it.node) && self.network.connects(me, it.node.id()))
+            .filter(|it| !self.has_cut(me, it.node.id()))
             .collect();
 
         let members = observer.members();
         for member in &members {
+            if self.has_cut(me, &member.node) {
+                continue;
+            }
             let is_reachable = reachable.iter().any(|it| *it.node.id() == member.node);
             let is_ours = self.hosts.iter().any(|host| host.name == member.node);
             if is_ours && !is_reachable && (member.status.is_here() || member.connected) {
@@ -291,6 +341,10 @@ impl<P> Cluster<P> {
             }
         }
         None
+    }
+
+    fn has_cut(&self, one: &NodeId, other: &NodeId) -> bool {
+        self.network.is_cut(one, other) || self.network.is_cut(other, one)
     }
 
     /// Returns the addresses of some other running nodes. Those that `node` can reach come first.
@@ -343,6 +397,7 @@ impl<P> Drop for Cluster<P> {
     fn drop(&mut self) {
         // A graceful shutdown would wait for the nodes behind a partition.
         for node in self.nodes() {
+            self.network.resume(node.id());
             node.abort();
         }
     }

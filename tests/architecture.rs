@@ -379,7 +379,7 @@ fn unsafe_stands_only_in_sys_and_each_with_its_reason() {
         );
         if is_home {
             let text = fs::read_to_string(&file).expect("readable");
-            let blocks = ["unsafe {", "unsafe extern", "global_asm!"]
+            let blocks = ["unsafe {", "unsafe impl", "unsafe extern", "global_asm!"]
                 .map(|it| text.matches(it).count())
                 .iter()
                 .sum::<usize>();

@@ -277,6 +277,7 @@ impl Reactor {
         self.publish_seeds();
         self.execute_all(now);
         loop {
+            self.shared.context.gate.wait_while_paused();
             let now = Instant::now();
             self.shared.context.reactor_turned(now);
 

@@ -1,7 +1,8 @@
 //! Lets a test cut the network between nodes of its own process.
 //!
 //! Every datagram of a node passes its [`Gate`] before it is sent. The gate knows the receiver by its port, and drops
-//! the datagram if the two nodes are on different sides of a partition. So both nodes notice only silence.
+//! the datagram if the two nodes are on different sides of a partition, if that direction is cut, or if one of them is
+//! paused. So both nodes notice only silence. The reactor of a paused node also waits at its gate.
 //!
 //! Without the feature `testing`, a gate has no size, and lets everything pass.
 
@@ -22,6 +23,8 @@ mod absent {
     impl Gate {
         pub(crate) fn claim(&self, _local: SocketAddr) {}
 
+        pub(crate) fn wait_while_paused(&self) {}
+
         pub(crate) fn lets_pass(&self, _to: SocketAddr) -> bool {
             true
         }
@@ -34,9 +37,13 @@ mod absent {
 
 #[cfg(feature = "testing")]
 mod present {
-    use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+    use std::{
+        collections::{BTreeMap, BTreeSet},
+        net::SocketAddr,
+        sync::Arc,
+    };
 
-    use parking_lot::RwLock;
+    use parking_lot::{Condvar, Mutex, RwLock};
 
     use crate::{names::NodeId, transport::sender::Path};
 
@@ -47,6 +54,10 @@ mod present {
         owners: RwLock<BTreeMap<u16, NodeId>>,
         /// The side of each node that is cut off. All other nodes are on side 0.
         sides: RwLock<BTreeMap<NodeId, usize>>,
+        /// For each sender, the nodes that its datagrams do not reach.
+        cuts: RwLock<BTreeMap<NodeId, BTreeSet<NodeId>>>,
+        paused: Mutex<BTreeSet<NodeId>>,
+        resumed: Condvar,
     }
 
     impl Network {
@@ -63,13 +74,39 @@ mod present {
             }
         }
 
-        pub(crate) fn heal(&self) {
-            self.sides.write().clear();
+        pub(crate) fn cut(&self, from: NodeId, to: NodeId) {
+            self.cuts.write().entry(from).or_default().insert(to);
         }
 
-        pub(crate) fn connects(&self, one: &NodeId, other: &NodeId) -> bool {
+        pub(crate) fn heal(&self) {
+            self.sides.write().clear();
+            self.cuts.write().clear();
+        }
+
+        pub(crate) fn pause(&self, node: NodeId) {
+            self.paused.lock().insert(node);
+        }
+
+        pub(crate) fn resume(&self, node: &NodeId) {
+            self.paused.lock().remove(node);
+            self.resumed.notify_all();
+        }
+
+        pub(crate) fn is_paused(&self, node: &NodeId) -> bool {
+            self.paused.lock().contains(node)
+        }
+
+        pub(crate) fn is_cut(&self, from: &NodeId, to: &NodeId) -> bool {
+            self.cuts.read().get(from).is_some_and(|it| it.contains(to))
+        }
+
+        /// Returns true if the datagrams of `from` reach `to`.
+        pub(crate) fn connects(&self, from: &NodeId, to: &NodeId) -> bool {
+            if self.is_paused(from) || self.is_paused(to) || self.is_cut(from, to) {
+                return false;
+            }
             let sides = self.sides.read();
-            sides.get(one) == sides.get(other)
+            sides.get(from) == sides.get(to)
         }
     }
 
@@ -82,6 +119,16 @@ mod present {
         pub(crate) fn claim(&self, local: SocketAddr) {
             if let Some((network, me)) = &self.0 {
                 network.owners.write().insert(local.port(), me.clone());
+            }
+        }
+
+        /// The test ends this wait, at the latest when it drops its cluster.
+        pub(crate) fn wait_while_paused(&self) {
+            if let Some((network, me)) = &self.0 {
+                let mut paused = network.paused.lock();
+                network
+                    .resumed
+                    .wait_while(&mut paused, |it| it.contains(me));
             }
         }
 

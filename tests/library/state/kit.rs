@@ -1,6 +1,6 @@
 //! The test kit itself.
 
-use std::time::Duration;
+use std::{rc::Rc, thread, time::Duration};
 
 use nodosum::{
     MemberStatus, Node, RequestError,
@@ -77,6 +77,70 @@ fn a_node_that_restarts_during_a_partition_stays_on_its_side_and_gets_its_settin
     assert_eq!(members[0].boot, cluster.node("n1").boot_id());
     assert_eq!(members[0].tags["name"], "n1");
     assert_eq!(members[2].status, MemberStatus::Left);
+}
+
+#[test]
+fn threads_share_a_cluster_whose_closure_they_could_not_share() {
+    let zone = Rc::new("a");
+    let cluster = Cluster::start_with(2, move |_, builder| builder.tag("zone", *zone));
+
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.partition(&["n2"]));
+        scope.spawn(|| eventually("n1 is alone", || living(cluster.node("n1")) == ["n1"]));
+    });
+}
+
+#[test]
+fn a_paused_node_is_dead_for_the_others_and_keeps_its_old_view() {
+    let mut cluster = Cluster::start(4);
+    cluster.pause("n3");
+    cluster.wait_converged();
+    // A node that was only cut off would see the others die during this second wait.
+    cluster.crash("n4");
+    cluster.wait_converged();
+    assert_eq!(living(cluster.node("n1")), ["n1", "n2"]);
+    assert_eq!(living(cluster.node("n3")), ["n1", "n2", "n3", "n4"]);
+
+    cluster.resume("n3");
+    cluster.wait_converged();
+    eventually("n3 is back", || {
+        cluster
+            .nodes()
+            .all(|node| living(node) == ["n1", "n2", "n3"])
+    });
+
+    cluster.pause("n2");
+    cluster.restart("n2");
+    cluster.wait_converged();
+    assert!(cluster.node("n2").set_tags([].into()).is_ok());
+}
+
+#[test]
+fn a_cut_drops_the_datagrams_of_one_direction() {
+    let cluster = Cluster::run(2, |_, builder| {
+        let builder = builder.profile(nodosum::Profile::Wan);
+        let app = builder.register("mail")?;
+        Ok((builder.start()?, app))
+    });
+    let n1 = cluster.program("n1");
+    let n2 = cluster.program("n2");
+
+    cluster.cut("n1", "n2");
+    n1.send(cluster.node("n2").id(), "held up", TIMEOUT)
+        .unwrap();
+    n2.send(cluster.node("n1").id(), "passes", TIMEOUT).unwrap();
+    assert_eq!(
+        n1.messages().recv_timeout(TIMEOUT).unwrap().payload,
+        b"passes"
+    );
+    let flushed = n1.flush(cluster.node("n2").id(), Duration::from_millis(200));
+    assert!(flushed.is_err() && n2.messages().is_empty());
+
+    cluster.heal();
+    assert_eq!(
+        n2.messages().recv_timeout(TIMEOUT).unwrap().payload,
+        b"held up"
+    );
 }
 
 #[test]
