@@ -104,6 +104,8 @@ pub struct Member {
     pub on_demand: bool,
     pub rtt_seconds: Option<Seconds>,
     pub version: String,
+    /// `None` if an older node has not sent it.
+    pub protocol: Option<u32>,
     pub fingerprint_sha256: String,
     pub key_sha256: Option<String>,
     pub ca: Option<String>,
@@ -123,6 +125,7 @@ fn member(member: &MemberInfo) -> Member {
         on_demand: member.on_demand,
         rtt_seconds: member.rtt.map(Seconds),
         version: member.version.clone(),
+        protocol: Some(member.protocol),
         fingerprint_sha256: member.certificate.to_string(),
         key_sha256: member.key.map(|key| key.to_string()),
         ca: member.ca.map(|ca| ca.to_string()),
@@ -616,6 +619,7 @@ mod tests {
             boot: BootId([1; 16]),
             tags: [("k".to_owned(), "v".to_owned())].into(),
             version: "0.1.0".to_owned(),
+            protocol: 3,
             certificate: Fingerprint([10; 32]),
             key: None,
             ca: None,
@@ -631,7 +635,7 @@ mod tests {
                 "{{\"node\":\"n2\",\"status\":\"alive\",\"quic_addr\":\"127.0.0.1:1\",\
                  \"gossip_addr\":\"127.0.0.1:2\",\"incarnation\":3,\"tags\":{{\"k\":\"v\"}},\
                  \"self\":false,\"connected\":true,\"on_demand\":false,\"rtt_seconds\":0.0004,\"version\":\"0.1.0\",\
-                 \"fingerprint_sha256\":\"{}\",\"key_sha256\":null,\"ca\":null,\"apps\":[\"echo\"]}}",
+                 \"protocol\":3,\"fingerprint_sha256\":\"{}\",\"key_sha256\":null,\"ca\":null,\"apps\":[\"echo\"]}}",
                 row.certificate
             )
         );

@@ -206,7 +206,7 @@ impl Page<'_> {
                 td { (status_pill(member.status)) }
                 td class="full" data-l="Gossip" { (member.gossip_addr) }
                 td class="n" data-l="Incarnation" { (member.incarnation) }
-                td data-l="Version" { (member.version) }
+                td data-l="Version" { (member.version) " " small { "protocol " (member.protocol) } }
                 td class="wrap" {
                     @for (key, value) in &member.tags { span class="tag" { (key) "=" (value) } }
                 }

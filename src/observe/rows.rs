@@ -74,7 +74,7 @@ named! {
 impl MemberStatus {
     /// Returns true for alive and suspected members. A suspected member still belongs to the cluster, because it may be
     /// alive.
-    pub(crate) fn is_here(self) -> bool {
+    pub fn is_here(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
 }
@@ -105,6 +105,8 @@ pub struct MemberInfo {
     pub tags: BTreeMap<String, String>,
     /// The member's software version.
     pub version: String,
+    /// The highest protocol version that the member speaks.
+    pub protocol: u32,
     /// The fingerprint of the member's certificate.
     pub certificate: Fingerprint,
     /// The fingerprint of the member's key, which renewals keep; see [`Node::set_denied`](crate::Node::set_denied).

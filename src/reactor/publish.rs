@@ -93,6 +93,7 @@ impl Reactor {
                     boot: record.boot,
                     tags: record.tags.clone(),
                     version: record.version.clone(),
+                    protocol: record.protocol.1,
                     certificate: Fingerprint(record.certificate),
                     key: ids.map(|ids| ids.key),
                     ca: ids.and_then(|ids| ids.signer),

@@ -13,7 +13,7 @@ use crate::{
 
 type Column = print::Column<Member>;
 
-pub(crate) const COLUMNS: [Column; 12] = [
+pub(crate) const COLUMNS: [Column; 13] = [
     Column::text("NODE", "node", |row| cell(&row.node)).shown(marked_name),
     Column::state("STATUS", "status", |row| cell(row.status)),
     Column::state("CONN", "connected", |row| cell(row.connected)).shown(connection),
@@ -34,6 +34,7 @@ pub(crate) const COLUMNS: [Column; 12] = [
         Cell::optional(row.key_sha256.as_ref())
     })
     .wide(),
+    Column::number("PROTOCOL", "protocol", |row| Cell::optional(row.protocol)).wide(),
 ];
 
 fn marked_name(member: &Member) -> String {

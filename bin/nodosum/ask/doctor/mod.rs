@@ -11,6 +11,7 @@ mod finding;
 mod machine;
 mod node;
 mod seeds;
+mod versions;
 
 use std::path::Path;
 

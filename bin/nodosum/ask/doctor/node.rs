@@ -13,7 +13,7 @@ use nodosum::{
 use super::{
     clocks,
     finding::{Finding, Level, concern, expiry, fail, failed, finding, from_secret, ok, warn},
-    seeds,
+    seeds, versions,
 };
 use crate::{
     admin::client,
@@ -68,6 +68,10 @@ pub(super) fn check(admin: &Admin, status: Result<Status, Failure>) -> Vec<Findi
     findings.extend(connections(admin).unwrap_or_else(|why| vec![failed("connections", &why)]));
     findings.extend(address(admin).unwrap_or_else(|why| Some(failed("address", &why))));
     findings.extend(voters(admin));
+    match client::members(admin) {
+        Ok(answer) => findings.extend(versions::check(&answer.members)),
+        Err(why) => findings.push(failed(versions::SUBJECT, &why)),
+    }
     if status.members.alive > 1 {
         findings
             .push(clocks::check(admin, &status.node).unwrap_or_else(|why| failed("clocks", &why)));
