@@ -206,7 +206,9 @@ fn connect() -> Outcome<Pair> {
         .start()?;
     second.wait_ready(Ready::Peers(1), TIMEOUT)?;
     let there = first.register("bench")?;
-    there.on_request_inline(|request| Ok(request.payload.clone()));
+    there
+        .on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
     let here = second.register("bench")?;
     Ok(Pair {
         peer: first.id().clone(),

@@ -472,8 +472,8 @@ pub enum RequestError {
     },
     /// This thread cannot wait for a reply, because the same thread may have to read that reply.
     /// The thread is running a function that you gave to
-    /// [`App::on_request_inline`](crate::App::on_request_inline),
-    /// [`App::on_message_inline`](crate::App::on_message_inline) or
+    /// [`App::on_inline_request`](crate::App::on_inline_request),
+    /// [`App::on_inline_message`](crate::App::on_inline_message) or
     /// [`App::request_then`](crate::App::request_then).
     ///
     /// If [`App::request`](crate::App::request) returns this error, the node has not sent the
@@ -592,7 +592,7 @@ impl From<SendErrorKind> for RequestError {
     }
 }
 
-/// The reason why a call to a running node failed, for example [`Node::join`](crate::Node::join) or
+/// The reason why a call to a running node failed, for example [`Node::join_cluster`](crate::Node::join_cluster) or
 /// [`Node::set_tags`](crate::Node::set_tags).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

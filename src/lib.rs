@@ -1,17 +1,18 @@
 //! nodosum joins several processes into one cluster, without an async runtime.
 //!
-//! Each process starts a [`Node`]. A node needs an [`Identity`], which contains a certificate that proves the node's
-//! name. It comes from a [`Secret`] that all nodes share, from files, or from a [`JoinToken`]. Each node:
+//! # What a program needs
 //!
-//! - finds the other nodes through *seeds*, which are the addresses of some nodes,
-//! - learns which nodes are alive ([`Node::members`]),
-//! - keeps an encrypted, mutually authenticated QUIC connection to every other node ([`Node::peers`]), or in a large
-//!   cluster to some of them ([`Builder::max_connections`]),
-//! - reports changes as [`Event`]s ([`Node::events`]),
-//! - publishes keys and values that every member can read and watch ([`Node::state`]),
-//! - takes cluster-wide locks ([`Node::lease`]) and elects leaders ([`Node::campaign`], [`Node::watch_lease`]).
+//! | to | use |
+//! |---|---|
+//! | prove the name of this process | an [`Identity`], most simply from a [`Secret`] that all nodes share |
+//! | start it, and find the others through *seeds*, the addresses of some nodes | a [`Builder`], which gives a [`Node`]; wait until that is [`Ready`] |
+//! | know who is alive | [`Node::members`] and [`Node::events`]; a [`NodeId`] names each member |
+//! | talk to other nodes | an [`App`], which sends and handles each [`Request`], [`Message`] and [`Stream`] |
+//! | publish keys and values that every member can read and watch | [`State`] |
+//! | let only one node do a job, or elect a leader | a [`Lease`] |
 //!
-//! An [`App`] sends messages and requests to other nodes, and handles those that arrive.
+//! The [modules](#modules) group what these take and return. Apart from `ca`, `explain` and `testing`, you can also import
+//! their items from the root: `nodosum::RequestError` is `nodosum::errors::RequestError`.
 //!
 //! ```
 //! use std::time::Duration;
@@ -26,6 +27,14 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Conventions
+//!
+//! Whatever you receive comes as from a channel of [`crossbeam_channel`], whose errors tell a timeout from the end. A
+//! subscription, such as [`Events`], has its channel in `receiver()`. An [`App`] has three channels, named for what they
+//! carry.
+//!
+//! Async code uses [`App::try_request`], which never waits and needs no particular runtime.
 //!
 //! Every function of [`Node`] or [`App`] that blocks has a timeout. Every queue has a maximum size. If a queue is
 //! full, the sender waits or gets an error, or the node drops the item and counts the loss.
@@ -85,60 +94,131 @@ pub mod ca;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use apps::{
-    app::{App, PendingReply},
-    events::{Event, EventKind},
-    fanout::Delivery,
-    leases::{Campaign, CampaignEvent, Lease, LeaseHolder, LeaseList, LeaseState, LeaseWatch},
-    nonblocking::ReplyFuture,
-    queries::{Answers, MAX_ANSWER_BYTES, Query, QueryHandler, QueryReport, QueryResponder},
-    subscribers::Events,
-};
+pub use apps::{app::App, leases::Lease};
 pub use bytes::Bytes;
 /// The crate whose channels deliver events, messages and streams. Use `nodosum::crossbeam_channel::select!` to wait for
 /// several channels at the same time.
 pub use crossbeam_channel;
-pub use delivery::{
-    inbox::{Datagram, Message},
-    request::{Request, Responder},
-    stream::Stream,
-};
-pub use error::{
-    CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError, NotReady,
-    RegisterError, RenewError, RequestError, SendError, SendErrorKind, StartError, StateError,
-};
-pub use lease::{LeaseLoss, LeaseWarning, VoterState, error::LeaseError};
-pub use membership::{MAX_EVENT_BYTES, MAX_QUERY_TIMEOUT, QueryFilter};
-pub use names::{
-    BootId, CaId, ClusterName, Fingerprint, InvalidFingerprint, InvalidKeyId, InvalidName, KeyId,
-    NodeId,
-};
-pub use node::{
-    Builder, Enrollment, LeaveReport, Node, Profile, ShutdownReport, State, StateChange,
-    StateEntry, StateUpdate, StateWatch, WeakNode,
-};
-pub use observe::{
-    certificates::{CaExpiry, CertificateSource, CertificateStatus, IssuerRefusal},
-    contact::{Incomplete, NoContact, SomeNodes},
-    counts::{
-        AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
-        PeerStats, QueueStats, RequestOutcome, Stats,
-    },
-    rows::{
-        ClosedConnection, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts,
-        EventCounts, KeyInfo, Keys, MemberCounts, MemberInfo, MemberStatus, PeerInfo,
-        RefusedCounts, SeedInfo, Side, Status, TransportCounts,
-    },
-    state::{MemberState, StateStats},
-};
+pub use delivery::{inbox::Message, request::Request, stream::Stream};
+pub use names::NodeId;
+pub use node::{Builder, Node, State};
 pub use published::Ready;
-pub use reactor::explain::{Explanation, Moment};
-pub use state::{MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS};
-pub use trust::{Identity, JoinToken, Secret, TokenScope};
-pub use wire::{
-    close::{CloseCode, CloseReason},
-    record::MAX_TAG_BYTES,
+pub use trust::{Identity, Secret};
+
+// The documentation lists these in their groups, so that its first page stays short.
+#[doc(hidden)]
+pub use self::{
+    certificates::*,
+    errors::*,
+    events::*,
+    explain::{Explanation, Moment},
+    leases::*,
+    members::*,
+    messaging::*,
+    shared_state::*,
+    stats::*,
 };
+
+/// Replies, broadcasts, datagrams and queries.
+pub mod messaging {
+    pub use crate::{
+        apps::{
+            app::PendingReply,
+            fanout::Delivery,
+            nonblocking::ReplyFuture,
+            queries::{
+                Answers, MAX_ANSWER_BYTES, Query, QueryHandler, QueryReport, QueryResponder,
+            },
+        },
+        delivery::{inbox::Datagram, request::Responder},
+        membership::{MAX_QUERY_TIMEOUT, QueryFilter},
+    };
+}
+
+/// What a node reports to its program.
+pub mod events {
+    pub use crate::{
+        apps::{
+            events::{Event, EventKind},
+            subscribers::Events,
+        },
+        membership::MAX_EVENT_BYTES,
+    };
+}
+
+/// The members of a cluster, and how this node joins and leaves them.
+pub mod members {
+    pub use crate::{
+        names::{BootId, ClusterName},
+        node::{JoinOutcome, LeaveReport, Profile, ShutdownReport, WeakNode},
+        observe::{
+            contact::{NoContact, SomeNodes},
+            rows::{MemberInfo, MemberStatus, PeerInfo},
+        },
+        wire::record::MAX_TAG_BYTES,
+    };
+}
+
+/// Leader election, and the holders and voters of each [`Lease`].
+pub mod leases {
+    pub use crate::{
+        apps::leases::{Campaign, CampaignEvent, LeaseHolder, LeaseList, LeaseState, LeaseWatch},
+        lease::{LeaseLoss, LeaseWarning, VoterState},
+    };
+}
+
+/// The entries, watches and limits of [`State`].
+pub mod shared_state {
+    pub use crate::{
+        node::{StateChange, StateEntry, StateUpdate, StateWatch},
+        observe::contact::Incomplete,
+        state::{MAX_STATE_BYTES, MAX_STATE_KEY_BYTES, MAX_STATE_KEYS},
+    };
+}
+
+/// Join tokens, renewals, deny-lists and gossip keys.
+pub mod certificates {
+    pub use crate::{
+        names::{CaId, Fingerprint, KeyId},
+        node::Enrollment,
+        observe::{
+            certificates::{CaExpiry, CertificateSource, CertificateStatus, IssuerRefusal},
+            rows::{KeyInfo, Keys},
+        },
+        trust::{JoinToken, TokenScope},
+    };
+}
+
+/// The status, connections and counters of a node, for monitoring.
+pub mod stats {
+    pub use crate::{
+        observe::{
+            counts::{
+                AppStats, ConnectionStats, DropReason, Durations, GossipStats, InboxStats, OTHERS,
+                PeerStats, QueueStats, RequestOutcome, Stats,
+            },
+            rows::{
+                ClosedConnection, ConnectionCounts, ConnectionInfo, ConnectionState, DroppedCounts,
+                EventCounts, MemberCounts, RefusedCounts, SeedInfo, Side, Status, TransportCounts,
+            },
+            state::{MemberState, StateStats},
+        },
+        wire::close::{CloseCode, CloseReason},
+    };
+}
+
+/// The errors, one type for each kind of call.
+pub mod errors {
+    pub use crate::{
+        error::{
+            CommandError, CredentialError, DatagramError, EnrollError, EventError, IdentityError,
+            NotReady, RegisterError, RenewError, RequestError, SendError, SendErrorKind,
+            StartError, StateError,
+        },
+        lease::error::LeaseError,
+        names::{InvalidFingerprint, InvalidKeyId, InvalidName},
+    };
+}
 
 // What the hidden functions for the program take and return.
 #[doc(hidden)]
@@ -157,12 +237,13 @@ pub use observe::{
     rows::LostCounts,
 };
 
-/// The types inside an [`Explanation`], which tells why this node considered a member dead or alive.
+/// Why this node considered a member dead or alive; see [`Node::explain`].
 pub mod explain {
     pub use crate::membership::{
         Accused as Accusation, Case as Suspicion, Doubt as FailureSign, Ending as OutcomeKind,
         Evidence, Explanation as Membership, ProbeReport, Verdict as Outcome,
     };
+    pub use crate::reactor::explain::{Explanation, Moment};
     // Old names, which existing programs use.
     #[doc(hidden)]
     pub use crate::membership::{Accused, Case, Doubt, Ending, Verdict};

@@ -234,7 +234,7 @@ impl<P> Cluster<P> {
 
     fn dial_others(&self, node: &Node) {
         // The node continues to dial after the timeout.
-        let _ = node.join(&self.seeds_for(node.id()), Duration::ZERO);
+        let _ = node.join_cluster(&self.seeds_for(node.id()), Duration::ZERO);
     }
 
     /// Stops a node like `kill -9`: it tells nobody. Then drops its program.

@@ -173,7 +173,7 @@ impl Turn {
         let until = Instant::now() + WATCHED;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let Some(event) = events.recv_timeout(left) else {
+            let Ok(event) = events.receiver().recv_timeout(left) else {
                 break;
             };
             let is_end = matches!(event.kind, EventKind::Disconnected { .. });
@@ -542,7 +542,7 @@ fn a_dial_of_a_closed_port_is_refused_and_repeated_with_backoff() {
     let lab = Lab::new("closed");
     let node = lab.builder("n1").start().unwrap();
     let port = free_addr();
-    let error = node.join(&[port.to_string()], TIMEOUT).unwrap_err();
+    let error = node.join_cluster(&[port.to_string()], TIMEOUT).unwrap_err();
     let told = error.to_string();
     assert!(told.contains("port refused by the peer's host"), "{told}");
     let since = Usage::now();

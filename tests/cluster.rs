@@ -64,13 +64,15 @@ fn each_connection_gets_a_thread_of_its_own_with_its_first_request() {
         .collect();
     let (enter, entered) = crossbeam_channel::unbounded();
     let (release, released) = crossbeam_channel::bounded::<()>(0);
-    apps[0].on_request_inline(move |_| {
-        let shown = fs::read_to_string("/proc/thread-self/comm").unwrap();
-        let name = thread::current().name().unwrap().to_owned();
-        enter.send((name, shown)).unwrap();
-        let _ = released.recv_timeout(2 * TIMEOUT);
-        Ok(Vec::new())
-    });
+    apps[0]
+        .on_inline_request(move |_| {
+            let shown = fs::read_to_string("/proc/thread-self/comm").unwrap();
+            let name = thread::current().name().unwrap().to_owned();
+            enter.send((name, shown)).unwrap();
+            let _ = released.recv_timeout(2 * TIMEOUT);
+            Ok(Vec::new())
+        })
+        .unwrap();
     let ask = |app: &nodosum::App| app.request_async(nodes[0].id(), "", 2 * TIMEOUT).unwrap();
     nodes
         .iter()
@@ -123,7 +125,8 @@ fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_
         .iter()
         .map(|node| {
             let app = node.register("echo").unwrap();
-            app.on_request_inline(|request| Ok(request.payload.clone()));
+            app.on_inline_request(|request| Ok(request.payload.clone()))
+                .unwrap();
             app
         })
         .collect();

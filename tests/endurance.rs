@@ -28,8 +28,8 @@ use std::{
 };
 
 use nodosum::{
-    App, ConnectionState, EventKind, Events, Fingerprint, Identity, Node, NodeId, Profile, Ready,
-    RequestError, SendErrorKind, Stream, transport::Config,
+    App, ConnectionState, EventKind, Events, Identity, Node, NodeId, Profile, Ready, RequestError,
+    SendErrorKind, Stream, transport::Config,
 };
 use support::cluster::{Lab, TIMEOUT, eventually, free_addr, full_mesh};
 
@@ -240,20 +240,24 @@ fn a_million_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
     // Counts the requests that arrive, and adds up their payloads. Each payload is a different number.
     let asked = Arc::new((AtomicU64::new(0), AtomicU64::new(0)));
     let counted = Arc::clone(&asked);
-    there.on_request_inline(move |request| {
-        let number = request.payload[..].try_into().map_err(|_| "no number")?;
-        let number = u64::from_be_bytes(number);
-        counted.0.fetch_add(1, Relaxed);
-        counted.1.fetch_add(number, Relaxed);
-        Ok((!number).to_be_bytes().to_vec())
-    });
+    there
+        .on_inline_request(move |request| {
+            let number = request.payload[..].try_into().map_err(|_| "no number")?;
+            let number = u64::from_be_bytes(number);
+            counted.0.fetch_add(1, Relaxed);
+            counted.1.fetch_add(number, Relaxed);
+            Ok((!number).to_be_bytes().to_vec())
+        })
+        .unwrap();
     // While the requests run, another thread sends messages. These must arrive in order.
     let messages = amount(200_000, 4_000);
     let (seen, order) = std::sync::mpsc::channel();
-    there.on_message_inline(move |message| {
-        let number = message.payload[..].try_into().unwrap();
-        seen.send(u64::from_be_bytes(number)).unwrap();
-    });
+    there
+        .on_inline_message(move |message| {
+            let number = message.payload[..].try_into().unwrap();
+            seen.send(u64::from_be_bytes(number)).unwrap();
+        })
+        .unwrap();
     let each = amount(1_000_000, 16_000) / THREADS;
     let to = nodes[1].id();
     let began = Instant::now();
@@ -324,7 +328,7 @@ fn keep_asking(app: &App, to: &NodeId, answered: &AtomicU64, is_over: &AtomicBoo
 /// Returns the events about other nodes that have arrived so far.
 fn about_others(events: &Events) -> Vec<EventKind> {
     let mut seen = Vec::new();
-    while let Some(event) = events.recv_timeout(Duration::ZERO) {
+    while let Ok(event) = events.receiver().recv_timeout(Duration::ZERO) {
         if !matches!(event.kind, EventKind::Ready) {
             seen.push(event.kind);
         }
@@ -353,7 +357,8 @@ fn dial_each_other(lab: &Lab, delays: [Duration; 2]) {
                 thread::sleep(delay);
                 let node = builder.start().unwrap();
                 let app = node.register("orders").unwrap();
-                app.on_request_inline(|request| Ok(request.payload.clone()));
+                app.on_inline_request(|request| Ok(request.payload.clone()))
+                    .unwrap();
                 (node, app)
             })
         };
@@ -557,7 +562,7 @@ fn ten_thousand_failed_dials_leave_nothing_behind() {
     let turn = Turn::take();
     let lab = Lab::new("endurance-refusals");
     let identity = lab.identity("n1");
-    let print = Fingerprint(identity.fingerprint());
+    let print = identity.certificate_fingerprint();
     let node = Node::builder(identity).start().unwrap();
     // Three seeds that cannot be joined: a node of another authority, a node that denies this node's certificate, and a
     // port without a node.
@@ -570,9 +575,9 @@ fn ten_thousand_failed_dials_leave_nothing_behind() {
     let seeds = seeds.map(|addr| addr.to_string());
     let times = amount(10_000, 90).div_ceil(3);
     again_and_again(&node, "dials of all three", times, || {
-        node.join(&seeds, TIMEOUT).unwrap_err();
+        node.join_cluster(&seeds, TIMEOUT).unwrap_err();
     });
-    let dials = node.figures().connections.dials;
+    let dials = node.stats().connections.dials;
     eprintln!("dials: {dials:?}");
     for kind in ["tls", "denied", "refused"] {
         assert!(dials[kind] >= amount(3_333, 30), "{kind}");
@@ -704,7 +709,7 @@ fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
         let killed_at = Instant::now();
         victim.kill();
         let is_death = |kind| matches!(kind, EventKind::MemberDead { .. });
-        while !is_death(events.recv_timeout(TIMEOUT).unwrap().kind) {}
+        while !is_death(events.receiver().recv_timeout(TIMEOUT).unwrap().kind) {}
         (killed_at, Instant::now())
     });
     let ended = ended.into_inner().unwrap();

@@ -67,12 +67,7 @@ impl Log for Forwarder {
         IS_FORWARDING.set(true);
         let nodes = self.nodes.lock().unwrap().clone();
         for (node, app) in &nodes {
-            let _ = (
-                node.status(),
-                node.connections(),
-                node.figures(),
-                node.keys(),
-            );
+            let _ = (node.status(), node.connections(), node.stats(), node.keys());
             for member in node.members() {
                 let _ = app.send(&member.node, record.args().to_string(), TIMEOUT);
             }
@@ -90,7 +85,9 @@ fn live(lab: &Lab, nodes: &[Node]) {
         .map(|it| it.register("work").unwrap())
         .collect();
     let to = nodes[1].id();
-    apps[1].on_request_inline(|request| Ok(request.payload.clone()));
+    apps[1]
+        .on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
     for size in [1, 100_000] {
         let payload = vec![7; size];
         assert_eq!(apps[0].request(to, &payload, TIMEOUT), Ok(payload.clone()));
@@ -116,7 +113,7 @@ fn live(lab: &Lab, nodes: &[Node]) {
     let stranger = Lab::new("forwarding").builder("n9").seed(seed).start();
     let stranger = stranger.unwrap();
     eventually("the stranger is refused", || {
-        !stranger.figures().connections.dials.is_empty()
+        !stranger.stats().connections.dials.is_empty()
     });
     stranger.abort();
 
@@ -155,7 +152,7 @@ fn a_logger_can_call_the_node_from_every_line_that_writes_a_record() {
         let nodes = lab.start(3);
         let apps = nodes.iter().map(|node| {
             let app = node.register("log").unwrap();
-            app.on_message_inline(drop);
+            app.on_inline_message(drop).unwrap();
             (node.clone(), app)
         });
         let apps = apps.collect();

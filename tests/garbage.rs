@@ -232,7 +232,12 @@ impl Watch {
             assert_eq!(State::of(&relayed.node), *before);
         }
         for (relayed, events) in all.iter().zip(&self.events) {
-            assert_eq!(events.try_recv(), None, "at {}", relayed.node.id());
+            assert_eq!(
+                events.receiver().try_recv().ok(),
+                None,
+                "at {}",
+                relayed.node.id()
+            );
         }
         assert_eq!(PANICS.load(Relaxed), 0);
         let lines = LINES.lock().unwrap();

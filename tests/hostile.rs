@@ -125,7 +125,7 @@ impl<'a> Watch<'a> {
             let strangers: Vec<_> = strangers.filter(|n| !self.honest.contains(n)).collect();
             assert!(strangers.iter().all(|n| Some(n) == liar), "{strangers:?}");
             let mut doubted = std::collections::BTreeSet::new();
-            while let Some(event) = events.try_recv() {
+            while let Ok(event) = events.receiver().try_recv() {
                 match &event.kind {
                     kind if kind.node().is_some() && kind.node() == liar => {}
                     EventKind::MemberSuspect { node, .. } => {
@@ -1139,7 +1139,8 @@ fn an_insider_lies_about_others_in_vain() {
             }
             _ => false,
         };
-        if std::iter::from_fn(|| events.try_recv()).any(|event| is_out(&event.kind)) {
+        if std::iter::from_fn(|| events.receiver().try_recv().ok()).any(|event| is_out(&event.kind))
+        {
             break;
         }
         if member(&nodes[0], &dead).status == MemberStatus::Dead {

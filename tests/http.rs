@@ -648,7 +648,8 @@ fn busy_cluster(lab: &Lab) -> (Vec<Node>, SocketAddr) {
         .map(|node| node.register("chat").unwrap())
         .collect();
     for app in &apps {
-        app.on_request_inline(|request| Ok(request.payload.clone()));
+        app.on_inline_request(|request| Ok(request.payload.clone()))
+            .unwrap();
     }
     let n2 = id("n2");
     for i in 0..50_u8 {

@@ -145,7 +145,7 @@ fn stranger(authority: &Authority, number: usize) -> (Fingerprint, Vec<u8>) {
         left: false,
         protocol: (1, 1),
         version: "0".to_owned(),
-        certificate: identity.fingerprint(),
+        certificate: identity.certificate_fingerprint().0,
         apps: None,
         state_version: None,
     };
@@ -156,7 +156,7 @@ fn stranger(authority: &Authority, number: usize) -> (Fingerprint, Vec<u8>) {
         certificate: identity.certificate_der().to_vec(),
         forced: None,
     });
-    (Fingerprint(identity.fingerprint()), unit(&entry.encode()))
+    (identity.certificate_fingerprint(), unit(&entry.encode()))
 }
 
 /// Connects a peer that sends exactly the bytes that the experiment gives it.

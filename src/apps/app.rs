@@ -487,7 +487,7 @@ impl App {
     /// reconnect; see [`App`]. [`try_request_then`](Self::try_request_then) never waits.
     ///
     /// Normally, `callback` runs on the thread that reads from the peer. While `callback` is running, the node reads nothing
-    /// else from this peer. So `callback` must not block; see [`on_request_inline`](Self::on_request_inline).
+    /// else from this peer. So `callback` must not block; see [`on_inline_request`](Self::on_inline_request).
     ///
     /// `callback` can send messages and requests, but it cannot wait for a reply. If `callback` calls
     /// [`request`](Self::request), that call returns the error [`WouldDeadlock`](RequestError::WouldDeadlock).

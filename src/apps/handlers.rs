@@ -10,7 +10,7 @@ use super::{app::App, workers::catch_panic};
 use crate::{delivery::stream::Stream, error::RequestError};
 use crate::{
     delivery::{
-        inbox::{Inbox, Message},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message},
         request::{Answer, Request, Responder},
     },
     error::RegisterError,
@@ -124,7 +124,7 @@ impl App {
     }
 
     /// Sets a handler for requests. The handler must **never block**, because it runs on the thread that has read the
-    /// request. If there is also a handler from [`on_request`](Self::on_request), that handler gets no more requests.
+    /// request.
     ///
     /// Such an inline handler is fast, because the request and the reply do not have to pass through another thread.
     /// But while the handler is running, the node reads nothing else from the peer. The library cannot check that the
@@ -135,29 +135,108 @@ impl App {
     /// [`Stream`], it also reads other data from the peer. If this data contains a request, the same thread calls the
     /// handler. So the handler must not take a lock that your thread holds at that time. On threads of the node, the
     /// handler has a stack of only 512 KiB.
+    ///
+    /// # Errors
+    ///
+    /// - [`RegisterError::HasHandler`] if the application already has a handler for requests.
+    /// - [`RegisterError::Stopped`] if the node has stopped.
+    pub fn on_inline_request(
+        &self,
+        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        self.check_running()?;
+        if !self
+            .inbox()
+            .add_inline_requests(self.request_handler(handler))
+        {
+            return Err(RegisterError::HasHandler(self.name().to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Sets a handler for messages. The handler must **never block**, because it runs on the thread that has read the
+    /// message; see [`on_inline_request`](Self::on_inline_request). The handler gets the messages of each peer in
+    /// order.
+    ///
+    /// # Errors
+    ///
+    /// - [`RegisterError::HasHandler`] if the application already has a handler for messages.
+    /// - [`RegisterError::Stopped`] if the node has stopped.
+    pub fn on_inline_message(
+        &self,
+        handler: impl Fn(Message) + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        self.check_running()?;
+        if !self
+            .inbox()
+            .add_inline_messages(self.message_handler(handler))
+        {
+            return Err(RegisterError::HasHandler(self.name().to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The earlier form of [`on_inline_request`](Self::on_inline_request), which replaces any other handler.
+    #[doc(hidden)]
     pub fn on_request_inline(
         &self,
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
     ) {
+        self.set_inline_requests(handler);
+    }
+
+    /// The earlier form of [`on_inline_message`](Self::on_inline_message), which replaces any other handler.
+    #[doc(hidden)]
+    pub fn on_message_inline(&self, handler: impl Fn(Message) + Send + Sync + 'static) {
+        self.set_inline_messages(handler);
+    }
+
+    /// Sets the handler of an internal application. That has no other one, and may outlive its node.
+    pub(crate) fn set_inline_requests(
+        &self,
+        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
+    ) {
+        self.inbox()
+            .set_inline_requests(self.request_handler(handler));
+    }
+
+    /// Does the same as [`set_inline_requests`](Self::set_inline_requests) for messages.
+    pub(crate) fn set_inline_messages(&self, handler: impl Fn(Message) + Send + Sync + 'static) {
+        self.inbox()
+            .set_inline_messages(self.message_handler(handler));
+    }
+
+    /// Wraps an inline handler, so that its panics are caught and counted.
+    fn request_handler(
+        &self,
+        handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
+    ) -> Arc<InlineRequests> {
         let inbox = Arc::downgrade(self.inbox());
-        self.inbox().set_inline_requests(Arc::new(move |request| {
+        Arc::new(move |request| {
             let outcome = inbox
                 .upgrade()
                 .and_then(|inbox| catch_panic(&inbox, || handler(request)));
             Answer::Reply(reply_of(outcome))
-        }));
+        })
     }
 
-    /// Sets a handler for messages. The handler must **never block**, because it runs on the thread that has read the
-    /// message; see [`on_request_inline`](Self::on_request_inline). The handler gets the messages of each peer in
-    /// order.
-    pub fn on_message_inline(&self, handler: impl Fn(Message) + Send + Sync + 'static) {
+    fn message_handler(
+        &self,
+        handler: impl Fn(Message) + Send + Sync + 'static,
+    ) -> Arc<InlineMessages> {
         let inbox = Arc::downgrade(self.inbox());
-        self.inbox().set_inline_messages(Arc::new(move |message| {
+        Arc::new(move |message| {
             if let Some(inbox) = inbox.upgrade() {
                 catch_panic(&inbox, || handler(message));
             }
-        }));
+        })
+    }
+
+    fn check_running(&self) -> Result<(), RegisterError> {
+        if self.context().snapshot.is_stopped() {
+            return Err(RegisterError::Stopped);
+        }
+        Ok(())
     }
 
     /// Returns how many times a handler of this application has panicked.

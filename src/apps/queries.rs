@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{RecvTimeoutError, Sender};
 use parking_lot::{Condvar, Mutex};
 use prost::Message as _;
 
@@ -281,34 +281,41 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Waits for an answer, but not longer than `timeout`. Returns `Continue(None)` if no answer has
-    /// arrived in this time. Returns `Break` if no more answers will arrive.
+    /// Waits for the next answer, but not longer than `timeout`. Use this function if your thread must also do other
+    /// work.
     ///
-    /// Use this function if your thread must also do other work.
-    pub fn next_within(&mut self, timeout: Duration) -> ControlFlow<(), Option<(NodeId, Vec<u8>)>> {
+    /// # Errors
+    ///
+    /// `Timeout` if no answer has arrived in this time, and `Disconnected` if no more answers will arrive.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<(NodeId, Vec<u8>), RecvTimeoutError> {
         let until = deadline_after(now(), timeout).min(self.deadline);
-        self.next_before(until)
-    }
-
-    fn next_before(&self, until: Instant) -> ControlFlow<(), Option<(NodeId, Vec<u8>)>> {
         let mut state = self.slot.state.lock();
         loop {
             if let Some((node, answer)) = state.ready.pop_front() {
                 state.bytes -= answer.len() + ANSWER_OVERHEAD_BYTES;
-                return ControlFlow::Continue(Some((node, answer)));
+                return Ok((node, answer));
             }
             if state.waiting.is_empty() || state.closed {
-                return ControlFlow::Break(());
+                return Err(RecvTimeoutError::Disconnected);
             }
 
             let waited = self.slot.changed.wait_until(&mut state, until);
             if waited.timed_out() && state.ready.is_empty() {
-                return if until < self.deadline {
-                    ControlFlow::Continue(None)
-                } else {
-                    ControlFlow::Break(())
-                };
+                if until < self.deadline {
+                    return Err(RecvTimeoutError::Timeout);
+                }
+                return Err(RecvTimeoutError::Disconnected);
             }
+        }
+    }
+
+    /// The earlier form of [`recv_timeout`](Self::recv_timeout).
+    #[doc(hidden)]
+    pub fn next_within(&mut self, timeout: Duration) -> ControlFlow<(), Option<(NodeId, Vec<u8>)>> {
+        match self.recv_timeout(timeout) {
+            Ok(answer) => ControlFlow::Continue(Some(answer)),
+            Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(None),
+            Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),
         }
     }
 
@@ -327,10 +334,7 @@ impl Iterator for Answers {
     type Item = (NodeId, Vec<u8>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self.next_before(self.deadline) {
-            ControlFlow::Continue(answer) => answer,
-            ControlFlow::Break(()) => None,
-        }
+        self.recv_timeout(Duration::MAX).ok()
     }
 }
 
@@ -387,7 +391,7 @@ impl Queries {
         self.app.get_or_init(|| {
             let app = App::register_internal(&self.context, internal::QUERIES);
             let queries = Arc::downgrade(self);
-            app.on_request_inline(move |request| {
+            app.set_inline_requests(move |request| {
                 let queries = queries.upgrade().ok_or("node is shut down")?;
                 queries.take_answer(request)
             });
@@ -635,19 +639,25 @@ mod tests {
     #[test]
     fn who_waits_in_slices_is_told_whether_there_is_more_to_wait_for() {
         let queries = queries();
-        let mut answers = ask(&queries, 1, &["a"], MINUTE);
+        let answers = ask(&queries, 1, &["a"], MINUTE);
         let slice = Duration::from_millis(1);
-        assert_eq!(answers.next_within(slice), ControlFlow::Continue(None));
+        assert_eq!(answers.recv_timeout(slice), Err(RecvTimeoutError::Timeout));
         assert!(
             queries
                 .take_answer(&request("a", 1, 1, answer(b"yes")))
                 .is_ok()
         );
-        let came = Some((id("a"), b"yes".to_vec()));
-        assert_eq!(answers.next_within(slice), ControlFlow::Continue(came));
-        assert_eq!(answers.next_within(slice), ControlFlow::Break(()));
-        let mut late = ask(&queries, 2, &["a"], slice);
-        assert_eq!(late.next_within(MINUTE), ControlFlow::Break(()));
+        let came = (id("a"), b"yes".to_vec());
+        assert_eq!(answers.recv_timeout(slice), Ok(came));
+        assert_eq!(
+            answers.recv_timeout(slice),
+            Err(RecvTimeoutError::Disconnected)
+        );
+        let late = ask(&queries, 2, &["a"], slice);
+        assert_eq!(
+            late.recv_timeout(MINUTE),
+            Err(RecvTimeoutError::Disconnected)
+        );
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl Receipts {
         // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak, because the node drops
         // the handler when it stops.
         let snapshot = Arc::clone(&context.snapshot);
-        app.on_request_inline(move |request| {
+        app.set_inline_requests(move |request| {
             let question = Question::decode(&request.payload[..]).ok();
             let boot = question.and_then(|it| BootId::from_slice(&it.boot));
             let version = boot.map_or(0, |boot| snapshot.state.version_of(&request.from, boot));

@@ -38,7 +38,7 @@ impl Rtts {
         // The handler holds `snapshot`, which in turn holds the handler. The cycle does not leak,
         // because the node drops the handler when it stops.
         let snapshot = Arc::clone(&context.snapshot);
-        app.on_request_inline(move |_| Ok(encode(&own_row(&snapshot))));
+        app.set_inline_requests(move |_| Ok(encode(&own_row(&snapshot))));
         Self(app)
     }
 

@@ -173,6 +173,9 @@ impl Subscribers {
 
 /// Receives the events of a node, in order. To end the subscription, drop this value.
 ///
+/// As an iterator, it waits for each event, and ends when the node has stopped. To wait with a timeout or in `select!`,
+/// use [`receiver`](Self::receiver).
+///
 /// The subscriber's queue holds at most 1,024 events. If the queue is full, the node drops new
 /// events and adds an [`EventKind::Lagged`] event at the end of the queue.
 #[derive(Debug)]
@@ -183,29 +186,39 @@ pub struct Events {
 }
 
 impl Events {
-    /// Waits for the next event. Returns `None` if the node has stopped and there are no more
-    /// events.
-    pub fn recv(&self) -> Option<Event> {
-        self.receiver.recv().ok()
-    }
-
-    /// Waits for the next event, but not longer than `timeout`. Returns `Continue(None)` if there was no
-    /// event in this time. Returns `Break` if the node has stopped and there are no more events.
+    /// Returns the channel with the events. It disconnects when the node has stopped and all events are read, and gets
+    /// no more events after you drop this `Events`.
     ///
     /// ```
     /// # use std::time::Duration;
     /// # use nodosum::{Node, ca::CertificateAuthority};
-    /// use std::ops::ControlFlow;
+    /// use nodosum::crossbeam_channel::RecvTimeoutError;
     /// # let hour = Duration::from_secs(3_600);
     /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// let events = node.events();
-    /// node.shutdown(Duration::from_secs(5));
-    /// while let ControlFlow::Continue(event) = events.next_within(Duration::from_secs(1)) {
-    ///     println!("{event:?}, or nothing for a second");
+    /// # node.abort();
+    /// loop {
+    ///     match events.receiver().recv_timeout(Duration::from_secs(1)) {
+    ///         Ok(event) => println!("{event:?}"),
+    ///         Err(RecvTimeoutError::Timeout) => println!("nothing for a second"),
+    ///         Err(RecvTimeoutError::Disconnected) => break,
+    ///     }
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    pub fn receiver(&self) -> &Receiver<Event> {
+        &self.receiver
+    }
+
+    /// The earlier form of `receiver().recv()`.
+    #[doc(hidden)]
+    pub fn recv(&self) -> Option<Event> {
+        self.receiver.recv().ok()
+    }
+
+    /// An earlier form of `receiver().recv_timeout(…)`.
+    #[doc(hidden)]
     pub fn next_within(&self, timeout: Duration) -> ControlFlow<(), Option<Event>> {
         match self.receiver.recv_timeout(timeout) {
             Ok(event) => ControlFlow::Continue(Some(event)),
@@ -214,30 +227,24 @@ impl Events {
         }
     }
 
-    /// Waits for the next event, but not longer than `timeout`. Returns `None` after the timeout.
-    /// Also returns `None` if the node has stopped and there are no more events. To tell the two cases
-    /// apart, use [`next_within`](Self::next_within).
+    /// An earlier form of `receiver().recv_timeout(…)`, which cannot tell a timeout from a stopped node.
+    #[doc(hidden)]
     pub fn recv_timeout(&self, timeout: Duration) -> Option<Event> {
         self.receiver.recv_timeout(timeout).ok()
     }
 
-    /// Returns the next event if there is one. This function does not wait.
+    /// The earlier form of `receiver().try_recv()`.
+    #[doc(hidden)]
     pub fn try_recv(&self) -> Option<Event> {
         self.receiver.try_recv().ok()
-    }
-
-    /// Returns the channel with the events, for use in `crossbeam_channel::select!`.
-    pub fn receiver(&self) -> &Receiver<Event> {
-        &self.receiver
     }
 }
 
 impl Iterator for Events {
     type Item = Event;
 
-    /// Waits for the next event; see [`recv`](Self::recv).
     fn next(&mut self) -> Option<Event> {
-        self.recv()
+        self.receiver.recv().ok()
     }
 }
 
@@ -276,7 +283,7 @@ mod tests {
                 published += 1;
             }
             for _ in 0..rng.below(2_000) {
-                let Some(event) = events.try_recv() else {
+                let Ok(event) = events.receiver().try_recv() else {
                     assert!(is_lagged || known == published);
                     break;
                 };
@@ -302,9 +309,12 @@ mod tests {
                 .map(|event| event.seq)
                 .eq(11..=EVENT_CAPACITY as u64 + 10)
         );
-        assert_eq!(events.try_recv(), None);
+        assert_eq!(events.receiver().try_recv().ok(), None);
         subscribers.publish(SystemTime::UNIX_EPOCH, EventKind::Leaving);
-        assert_eq!(events.try_recv().unwrap().kind, EventKind::Leaving);
+        assert_eq!(
+            events.receiver().try_recv().unwrap().kind,
+            EventKind::Leaving
+        );
     }
 
     #[test]
@@ -326,7 +336,7 @@ mod tests {
         }
         let kept = subscribers.subscribe();
         subscribers.publish(SystemTime::UNIX_EPOCH, EventKind::Ready);
-        assert!(kept.try_recv().is_some());
+        assert!(kept.receiver().try_recv().ok().is_some());
     }
 
     #[test]
@@ -334,15 +344,12 @@ mod tests {
         let subscribers = Subscribers::new();
         drop(subscribers.subscribe());
         let kept = subscribers.subscribe();
-        let nothing = kept.next_within(Duration::ZERO);
-        assert_eq!(nothing, ControlFlow::Continue(None));
+        assert!(kept.receiver().try_recv().unwrap_err().is_empty());
         subscribers.publish(SystemTime::UNIX_EPOCH, EventKind::Ready);
         assert_eq!(subscribers.list.lock().as_ref().map(Vec::len), Some(1));
         subscribers.close();
-        let event = kept.next_within(Duration::ZERO);
-        assert!(matches!(event, ControlFlow::Continue(Some(it)) if it.kind == EventKind::Ready));
-        assert_eq!(kept.next_within(Duration::ZERO), ControlFlow::Break(()));
-        assert_eq!(kept.recv(), None);
-        assert_eq!(subscribers.subscribe().recv(), None);
+        assert_eq!(kept.receiver().try_recv().unwrap().kind, EventKind::Ready);
+        assert!(kept.receiver().try_recv().unwrap_err().is_disconnected());
+        assert_eq!(subscribers.subscribe().next(), None);
     }
 }

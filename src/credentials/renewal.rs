@@ -8,8 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Credentials;
 use crate::{
-    names::Fingerprint,
-    observe::certificates::{CertificateSource, CertificateStatus, TrustReport},
+    names::observe::certificates::{CertificateSource, CertificateStatus, TrustReport},
     trust::{Identity, Setback, Unsaved},
 };
 
@@ -292,7 +291,7 @@ impl Renewal {
             .map(|why| format!("its certificate is not saved: {why}"));
         let leftover = own.leftover().map(|it| it.to_string());
         TrustReport {
-            certificate: Fingerprint(own.identity().fingerprint()),
+            certificate: own.identity().certificate_fingerprint(),
             chain: status.chain,
             trusted: status.trusted,
             signs_with: status.signs_with,

@@ -205,7 +205,10 @@ fn a_renewal_beats_its_origin_whatever_their_dates() {
     let Plan::Start(chosen, _) = decide(&inputs, now).unwrap().plan else {
         panic!("it has an identity");
     };
-    assert_eq!(chosen.identity().fingerprint(), renewed.fingerprint());
+    assert_eq!(
+        chosen.identity().certificate_fingerprint(),
+        renewed.certificate_fingerprint()
+    );
 }
 
 #[test]

@@ -414,6 +414,37 @@ impl Inbox {
         self.set_inline(&self.inline_requests, handler, &self.takes_requests);
     }
 
+    /// Stores an inline handler, unless there is any handler for messages. Returns false in that case.
+    pub(crate) fn add_inline_messages(&self, handler: Arc<InlineMessages>) -> bool {
+        self.add_inline(&self.inline_messages, handler, &self.takes_messages)
+    }
+
+    /// Stores an inline handler, unless there is any handler for requests. Returns false in that case.
+    pub(crate) fn add_inline_requests(&self, handler: Arc<InlineRequests>) -> bool {
+        self.add_inline(&self.inline_requests, handler, &self.takes_requests)
+    }
+
+    fn add_inline<T>(
+        &self,
+        slot: &RwLock<Option<T>>,
+        handler: T,
+        has_handler: &AtomicBool,
+    ) -> bool {
+        let senders = self.senders.read();
+        // The flag rises under this lock. Otherwise, a request could see the flag, miss the handler, and wait in a queue
+        // that nobody reads.
+        let mut slot = slot.write();
+        if has_handler.swap(true, Relaxed) {
+            return false;
+        }
+
+        // After `close`, nothing would remove the handler.
+        if senders.is_some() {
+            *slot = Some(handler);
+        }
+        true
+    }
+
     /// Stores an inline handler. If [`close`](Self::close) has already run, drops the handler instead, because nothing
     /// would remove it later.
     fn set_inline<T>(&self, slot: &RwLock<Option<T>>, handler: T, has_handler: &AtomicBool) {

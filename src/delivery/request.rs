@@ -58,7 +58,7 @@ impl Request {
 
     /// Returns true if the requester no longer waits for the reply. Then the handler can stop its work early.
     ///
-    /// In a handler from [`on_request_inline`](crate::App::on_request_inline), the result is false until the
+    /// In a handler from [`on_inline_request`](crate::App::on_inline_request), the result is false until the
     /// [`deadline`](Self::deadline), even if the requester gives up earlier.
     pub fn is_given_up(&self) -> bool {
         if now() >= self.expires_at {

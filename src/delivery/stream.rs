@@ -204,7 +204,8 @@ impl Stream {
         self.shared.pipe.stop();
     }
 
-    /// Returns a clone that refers to the same stream.
+    /// The earlier name of `clone`.
+    #[doc(hidden)]
     pub fn try_clone(&self) -> Self {
         self.clone()
     }

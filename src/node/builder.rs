@@ -397,7 +397,7 @@ impl Builder {
     ///
     /// The default is best for up to about eight busy peers. For dozens of busy peers, shared threads are faster and
     /// need less memory. In that case, set `workers` to 1 or to the number of CPUs. The drawback is that a
-    /// handler from [`App::on_request_inline`](crate::App::on_request_inline) then delays all connections that share
+    /// handler from [`App::on_inline_request`](crate::App::on_inline_request) then delays all connections that share
     /// its thread.
     pub fn workers(mut self, workers: usize) -> Self {
         self.transport.workers = workers;

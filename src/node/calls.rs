@@ -31,6 +31,15 @@ use crate::{
 /// The maximum time that a call waits for the reactor. Normally, the reactor answers within microseconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The result of [`Node::join_cluster`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JoinOutcome {
+    /// A seed has answered.
+    Joined,
+    /// There was nobody to dial, for example because every seed leads to this node itself.
+    NobodyToDial,
+}
+
 impl Node {
     /// Subscribes to all events from now on. To get every event since the node started, use
     /// [`Builder::events`](crate::Builder::events).
@@ -85,30 +94,43 @@ impl Node {
     /// Adds seeds, which are addresses of other nodes, and dials them. Waits until one seed has answered, or until
     /// every seed has failed once.
     ///
-    /// The result is 1 or 0, not the number of seeds. It is 1 if a seed has answered. It is 0 if there is nobody to
-    /// dial, for example because every seed leads to this node itself.
-    ///
     /// # Errors
     ///
     /// - [`CommandError::JoinFailed`] if every seed has failed. The error contains the reason for each seed.
     /// - [`CommandError::InvalidSeed`] or [`CommandError::TooManySeeds`]. The node then adds no seed.
     /// - [`CommandError::Timeout`] if there is no result in time. The node then continues to dial the seeds.
-    pub fn join(
+    pub fn join_cluster(
         &self,
         seeds: &[impl AsRef<str>],
         timeout: Duration,
-    ) -> Result<usize, CommandError> {
+    ) -> Result<JoinOutcome, CommandError> {
         let seeds: Vec<String> = seeds.iter().map(|seed| seed.as_ref().to_owned()).collect();
         for seed in &seeds {
             check_seed(seed)?;
         }
         check_seed_count(seeds.iter())?;
 
-        self.handle
-            .shared
-            .await_reply(timeout, |reactor, now, reply| {
-                reactor.join(now, seeds, reply)
-            })?
+        let shared = &self.handle.shared;
+        let answered = shared.await_reply(timeout, |reactor, now, reply| {
+            reactor.join(now, seeds, reply)
+        })??;
+        if answered == 0 {
+            return Ok(JoinOutcome::NobodyToDial);
+        }
+        Ok(JoinOutcome::Joined)
+    }
+
+    /// The earlier form of [`join_cluster`](Self::join_cluster). Returns 1 if a seed has answered, and otherwise 0.
+    #[doc(hidden)]
+    pub fn join(
+        &self,
+        seeds: &[impl AsRef<str>],
+        timeout: Duration,
+    ) -> Result<usize, CommandError> {
+        match self.join_cluster(seeds, timeout)? {
+            JoinOutcome::Joined => Ok(1),
+            JoinOutcome::NobodyToDial => Ok(0),
+        }
     }
 
     /// Removes the seeds in `remove` and adds the seeds in `add`. The node immediately dials the new seeds, but this

@@ -70,14 +70,13 @@ impl Node {
     /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
     /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
     /// node.wait_ready(nodosum::Ready::InContact, Duration::from_secs(5))?;
-    /// let owners = node.owners("nightly report", 1, |_| true);
-    /// let is_mine = owners.first() == Some(node.id()) && node.majority();
-    /// assert!(is_mine, "there is no other node");
+    /// let replicas = node.owners("users/ada", 2, |_| true);
+    /// assert_eq!(replicas, [node.id().clone()], "there is no other node");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// For a task that only one member may do, such as a nightly job, use the name of the task as the key and 1 as the
-    /// `count`. During a network partition, each side has its own responsible member; see [`majority`](Self::majority).
+    /// Use owners to spread data or load. **For a job that only one node may run, take a [`lease`](Self::lease).** Two
+    /// nodes can each see themselves as the owner, even while both have a [`majority`](Self::majority).
     ///
     /// Let `may_own` depend only on what all nodes see in the same way, for example on the tags or the name of the
     /// member. Do not use the fields `connected` and [`apps`](MemberInfo::apps), because nodes can see different values
@@ -121,8 +120,8 @@ impl Node {
     /// [`Builder::remember_for`](crate::Builder::remember_for). So if a dead member will not come back, call
     /// [`force_leave`](Self::force_leave).
     ///
-    /// After a network partition, at most one side has a majority, unless new members join meanwhile. So a program can
-    /// stop its work on the other sides. But this function is not a consensus protocol:
+    /// After a network partition, at most one side has a majority, unless new members join meanwhile. But this function is
+    /// not a consensus protocol. To let only one node act, take a [`lease`](Self::lease), because of these limits:
     ///
     /// - Until a node notices the partition, both sides can have a majority in their own view. It can also happen that no
     ///   side has one.

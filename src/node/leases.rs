@@ -63,7 +63,7 @@ impl Node {
     /// # let node = Node::builder(identity).voters(["n1", "n2", "n3"]).start()?;
     /// # fn work_a_little(_: u64) {}
     /// let campaign = node.campaign("leader")?;
-    /// for event in campaign.events() {
+    /// for event in campaign.receiver() {
     ///     match event {
     ///         CampaignEvent::Gained(lease) => {
     ///             while lease.is_held() {

@@ -47,6 +47,7 @@ use crate::{
 
 pub use crate::reactor::commands::LeaveReport;
 pub use builder::{Builder, Profile};
+pub use calls::JoinOutcome;
 pub use checks::check_seed;
 pub use enrollment::{Enrollment, StateLock, roster_in};
 pub use state::{State, StateChange, StateEntry, StateUpdate, StateWatch};

@@ -165,7 +165,7 @@ impl Builder {
             left: false,
             protocol: PROTOCOL_VERSIONS,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            certificate: self.identity.fingerprint(),
+            certificate: self.identity.certificate_fingerprint().0,
             apps: fitting_apps(apps, &self.tags),
             state_version: Some(0),
             tags: self.tags.clone(),

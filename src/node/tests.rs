@@ -12,7 +12,7 @@ use crate::{
         CommandError, IdentityError, NotReady, RegisterError, RequestError, SendErrorKind,
         StartError,
     },
-    names::{ClusterName, Fingerprint, NodeId},
+    names::{ClusterName, NodeId},
     node::{
         Node,
         builder::Builder,
@@ -121,7 +121,7 @@ fn a_connection_to_a_dead_member_lasts_while_it_answers_and_not_until_the_idle_t
     let nodes = nodes.map(|builder| builder.start().unwrap());
     let events = nodes[0].events();
     let seed = nodes[0].quic_addr().to_string();
-    nodes[1].join(&[seed], TIMEOUT).unwrap();
+    nodes[1].join_cluster(&[seed], TIMEOUT).unwrap();
     let apps = nodes
         .each_ref()
         .map(|node| node.register("orders").unwrap());
@@ -178,7 +178,7 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
         let members = node.members();
         let of_record = members[0].certificate;
         assert_eq!(
-            of_tls.map(|it| Fingerprint(it.fingerprint())),
+            of_tls.map(|it| it.certificate_fingerprint()),
             Some(of_record)
         );
     }
@@ -188,7 +188,7 @@ fn of_two_renewals_at_once_tls_and_the_record_have_the_same() {
 fn until(events: &Events, wanted: impl Fn(&EventKind) -> bool) -> Vec<EventKind> {
     let mut seen = Vec::new();
     while !seen.last().is_some_and(&wanted) {
-        let event = events.recv_timeout(TIMEOUT);
+        let event = events.receiver().recv_timeout(TIMEOUT).ok();
         seen.push(event.unwrap_or_else(|| panic!("{seen:?}")).kind);
     }
     seen
@@ -200,7 +200,11 @@ fn whoever_subscribes_before_the_start_hears_that_the_node_is_ready() {
     let events = builder.events();
     let node = builder.start().unwrap();
     let timeout = Duration::from_secs(20);
-    let first = events.recv_timeout(timeout).map(|event| event.kind);
+    let first = events
+        .receiver()
+        .recv_timeout(timeout)
+        .ok()
+        .map(|event| event.kind);
     assert_eq!(first, Some(EventKind::Ready));
     node.shutdown(timeout);
 }
@@ -238,11 +242,11 @@ fn a_panic_of_the_reactor_ends_waits_events_and_calls() {
         .wait_ready(Ready::Peers(1), Duration::from_secs(20))
         .unwrap_err();
     assert!(matches!(error, NotReady::Failed(_)), "{error}");
-    while let Some(event) = events.recv() {
+    while let Ok(event) = events.receiver().recv() {
         assert_eq!(event.kind, EventKind::Ready);
     }
     assert!(matches!(
-        node.join(&["127.0.0.1:1"], LEAVE_TIMEOUT),
+        node.join_cluster(&["127.0.0.1:1"], LEAVE_TIMEOUT),
         Err(CommandError::Stopped)
     ));
     assert!(matches!(node.register("late"), Err(RegisterError::Stopped)));
@@ -312,8 +316,10 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
     for asking in [0, 1] {
         let nodes = connected(2);
         let [here, there] = [asking, 1 - asking].map(|i| nodes[i].register("orders").unwrap());
-        there.on_request_inline(|request| Ok(request.payload.clone()));
-        there.on_message_inline(drop);
+        there
+            .on_inline_request(|request| Ok(request.payload.clone()))
+            .unwrap();
+        there.on_inline_message(drop).unwrap();
         let to = nodes[1 - asking].id();
         fn failure<T>(outcome: Result<T, impl Error>) -> Option<String> {
             outcome.err().map(|error| error.to_string())
@@ -402,7 +408,7 @@ fn more_seeds_than_a_node_takes_are_refused_with_their_number() {
     let node = builder().start().unwrap();
     let many: Vec<String> = seeds(257).collect();
     let refused = CommandError::TooManySeeds(256);
-    assert_eq!(node.join(&many, TIMEOUT), Err(refused.clone()));
+    assert_eq!(node.join_cluster(&many, TIMEOUT), Err(refused.clone()));
     assert_eq!(node.edit_seeds(many, Vec::new()), Err(refused));
 }
 

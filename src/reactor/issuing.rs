@@ -375,7 +375,8 @@ impl Reactor {
         if own.idle() != shared.issuing.credentials().idle() {
             warn_if_idle(&own);
         }
-        let is_new_certificate = identity.fingerprint() != self.identity.fingerprint();
+        let is_new_certificate =
+            identity.certificate_fingerprint() != self.identity.certificate_fingerprint();
         let mut state = shared.issuing.state.lock();
         state.own = Arc::new(own);
         state.renewal.handle_installed(now, is_new_certificate);

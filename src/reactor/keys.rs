@@ -230,7 +230,7 @@ impl Reactor {
             }
         }
         let denied = self.verifier.certificates.deny(&Arc::new(all));
-        let own = Fingerprint(self.identity.fingerprint());
+        let own = self.identity.certificate_fingerprint();
         if denied.contains(&own) {
             log::error!(target: "node", node:% = self.shared.node;
                 "this node's own certificate is denied; others that deny it refuse this node");
@@ -276,7 +276,7 @@ impl Reactor {
         self.drop_distrusted_state(now);
 
         let certificates = &self.verifier.certificates;
-        let own = self.identity.fingerprint();
+        let own = self.identity.certificate_fingerprint().0;
         let is_denied = |print: &[u8; 32]| *print != own && certificates.is_denied(print);
         let cluster = &mut self.cluster;
         let of_removed_ca: BTreeSet<NodeId> = cluster

@@ -90,7 +90,7 @@ impl Reactor {
         if !self.identity.is_trusted_by(&before) {
             self.on_foreign_certificate();
         }
-        if self.identity.fingerprint() != before.fingerprint() {
+        if self.identity.certificate_fingerprint() != before.certificate_fingerprint() {
             self.announce_certificate(now, &before);
         }
 

@@ -28,7 +28,7 @@ pub(crate) struct Reports(App);
 impl Reports {
     pub(crate) fn serve(context: &Arc<AppContext>, shared: Weak<Shared>) -> Self {
         let app = App::trust_reports(context);
-        app.on_request_inline(move |request| {
+        app.set_inline_requests(move |request| {
             let shared = shared.upgrade().ok_or("the node is not running")?;
             let question = Question::from_bytes(&request.payload).map_err(|it| it.to_string())?;
             Ok(encode_report(&shared.answer(question)))

@@ -231,7 +231,7 @@ impl Reactor {
         let replication = &mut self.replication;
 
         // Members forget an old certificate, and joiners never learn it. So the map needs a new signature.
-        let certificate = self.identity.fingerprint();
+        let certificate = self.identity.certificate_fingerprint().0;
         if replication
             .signed_with
             .is_some_and(|old| old != certificate)

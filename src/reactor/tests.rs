@@ -75,7 +75,7 @@ fn record(identity: &Identity, left: bool) -> Arc<VerifiedRecord> {
         left,
         protocol: (1, 1),
         version: "0".into(),
-        certificate: identity.fingerprint(),
+        certificate: identity.certificate_fingerprint().0,
         apps: None,
         state_version: None,
     };
@@ -117,7 +117,7 @@ fn what_an_event_says_can_be_read_when_it_arrives_in_a_large_cluster_too() {
         on_reactor(&node, |reactor, now| hear(reactor, now, record));
         // The members do not exist. On a busy host, the node has the time to notice that.
         let newcomer = loop {
-            match events.recv_timeout(TIMEOUT).unwrap().kind {
+            match events.receiver().recv_timeout(TIMEOUT).unwrap().kind {
                 EventKind::MemberUp { node } => break node,
                 EventKind::MemberSuspect { .. } | EventKind::MemberDead { .. } => {}
                 other => panic!("{other:?}"),
@@ -235,7 +235,11 @@ fn what_a_replaced_connection_lost_is_told_when_it_ends() {
         reactor.handle_notice(later, old.id, down);
     });
     let node = nodes[1].id().clone();
-    let told = events.recv_timeout(TIMEOUT).map(|event| event.kind);
+    let told = events
+        .receiver()
+        .recv_timeout(TIMEOUT)
+        .ok()
+        .map(|event| event.kind);
     assert_eq!(told, Some(EventKind::Unacknowledged { node, messages: 3 }));
 }
 
@@ -432,7 +436,7 @@ fn an_event_that_overtakes_its_certificate_is_delivered_when_the_certificate_is_
     });
 
     loop {
-        let event = events.recv_timeout(TIMEOUT).unwrap();
+        let event = events.receiver().recv_timeout(TIMEOUT).unwrap();
         if matches!(event.kind, EventKind::UserEvent { .. }) {
             break;
         }

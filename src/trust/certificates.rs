@@ -247,7 +247,7 @@ impl Certificates {
         }
         self.denied = Arc::new(all);
 
-        let own = self.identity.fingerprint();
+        let own = self.identity.certificate_fingerprint().0;
         self.keep(|leaf| leaf.fingerprint == own || !leaf.is_on(denied));
         Arc::clone(&self.denied)
     }
@@ -314,7 +314,7 @@ impl Certificates {
         if held.len() < MAX_PER_NODE {
             return None;
         }
-        let own = self.identity.fingerprint();
+        let own = self.identity.certificate_fingerprint().0;
         held.iter()
             .filter(|key| **key != own)
             .filter_map(|key| self.by_fingerprint.get(key))
@@ -358,12 +358,15 @@ mod tests {
         let identity = Authority::new().identity("n1");
         let mut certificates = Certificates::new(&identity);
         assert_eq!(
-            certificates.der(&identity.fingerprint()),
+            certificates.der(&identity.certificate_fingerprint().0),
             Some(identity.certificate_der())
         );
         certificates.retain(|_| false);
         assert_eq!(
-            certificates.get(&identity.fingerprint()).unwrap().node,
+            certificates
+                .get(&identity.certificate_fingerprint().0)
+                .unwrap()
+                .node,
             *identity.node()
         );
     }
@@ -377,7 +380,11 @@ mod tests {
         certificates.renew(&lives[1]);
         assert_eq!(certificates.by_fingerprint.len(), 2);
         certificates.renew(&lives[2]);
-        let kept = lives.map(|life| certificates.get(&life.fingerprint()).is_some());
+        let kept = lives.map(|life| {
+            certificates
+                .get(&life.certificate_fingerprint().0)
+                .is_some()
+        });
         assert_eq!(kept, [false, true, true]);
     }
 
@@ -456,12 +463,12 @@ mod tests {
         for peer in &peers {
             certificates.recheck(peer.certificate_der());
         }
-        assert!(certificates.is_denied(&peers[0].fingerprint()));
-        assert!(!certificates.is_denied(&peers[1].fingerprint()));
+        assert!(certificates.is_denied(&peers[0].certificate_fingerprint().0));
+        assert!(!certificates.is_denied(&peers[1].certificate_fingerprint().0));
         assert_eq!(certificates.of(&node("n2")).count(), 0);
 
         certificates.renew(&trusts_both);
-        assert!(!certificates.is_denied(&peers[0].fingerprint()));
+        assert!(!certificates.is_denied(&peers[0].certificate_fingerprint().0));
     }
 
     #[test]
@@ -484,7 +491,7 @@ mod tests {
         assert_eq!(refused.unwrap_err(), "more than 32768 certificates");
         assert_eq!(
             certificates.insert_proven(two.certificate_der()),
-            Ok(two.fingerprint())
+            Ok(two.certificate_fingerprint().0)
         );
         certificates.retain(|name| *name != node("n2"));
         certificates.insert_proven(three.certificate_der()).unwrap();
@@ -504,14 +511,14 @@ mod tests {
             .insert_proven(renewed.certificate_der())
             .unwrap();
         // The table keeps this node's own certificate, although the deny-list contains its fingerprint.
-        let list = [&stolen, &own].map(|identity| Fingerprint(identity.fingerprint()));
+        let list = [&stolen, &own].map(|identity| identity.certificate_fingerprint());
         certificates.deny(&DenyList::new(list.into()));
         let known: Vec<_> = certificates
             .of(&node("n2"))
             .map(|leaf| &*leaf.der)
             .collect();
         assert_eq!(known, [renewed.certificate_der()]);
-        assert!(certificates.get(&own.fingerprint()).is_some());
+        assert!(certificates.get(&own.certificate_fingerprint().0).is_some());
         let refused = certificates.insert_proven(stolen.certificate_der());
         assert_eq!(refused.unwrap_err(), "certificate of n2 is denied");
         let refused = certificates.insert_claimed(stolen.certificate_der(), now());

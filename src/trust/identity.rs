@@ -286,7 +286,7 @@ impl Identity {
         }
 
         // The dates alone cannot tell: issuers date their certificates back, and their clocks can be behind.
-        let is_origin = marks::origins(&chain.0[0]).contains(&Fingerprint(self.fingerprint()));
+        let is_origin = marks::origins(&chain.0[0]).contains(&self.certificate_fingerprint());
         if is_origin || renewed.not_before() >= self.not_before() || !self.is_trusted_by(self) {
             return renewed;
         }
@@ -350,7 +350,13 @@ impl Identity {
         full_name(self.node(), self.cluster())
     }
 
-    /// Returns the SHA-256 hash of the node's certificate in DER.
+    /// Returns the fingerprint of the node's certificate, as a [deny-list](crate::Node::set_denied) takes it.
+    pub fn certificate_fingerprint(&self) -> Fingerprint {
+        Fingerprint(self.0.leaf.fingerprint)
+    }
+
+    /// The earlier form of [`certificate_fingerprint`](Self::certificate_fingerprint).
+    #[doc(hidden)]
     pub fn fingerprint(&self) -> [u8; 32] {
         self.0.leaf.fingerprint
     }
@@ -402,12 +408,13 @@ impl Identity {
     ///
     /// Returns a [`SignError`] if the record does not describe this node or breaks a limit, or if BoringSSL
     /// fails.
+    #[doc(hidden)]
     pub fn sign(&self, mut record: Record) -> Result<Arc<VerifiedRecord>, SignError> {
         if record.node != *self.node() || record.cluster != *self.cluster() {
             return Err(SignError::Foreign(full_name(&record.node, &record.cluster)));
         }
 
-        record.certificate = self.fingerprint();
+        record.certificate = self.certificate_fingerprint().0;
         let payload = record.encode();
         // Decodes the record only to check every limit. Peers would refuse a record that breaks a limit.
         Record::decode(&payload)?;
@@ -428,6 +435,7 @@ impl Identity {
     /// # Errors
     ///
     /// Returns [`SignError::Crypto`] if BoringSSL fails.
+    #[doc(hidden)]
     pub fn sign_statement(&self, bytes: &[u8]) -> Result<Vec<u8>, SignError> {
         self.sign_with(STATEMENT_CONTEXT, bytes)
     }
@@ -437,6 +445,7 @@ impl Identity {
     /// # Errors
     ///
     /// Returns [`SignError::Crypto`] if BoringSSL fails.
+    #[doc(hidden)]
     pub fn sign_event(&self, bytes: &[u8]) -> Result<Vec<u8>, SignError> {
         self.sign_with(EVENT_CONTEXT, bytes)
     }
@@ -447,6 +456,7 @@ impl Identity {
     }
 
     /// Derives a secret from the private key and `label`. The secret stays the same after a restart.
+    #[doc(hidden)]
     pub fn derive_key(&self, label: &str) -> [u8; 32] {
         let mut key = [0; 32];
         self.0
@@ -650,7 +660,7 @@ mod tests {
         assert_eq!(identity.certificate_name(), "n1.test.nodosum");
         assert_eq!(identity.certificate_der(), issued.der);
         assert_eq!(
-            identity.fingerprint(),
+            identity.certificate_fingerprint().0,
             super::super::leaf::fingerprint(&issued.der)
         );
         assert_eq!(format!("{identity:?}"), "Identity(n1.test.nodosum)");
@@ -935,7 +945,10 @@ mod tests {
     fn only_sound_records_of_its_own_are_signed() {
         let identity = Authority::new().identity("n1");
         let signed = identity.sign(record("n1", 1)).unwrap();
-        assert_eq!(signed.record.certificate, identity.fingerprint());
+        assert_eq!(
+            signed.record.certificate,
+            identity.certificate_fingerprint().0
+        );
         assert_eq!(
             Record::decode(&signed.signed.payload).unwrap(),
             signed.record

@@ -418,7 +418,7 @@ mod tests {
             .insert_proven(thief.certificate_der())
             .unwrap();
         let mut claim = record("n2", 9);
-        claim.certificate = thief.fingerprint();
+        claim.certificate = thief.certificate_fingerprint().0;
         let verdict = verifier.verify(&sign_raw(&thief, claim.encode()));
         let (record, certificate) = (node("n2"), node("n3"));
         assert_eq!(
@@ -428,7 +428,7 @@ mod tests {
                 certificate
             }
         );
-        claim.certificate = victim.fingerprint();
+        claim.certificate = victim.certificate_fingerprint().0;
         let verdict = verifier.verify(&sign_raw(&thief, claim.encode()));
         assert_eq!(refusal(verdict), Refusal::Forged(node("n2")));
     }
@@ -494,7 +494,11 @@ mod tests {
             assert_eq!(*hint, real.record);
         }
         assert_eq!(verifier.waiting.len(), 2, "the same record waits once");
-        assert!(verifier.take_verified(&other.fingerprint()).is_empty());
+        assert!(
+            verifier
+                .take_verified(&other.certificate_fingerprint().0)
+                .is_empty()
+        );
         assert_eq!(
             verifier.waiting.len(),
             2,
@@ -554,7 +558,12 @@ mod tests {
         );
         verifier.retain(|name| *name != node("n2"));
         assert!(verifier.remembered.is_empty());
-        assert!(verifier.certificates.get(&other.fingerprint()).is_none());
+        assert!(
+            verifier
+                .certificates
+                .get(&other.certificate_fingerprint().0)
+                .is_none()
+        );
     }
 
     #[test]

@@ -736,7 +736,7 @@ pub fn api(data: &[u8]) {
             }
             12 => drop(app.request_async(peer, payload, SOON)),
             _ => {
-                let (_, _) = (node.members(), node.figures());
+                let (_, _) = (node.members(), node.stats());
                 let _ = (node.status(), node.connections(), node.explain(peer));
             }
         }

@@ -285,7 +285,7 @@ fn inline_handlers_of_oneself_never_run_on_the_thread_that_sends() {
     let app = node.register("orders").unwrap();
     let (here, seen) = (thread::current().id(), Arc::new(Mutex::new(Vec::new())));
     let (again, log) = (app.clone(), Arc::clone(&seen));
-    app.on_message_inline(move |message| {
+    app.on_inline_message(move |message| {
         assert_ne!(thread::current().id(), here);
         let number = message.payload[0];
         log.lock().unwrap().push(number);
@@ -293,12 +293,14 @@ fn inline_handlers_of_oneself_never_run_on_the_thread_that_sends() {
             // A message to oneself from a handler does not use up the stack.
             again.send(&message.from, [number + 1], TIMEOUT).unwrap();
         }
-    });
+    })
+    .unwrap();
     let again = app.clone();
-    app.on_request_inline(move |request| {
+    app.on_inline_request(move |request| {
         let error = again.request(&request.from, "x", TIMEOUT).unwrap_err();
         Err(error.to_string())
-    });
+    })
+    .unwrap();
     app.send(node.id(), [0], TIMEOUT).unwrap();
     eventually("every message is handled", || {
         seen.lock().unwrap().iter().copied().eq(0..=200)
@@ -343,7 +345,9 @@ fn a_shutdown_waits_for_requests_of_the_node_to_itself() {
     app.on_request(1, move |_| {
         begun.send(()).unwrap();
         while events
+            .receiver()
             .recv()
+            .ok()
             .is_some_and(|event| event.kind != EventKind::Leaving)
         {}
         Ok(b"done".to_vec())
@@ -370,7 +374,9 @@ fn handlers_that_shut_down_a_node_that_is_shutting_down_are_not_waited_for() {
     app.on_request(1, move |_| {
         early.send(()).unwrap();
         while events
+            .receiver()
             .recv()
+            .ok()
             .is_some_and(|event| event.kind != EventKind::Leaving)
         {}
         own.shutdown(TIMEOUT);
@@ -659,7 +665,7 @@ fn the_next_candidate_is_asked_if_the_last_one_closes_its_application_first() {
     thread::scope(|scope| {
         let asked = scope.spawn(|| here.request_any(&ids(&nodes[1..]), "x", TIMEOUT));
         eventually("the request waits in the inbox of n2", || {
-            let inbox = nodes[1].figures().apps["orders"].inbox;
+            let inbox = nodes[1].stats().apps["orders"].inbox;
             inbox.is_some_and(|inbox| inbox.requests == 1)
         });
         second.close();
@@ -677,14 +683,34 @@ fn an_inline_handler_of_oneself_answers_what_was_asked_before_the_application_en
     let node = lab.builder("n1").start().unwrap();
     let [slow, orders] = ["slow", "orders"].map(|name| node.register(name).unwrap());
     let (open, gate) = bounded::<()>(0);
-    slow.on_message_inline(move |_| {
+    slow.on_inline_message(move |_| {
         let _ = gate.recv();
-    });
-    orders.on_request_inline(|request| Ok(request.payload.clone()));
+    })
+    .unwrap();
+    orders
+        .on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
     // The thread that runs inline handlers is busy with this message.
     slow.send(node.id(), "x", TIMEOUT).unwrap();
     let reply = orders.request_async(node.id(), "x", TIMEOUT).unwrap();
     drop((orders, open));
     assert_eq!(reply.wait(), Ok(b"x".to_vec()));
     shut_down(&[node]);
+}
+
+#[test]
+fn an_inline_handler_replaces_no_other_handler() {
+    let node = Lab::new("one-handler").builder("n1").start().unwrap();
+    let taken = Err(RegisterError::HasHandler("orders".to_owned()));
+    let app = node.register("orders").unwrap();
+    app.on_request(1, |_| Ok(b"first".to_vec())).unwrap();
+    app.on_inline_message(drop).unwrap();
+
+    assert_eq!(app.on_inline_request(|_| Ok(b"second".to_vec())), taken);
+    assert_eq!(app.on_inline_message(drop), taken);
+    assert_eq!(app.on_message(1, drop), taken);
+    assert_eq!(app.request(node.id(), "", TIMEOUT).unwrap(), b"first");
+
+    node.abort();
+    assert_eq!(app.on_inline_message(drop), Err(RegisterError::Stopped));
 }

@@ -44,7 +44,7 @@ fn is_known(node: &Node, of: &NodeId) -> bool {
 /// Returns the events about other nodes since the last call, each as `node event: reason`.
 fn told(events: &Events) -> Vec<String> {
     let mut lines = Vec::new();
-    while let Some(event) = events.recv_timeout(Duration::ZERO) {
+    while let Ok(event) = events.receiver().recv_timeout(Duration::ZERO) {
         let (name, reason) = (event.kind.name(), event.kind.reason().unwrap_or_default());
         if let Some(node) = event.kind.node() {
             lines.push(format!("{node} {name}: {reason}"));
@@ -72,7 +72,7 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
     nodes.push(builder(&stolen).start().unwrap());
     full_mesh(&nodes, TIMEOUT);
     let thief = nodes.pop().unwrap();
-    let (name, print) = (id("n4"), Fingerprint(stolen.fingerprint()));
+    let (name, print) = (id("n4"), stolen.certificate_fingerprint());
     let events: Vec<Events> = nodes.iter().chain([&thief]).map(Node::events).collect();
     let chatter = Chatter::begin(&nodes);
 
@@ -113,12 +113,15 @@ fn a_denied_node_is_gone_everywhere_and_returns_only_with_a_new_certificate() {
     }
 
     // The denied node cannot connect, not even after a restart. Both ends learn the reason.
-    let refused = thief.join(&[&seed], TIMEOUT).unwrap_err().to_string();
+    let refused = thief
+        .join_cluster(&[&seed], TIMEOUT)
+        .unwrap_err()
+        .to_string();
     assert!(
         refused.contains("closed by the peer: certificate denied"),
         "{refused}"
     );
-    let refused = nodes[1].join(&[thief.quic_addr().to_string()], TIMEOUT);
+    let refused = nodes[1].join_cluster(&[thief.quic_addr().to_string()], TIMEOUT);
     let refused = refused.unwrap_err().to_string();
     assert!(
         refused.contains("closed here: certificate denied"),
@@ -155,7 +158,7 @@ fn a_node_that_one_node_alone_denies_stays_for_the_others_and_does_not_come_back
     let chatter = Chatter::begin(&nodes[..2]);
     let refused = nodes[0].status().refused.records;
     nodes[0]
-        .set_denied([Fingerprint(stolen.fingerprint())])
+        .set_denied([stolen.certificate_fingerprint()])
         .unwrap();
     eventually("n1 has given it up", || !is_known(&nodes[0], &denied));
     // The denied node n3 signs a new record. n2 passes the record on to n1, which must refuse it.
@@ -175,7 +178,7 @@ fn a_node_that_one_node_alone_denies_stays_for_the_others_and_does_not_come_back
 fn a_node_with_a_denied_certificate_of_its_own_does_not_start_or_take_it() {
     let lab = Lab::new("own");
     let identity = lab.identity("n1");
-    let print = Fingerprint(identity.fingerprint());
+    let print = identity.certificate_fingerprint();
     let refused = Node::builder(identity.clone()).denied([print]).start();
     let refused = refused.unwrap_err();
     assert!(
@@ -359,7 +362,7 @@ fn start_limited(lab: &Lab, count: usize, max_connections: usize) -> Vec<Node> {
 
 /// Gives `node` a new identity, and waits until all `nodes` believe what it signs with it.
 fn renew_and_wait(node: &Node, identity: Identity, nodes: &[Node]) {
-    let print = Fingerprint(identity.fingerprint());
+    let print = identity.certificate_fingerprint();
     node.renew_identity(identity).unwrap();
     eventually("all know the new certificate", || {
         nodes.iter().all(|other| {

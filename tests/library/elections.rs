@@ -45,7 +45,7 @@ fn five() -> Cluster {
 }
 
 fn gained(campaign: &Campaign) -> Lease {
-    match campaign.events().recv_timeout(TIMEOUT).unwrap() {
+    match campaign.receiver().recv_timeout(TIMEOUT).unwrap() {
         CampaignEvent::Gained(lease) => lease,
         other => panic!("{other:?}"),
     }
@@ -64,7 +64,7 @@ fn standby(node: &Node, holder: &str) -> Campaign {
 }
 
 fn await_state(watch: &LeaseWatch, is_wanted: impl Fn(&LeaseState) -> bool) {
-    while !is_wanted(&watch.changes().recv_timeout(TIMEOUT).unwrap()) {}
+    while !is_wanted(&watch.receiver().recv_timeout(TIMEOUT).unwrap()) {}
 }
 
 fn is_held_by(state: &LeaseState, node: &str, lease: &Lease) -> bool {
@@ -105,7 +105,7 @@ fn campaigns_take_turns_and_any_node_can_follow_the_leader() {
 
     nodes[1].abort();
     nodes[2].abort();
-    let event = second.events().recv_timeout(TIMEOUT).unwrap();
+    let event = second.receiver().recv_timeout(TIMEOUT).unwrap();
     let CampaignEvent::Lost(LeaseLoss::Expired(why)) = event else {
         panic!("{event:?}");
     };
@@ -116,7 +116,7 @@ fn campaigns_take_turns_and_any_node_can_follow_the_leader() {
     nodes[4].shutdown(TIMEOUT);
     assert!(
         watch
-            .changes()
+            .receiver()
             .recv_timeout(TIMEOUT)
             .unwrap_err()
             .is_disconnected()
@@ -141,12 +141,12 @@ fn a_node_that_stops_leaves_the_queue_but_does_not_give_away_a_lease_in_use() {
 
     // A lease that the program has never received is not in use.
     let unread = nodes[3].campaign("unread").unwrap();
-    eventually("the campaign has won", || !unread.events().is_empty());
+    eventually("the campaign has won", || !unread.receiver().is_empty());
 
     let valid_until = Instant::now() + lease.remaining();
     nodes[3].shutdown(TIMEOUT);
     assert_eq!(lease.loss(), Some(LeaseLoss::Stopped));
-    assert!(unread.events().is_empty());
+    assert!(unread.receiver().is_empty());
     let _free = nodes[1].lease("unread", TIMEOUT).unwrap();
     let _next = nodes[1].lease("leader", TIMEOUT).unwrap();
     assert!(Instant::now() >= valid_until);

@@ -51,7 +51,8 @@ fn start(name: &str, count: usize, max_connections: usize) -> Vec<Member> {
             .max_connections(max_connections)
             .seeds(seed);
         let echo = builder.register("echo").unwrap();
-        echo.on_request_inline(|request| Ok(request.payload.clone()));
+        echo.on_inline_request(|request| Ok(request.payload.clone()))
+            .unwrap();
         let work = builder.register("work").unwrap();
         let node = builder.start().unwrap();
         node.wait_ready(Ready::Started, TIMEOUT).unwrap();
@@ -132,7 +133,7 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
             .filter(|it| it.peer.as_ref() == Some(member.id()));
         assert_eq!(to_member.count(), 1, "{}", member.id());
     }
-    while let Some(event) = events.try_recv() {
+    while let Ok(event) = events.receiver().try_recv() {
         let is_about_busy = busy.iter().any(|it| event.kind.node() == Some(it.id()));
         match &event.kind {
             EventKind::Disconnected { reason, .. } => {
@@ -159,7 +160,7 @@ fn a_connection_with_work_in_flight_is_never_evicted() {
         here.node.peers().len() <= 3
     });
     eventually("evictions are counted as such", || {
-        let connections = here.node.figures().connections;
+        let connections = here.node.stats().connections;
         assert_eq!(
             connections.errors.values().sum::<u64>(),
             0,

@@ -190,7 +190,7 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
                 scope.spawn(|| guest.shutdown(10 * SECOND));
             }
         });
-        while let Some(event) = reader.try_recv() {
+        while let Ok(event) = reader.receiver().try_recv() {
             all.push(event.kind);
         }
     };
@@ -199,16 +199,20 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
     }
     let mut seen = Vec::new();
     for _ in 0..CAPACITY {
-        seen.push(silent.try_recv().expect("1,024 events are kept"));
+        seen.push(silent.receiver().try_recv().expect("1,024 events are kept"));
     }
     // `silent` has missed events, because its queue was full. It learns of the first one now, and of
     // the others with its next event. After that, `silent` misses no more events.
-    let first = silent.try_recv().expect("told of the gap");
+    let first = silent.receiver().try_recv().expect("told of the gap");
     assert_eq!(first.kind, EventKind::Lagged { missed: 1 });
     seen.push(first);
-    assert_eq!(silent.try_recv(), None, "more than 1,024 events were kept");
+    assert_eq!(
+        silent.receiver().try_recv().ok(),
+        None,
+        "more than 1,024 events were kept"
+    );
     come_and_go(&mut all);
-    let missed = match silent.recv_timeout(TIMEOUT) {
+    let missed = match silent.receiver().recv_timeout(TIMEOUT).ok() {
         Some(event) => {
             let EventKind::Lagged { missed } = event.kind else {
                 panic!("{event:?}");
@@ -219,6 +223,7 @@ fn a_subscriber_that_never_reads_holds_nobody_up_and_is_told_how_much_it_missed(
         None => panic!("not told"),
     };
     let next = silent
+        .receiver()
         .recv_timeout(TIMEOUT)
         .expect("an event after the gap");
     assert_eq!(next.kind, all[CAPACITY + 1 + missed]);
@@ -284,7 +289,7 @@ fn an_application_that_never_reads_stops_only_its_own_senders_and_loses_nothing(
     stalled[0].flush(nodes[2].id(), 10 * SECOND).unwrap();
     other[0].send(to, "one message", 10 * SECOND).unwrap();
     other[0].flush(to, 10 * SECOND).unwrap();
-    while let Some(event) = events.try_recv() {
+    while let Ok(event) = events.receiver().try_recv() {
         assert!(
             !matches!(event.kind, EventKind::Disconnected { .. }),
             "{event:?}"
@@ -505,7 +510,7 @@ fn sixteen_mebibytes_pass_and_one_byte_more_does_not() {
     wordy.on_request(1, |_| Ok(vec![0; MAX + 1])).unwrap();
     let error = asker.request(to, "", TIMEOUT).unwrap_err();
     assert!(matches!(error, RequestError::Remote { .. }), "{error:?}");
-    wordy.on_request_inline(|_| Err("no".repeat(MAX)));
+    wordy.on_inline_request(|_| Err("no".repeat(MAX))).unwrap();
     let error = asker.request(to, "", TIMEOUT).unwrap_err();
     let is_cut = matches!(&error, RequestError::Remote { message, .. } if message.len() == MAX);
     assert!(is_cut, "{:.200}", error.to_string());
@@ -635,7 +640,7 @@ fn after_shutdown_every_call_answers_at_once_that_the_node_is_stopped() {
     assert_eq!(node.register("new").err(), Some(RegisterError::Stopped));
     assert_eq!(node.ping(peer, TIMEOUT), Err(RequestError::Stopped));
     assert_eq!(
-        node.join(&["127.0.0.1:1"], TIMEOUT),
+        node.join_cluster(&["127.0.0.1:1"], TIMEOUT),
         Err(CommandError::Stopped)
     );
     assert_eq!(node.leave(TIMEOUT), Err(CommandError::Stopped));
@@ -648,7 +653,7 @@ fn after_shutdown_every_call_answers_at_once_that_the_node_is_stopped() {
     assert!(!node.status().ready);
     // Events from before the shutdown can still be read.
     assert!(events.count() > 0);
-    assert_eq!(node.events().recv(), None);
+    assert_eq!(node.events().receiver().recv().ok(), None);
     assert_eq!(node.shutdown(TIMEOUT).threads_stuck, Vec::<String>::new());
     node.abort();
     let took = started.elapsed();

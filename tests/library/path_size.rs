@@ -58,7 +58,8 @@ impl Narrow {
         full_mesh(&nodes, TIMEOUT);
         let apps = nodes.each_ref().map(|node| {
             let app = node.register("bytes").unwrap();
-            app.on_request_inline(|request| Ok(request.payload.clone()));
+            app.on_inline_request(|request| Ok(request.payload.clone()))
+                .unwrap();
             app
         });
         Self { path, nodes, apps }
@@ -117,7 +118,7 @@ fn losses_until_a_request_passes_chatter() -> u64 {
         .nodes
         .each_ref()
         .map(|it| it.register("small").unwrap());
-    chatter[1].on_request_inline(|_| Ok(Vec::new()));
+    chatter[1].on_inline_request(|_| Ok(Vec::new())).unwrap();
 
     // No timer of QUIC may fire. So the pause between the small requests is longer than the delay of its loss detection,
     // and shorter than its probe timeout.

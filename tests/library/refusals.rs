@@ -342,7 +342,7 @@ fn an_acceptor_without_an_acceptable_certificate_is_refused() {
         let mut server = RawServer::bind(config(Some(&certificate), &[ALPN]));
         let (node, seed) = (witness.node.clone(), server.addr().to_string());
         let join = std::thread::scope(|scope| {
-            let join = scope.spawn(move || node.join(&[seed], TIMEOUT));
+            let join = scope.spawn(move || node.join_cluster(&[seed], TIMEOUT));
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             let end = raw.end();
@@ -369,7 +369,7 @@ fn an_acceptor_without_a_certificate_is_no_node() {
     let seed = server.addr().to_string();
     let other = &node;
     let join = std::thread::scope(|scope| {
-        let join = scope.spawn(move || other.join(&[seed], TIMEOUT));
+        let join = scope.spawn(move || other.join_cluster(&[seed], TIMEOUT));
         let mut raw = server.accept();
         while !join.is_finished() {
             raw.turn();
@@ -382,7 +382,7 @@ fn an_acceptor_without_a_certificate_is_no_node() {
         error.contains("TLS: ") && error.contains("peer refused us"),
         "{error}"
     );
-    while let Some(event) = events.try_recv() {
+    while let Ok(event) = events.receiver().try_recv() {
         assert_eq!(event.kind, EventKind::Ready);
     }
 }
@@ -397,19 +397,22 @@ fn nodes_of_two_authorities_refuse_each_other() {
     for stranger in [&twin, &foreign] {
         let stranger = stranger.builder("n2").start().unwrap();
         let events = stranger.events();
-        let error = stranger.join(&[&seed], TIMEOUT).unwrap_err().to_string();
+        let error = stranger
+            .join_cluster(&[&seed], TIMEOUT)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("unknown certificate authority"), "{error}");
         let other = stranger.quic_addr().to_string();
         let error = witness
             .node
-            .join(&[other], TIMEOUT)
+            .join_cluster(&[other], TIMEOUT)
             .unwrap_err()
             .to_string();
         assert!(error.contains("unknown certificate authority"), "{error}");
         assert_eq!(stranger.peers(), []);
         assert_eq!(stranger.members().len(), 1);
         stranger.shutdown(10 * SECOND);
-        while let Some(event) = events.try_recv() {
+        while let Ok(event) = events.receiver().try_recv() {
             let kind = event.kind;
             assert!(
                 matches!(kind, EventKind::Ready | EventKind::Leaving),
@@ -440,7 +443,7 @@ fn an_authority_of_several_clusters_does_not_mix_them() {
         (&witness.node, &neighbour, "there"),
     ] {
         let seed = to.quic_addr().to_string();
-        let error = from.join(&[seed], TIMEOUT).unwrap_err().to_string();
+        let error = from.join_cluster(&[seed], TIMEOUT).unwrap_err().to_string();
         let expected = format!("certificate is for cluster {certified}");
         assert!(error.contains(&expected), "{error}");
         assert_eq!(from.peers(), []);
@@ -463,7 +466,7 @@ fn an_authority_of_several_clusters_does_not_mix_them() {
         .start()
         .unwrap();
     witness.assert_heard_nobody_but(&honest);
-    while let Some(event) = events.try_recv() {
+    while let Ok(event) = events.receiver().try_recv() {
         assert_eq!(event.kind, EventKind::Ready);
     }
 }
@@ -504,7 +507,7 @@ fn whoever_answers_in_place_of_the_node_that_was_dialled_is_refused() {
     assert_eq!(peer.side, nodosum::Side::Accepted, "n2 dialled by itself");
     assert_ne!(peer.addr, stranger.node.quic_addr());
     second.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
-    while let Some(event) = stranger.events.try_recv() {
+    while let Ok(event) = stranger.events.receiver().try_recv() {
         assert_eq!(event.kind, EventKind::Ready, "n8 reported somebody");
     }
     let seed = stranger.node.quic_addr().to_string();
@@ -578,7 +581,7 @@ fn another_protocol_is_refused() {
         let mut server = RawServer::bind(config(Some(&certificate), alpn));
         let (node, seed) = (witness.node.clone(), server.addr().to_string());
         let join = std::thread::scope(|scope| {
-            let join = scope.spawn(move || node.join(&[seed], TIMEOUT));
+            let join = scope.spawn(move || node.join_cluster(&[seed], TIMEOUT));
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             while !join.is_finished() {
@@ -731,7 +734,7 @@ fn an_acceptor_that_lies_in_its_hello_is_refused() {
         let mut server = RawServer::bind(config(Some(&certificate), &[ALPN]));
         let (node, seed) = (witness.node.clone(), server.addr().to_string());
         let join = std::thread::scope(|scope| {
-            let join = scope.spawn(move || node.join(&[seed], TIMEOUT));
+            let join = scope.spawn(move || node.join_cluster(&[seed], TIMEOUT));
             let mut raw = server.accept();
             pour_application_data(&mut raw);
             raw.until("the node's HELLO", |raw| !raw.control_frames().is_empty());
@@ -767,13 +770,17 @@ fn two_processes_of_one_identity_refuse_each_other() {
     let (witness, twin) = (Witness::new(start()), Witness::new(start()));
     for (from, to) in [(&witness, &twin), (&twin, &witness)] {
         let seed = to.node.quic_addr().to_string();
-        let error = from.node.join(&[seed], TIMEOUT).unwrap_err().to_string();
+        let error = from
+            .node
+            .join_cluster(&[seed], TIMEOUT)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("closed by the peer: identity"), "{error}");
     }
     let seed = witness.node.quic_addr().to_string();
     let honest = lab.builder("n9").seed(seed).start().unwrap();
     witness.assert_heard_nobody_but(&honest);
-    while let Some(event) = twin.events.try_recv() {
+    while let Ok(event) = twin.events.receiver().try_recv() {
         assert_eq!(event.kind, EventKind::Ready);
     }
 }
@@ -878,7 +885,10 @@ fn a_node_that_dials_itself_learns_it_and_stops() {
     witness.node.wait_ready(Ready::Started, TIMEOUT).unwrap();
     // If a node dials itself, `join` returns no error. It returns 0, because no other node has
     // answered.
-    assert_eq!(witness.node.join(&[addr.to_string()], TIMEOUT), Ok(0));
+    assert_eq!(
+        witness.node.join_cluster(&[addr.to_string()], TIMEOUT),
+        Ok(nodosum::JoinOutcome::NobodyToDial)
+    );
     eventually("no connection to itself", || {
         witness.node.connections().is_empty()
     });

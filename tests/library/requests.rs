@@ -70,7 +70,9 @@ fn ask_from_many_threads(app: &App, to: &NodeId, threads: u64, each: u64) {
 #[test]
 fn threads_that_share_a_connection_each_get_their_own_replies() {
     let (nodes, here, there) = pair("shared");
-    there.on_request_inline(|request| square(&request.payload));
+    there
+        .on_inline_request(|request| square(&request.payload))
+        .unwrap();
     ask_from_many_threads(&here, nodes[1].id(), 16, 1_000);
     shut_down(&nodes);
 }
@@ -130,7 +132,9 @@ fn handlers_that_block_hold_up_no_other_request_or_reply() {
 #[test]
 fn applications_come_and_go_without_end_on_one_connection() {
     let (nodes, here, there) = pair("names");
-    there.on_request_inline(|request| square(&request.payload));
+    there
+        .on_inline_request(|request| square(&request.payload))
+        .unwrap();
     let peer = nodes[1].id();
     // A second connection would change at least one of these two addresses.
     let ends = || [0, 1].map(|i| nodes[i].connections()[0].addr);
@@ -138,7 +142,9 @@ fn applications_come_and_go_without_end_on_one_connection() {
     for number in 0..300 {
         let name = format!("job-{number}");
         let [asks, answers] = [0, 1].map(|i| nodes[i].register(&name).unwrap());
-        answers.on_request_inline(|request| square(&request.payload));
+        answers
+            .on_inline_request(|request| square(&request.payload))
+            .unwrap();
         check(number, asks.request(peer, number.to_be_bytes(), TIMEOUT));
         asks.send(peer, "done", TIMEOUT).unwrap();
         asks.flush(peer, TIMEOUT).unwrap();
@@ -169,7 +175,9 @@ fn a_handler_has_as_much_stack_as_any_thread() {
 #[test]
 fn a_time_out_below_a_millisecond_leaves_the_peer_time_to_answer() {
     let (nodes, here, there) = pair("short");
-    there.on_request_inline(|request| Ok(request.payload.clone()));
+    there
+        .on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
     for _ in 0..100 {
         let reply = here.request(nodes[1].id(), "?", SECOND / 1_001);
         let is_refused = matches!(reply, Err(RequestError::Remote { .. }));
@@ -181,10 +189,12 @@ fn a_time_out_below_a_millisecond_leaves_the_peer_time_to_answer() {
 #[test]
 fn replies_of_any_size_come_whole_among_small_ones() {
     let (nodes, here, there) = pair("sizes");
-    there.on_request_inline(|request| {
-        let length = request.payload.len();
-        Ok(request.payload.iter().rev().copied().take(length).collect())
-    });
+    there
+        .on_inline_request(|request| {
+            let length = request.payload.len();
+            Ok(request.payload.iter().rev().copied().take(length).collect())
+        })
+        .unwrap();
     let to = nodes[1].id();
     thread::scope(|scope| {
         for thread in 0..4_usize {
@@ -205,7 +215,9 @@ fn replies_of_any_size_come_whole_among_small_ones() {
 #[test]
 fn functions_are_called_once_each_and_may_ask_again() {
     let (nodes, here, there) = pair("callbacks");
-    there.on_request_inline(|request| square(&request.payload));
+    there
+        .on_inline_request(|request| square(&request.payload))
+        .unwrap();
     let (done, all) = std::sync::mpsc::channel();
     /// Sends a request with `number`. Its reply triggers the next request, up to number 2,000.
     fn ask(app: &App, to: &NodeId, number: u64, done: &std::sync::mpsc::Sender<u64>) {
@@ -298,17 +310,19 @@ fn replies_can_be_waited_for_later_in_any_order_or_not_at_all() {
 fn to_wait_where_replies_are_read_is_refused_at_once() {
     let (nodes, here, there) = pair("deadlock");
     let (asking, asker) = (there.clone(), nodes[0].id().clone());
-    there.on_request_inline(move |_| {
-        let begun = Instant::now();
-        let error = asking
-            .request(&asker, "back", TIMEOUT)
-            .map_err(|error| error.to_string());
-        assert!(begun.elapsed() < TIMEOUT / 2);
-        match error {
-            Ok(_) => Ok(b"answered".to_vec()),
-            Err(why) => Ok(why.into_bytes()),
-        }
-    });
+    there
+        .on_inline_request(move |_| {
+            let begun = Instant::now();
+            let error = asking
+                .request(&asker, "back", TIMEOUT)
+                .map_err(|error| error.to_string());
+            assert!(begun.elapsed() < TIMEOUT / 2);
+            match error {
+                Ok(_) => Ok(b"answered".to_vec()),
+                Err(why) => Ok(why.into_bytes()),
+            }
+        })
+        .unwrap();
     let answer = here.request(nodes[1].id(), "?", TIMEOUT).unwrap();
     let answer = String::from_utf8(answer).unwrap();
     assert!(answer.contains("would deadlock"), "{answer}");
@@ -320,18 +334,20 @@ fn a_wait_for_acknowledgements_or_for_a_pong_is_refused_there_too() {
     let (nodes, here, there) = pair("handler");
     let (asking, asker) = (there.clone(), nodes[0].id().clone());
     let node = nodes[1].clone();
-    there.on_request_inline(move |_| {
-        asking.send(&asker, "first", TIMEOUT).unwrap();
-        let errors = [
-            asking.flush(&asker, TIMEOUT).unwrap_err().to_string(),
-            asking
-                .send_confirmed(&asker, "second", TIMEOUT)
-                .unwrap_err()
-                .to_string(),
-            node.ping(&asker, TIMEOUT).unwrap_err().to_string(),
-        ];
-        Err(errors.join("\n"))
-    });
+    there
+        .on_inline_request(move |_| {
+            asking.send(&asker, "first", TIMEOUT).unwrap();
+            let errors = [
+                asking.flush(&asker, TIMEOUT).unwrap_err().to_string(),
+                asking
+                    .send_confirmed(&asker, "second", TIMEOUT)
+                    .unwrap_err()
+                    .to_string(),
+                node.ping(&asker, TIMEOUT).unwrap_err().to_string(),
+            ];
+            Err(errors.join("\n"))
+        })
+        .unwrap();
     let error = here.request(nodes[1].id(), "?", TIMEOUT).unwrap_err();
     let refusals = error.to_string().matches("would deadlock").count();
     assert_eq!(refusals, 3, "{error}");
@@ -350,16 +366,20 @@ fn a_wait_for_acknowledgements_or_for_a_pong_is_refused_there_too() {
 #[test]
 fn inline_handlers_that_panic_are_contained_and_messages_keep_their_order() {
     let (nodes, here, there) = pair("inline");
-    there.on_request_inline(|request| {
-        assert_ne!(request.payload, b"panic", "asked to panic");
-        Ok(request.payload.clone())
-    });
+    there
+        .on_inline_request(|request| {
+            assert_ne!(request.payload, b"panic", "asked to panic");
+            Ok(request.payload.clone())
+        })
+        .unwrap();
     let (seen, numbers) = std::sync::mpsc::channel();
-    there.on_message_inline(move |message| {
-        assert_ne!(message.payload, b"panic", "asked to panic");
-        seen.send(u64::from_be_bytes(message.payload[..].try_into().unwrap()))
-            .unwrap();
-    });
+    there
+        .on_inline_message(move |message| {
+            assert_ne!(message.payload, b"panic", "asked to panic");
+            seen.send(u64::from_be_bytes(message.payload[..].try_into().unwrap()))
+                .unwrap();
+        })
+        .unwrap();
     let to = nodes[1].id();
     let error = here.request(to, "panic", TIMEOUT).unwrap_err();
     assert!(matches!(error, RequestError::Remote { .. }), "{error:?}");
@@ -404,7 +424,9 @@ fn callers_that_spin_get_the_same_answers() {
     full_mesh(&nodes, TIMEOUT);
     let here = nodes[0].register("orders").unwrap();
     let there = nodes[1].register("orders").unwrap();
-    there.on_request_inline(|request| square(&request.payload));
+    there
+        .on_inline_request(|request| square(&request.payload))
+        .unwrap();
     ask_from_many_threads(&here, nodes[1].id(), 2, 1_000);
     shut_down(&nodes);
 }
@@ -530,10 +552,12 @@ fn a_reply_that_nobody_waits_for_any_more_is_dropped_and_counted() {
     let gate = Gate::default();
     let passing = gate.clone();
     // An inline handler cannot be cancelled. So it answers although the caller no longer waits.
-    there.on_request_inline(move |_| {
-        passing.pass();
-        Ok(Vec::new())
-    });
+    there
+        .on_inline_request(move |_| {
+            passing.pass();
+            Ok(Vec::new())
+        })
+        .unwrap();
     let late = here.request(nodes[1].id(), "?", SECOND / 4).unwrap_err();
     assert!(matches!(late, RequestError::Timeout { .. }), "{late:?}");
     gate.open();
@@ -611,10 +635,12 @@ fn small_requests_and_replies_pass_large_ones_of_their_own_application() {
     let here = nodes[0].register("orders").unwrap();
     let there = nodes[1].register("orders").unwrap();
     // A request of eight bytes contains the size of the reply.
-    there.on_request_inline(|request| match request.payload[..].try_into() {
-        Ok(size) => Ok(vec![9; u64::from_be_bytes(size) as usize]),
-        Err(_) => Ok(request.payload.len().to_be_bytes().to_vec()),
-    });
+    there
+        .on_inline_request(|request| match request.payload[..].try_into() {
+            Ok(size) => Ok(vec![9; u64::from_be_bytes(size) as usize]),
+            Err(_) => Ok(request.payload.len().to_be_bytes().to_vec()),
+        })
+        .unwrap();
     let to = nodes[1].id();
     let bytes = 8_usize << 20;
     let long_request = here.request_async(to, vec![1; bytes], TIMEOUT).unwrap();
@@ -654,7 +680,9 @@ fn a_large_request_that_is_given_up_half_way_is_broken_off() {
     let (path, nodes) = slow_pair("half-way");
     let here = nodes[0].register("orders").unwrap();
     let there = nodes[1].register("orders").unwrap();
-    there.on_request_inline(|request| Ok(request.payload[..1].to_vec()));
+    there
+        .on_inline_request(|request| Ok(request.payload[..1].to_vec()))
+        .unwrap();
     let to = nodes[1].id();
     // Each request has 16 MiB and needs 2.5 s, but the caller gives it up after 0.5 s. The first requests have their
     // own streams, and the node resets these streams. The other requests share one stream. On this stream, the node
@@ -689,7 +717,8 @@ fn a_node_that_shuts_down_answers_what_it_was_asked_before_and_is_asked_nothing_
     };
     there.on_request(1, answer).unwrap();
     let [new, old] = [0, 1].map(|i| nodes[i].register("echo").unwrap());
-    old.on_request_inline(|request| Ok(request.payload.clone()));
+    old.on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
     let to = nodes[1].id();
     let asked = here.request_async(to, vec![5; 1 << 20], TIMEOUT).unwrap();
     thread::scope(|scope| {
@@ -789,7 +818,7 @@ fn an_application_has_one_handler_of_a_kind_and_can_be_closed_by_whoever_holds_i
     assert_eq!(there.on_request(1, |_| Ok(Vec::new())), taken);
     there.on_message(1, drop).unwrap();
     assert_eq!(there.on_message(1, drop), taken);
-    here.on_message_inline(drop);
+    here.on_inline_message(drop).unwrap();
     assert_eq!(here.on_message(1, drop), taken);
     let ask = |expected: &[u8]| {
         let answer = here.request(nodes[1].id(), "who?", TIMEOUT);
@@ -811,7 +840,7 @@ fn an_application_has_one_handler_of_a_kind_and_can_be_closed_by_whoever_holds_i
     let [first, second] =
         [(); 2].map(|()| asker.request_async(nodes[1].id(), "", TIMEOUT).unwrap());
     eventually("one is with the handler and one waits", || {
-        let figures = nodes[1].figures();
+        let figures = nodes[1].stats();
         let inbox = figures.apps["slow"].inbox.as_ref().unwrap();
         figures.apps["slow"].requests_received == 2 && inbox.requests == 1
     });
@@ -825,7 +854,9 @@ fn an_application_has_one_handler_of_a_kind_and_can_be_closed_by_whoever_holds_i
 #[test]
 fn every_caller_gets_an_error_in_time_when_the_peer_is_gone_in_mid_flight() {
     let (nodes, here, there) = pair("gone");
-    there.on_request_inline(|request| Ok(request.payload.clone()));
+    there
+        .on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
     let answered = AtomicU64::new(0);
     thread::scope(|scope| {
         for _ in 0..8 {

@@ -204,7 +204,8 @@ fn windows_grow_on_a_long_path_and_64_streams_that_stall_after_that_block_nobody
     full_mesh(&nodes, TIMEOUT);
     let pair = Pair::of(nodes);
     pair.there
-        .on_request_inline(|request| Ok(request.payload.clone()));
+        .on_inline_request(|request| Ok(request.payload.clone()))
+        .unwrap();
 
     let mut stalled = Vec::new();
     for _ in 0..64 {
@@ -333,7 +334,8 @@ fn a_reader_that_reads_little_at_a_time_keeps_its_writer_going() {
 fn who_stops_in_the_middle_of_a_loop_holds_nobody_up() {
     let pair = Pair::new("loop");
     for app in [&pair.here, &pair.there] {
-        app.on_request_inline(|request| Ok(request.payload.clone()));
+        app.on_inline_request(|request| Ok(request.payload.clone()))
+            .unwrap();
     }
     let (opened, accepted) = pair.open();
     thread::scope(|scope| {

@@ -99,7 +99,10 @@ fn a_burst_of_large_events_arrives_without_gossip_and_breaks_no_connection() {
     for events in &events {
         let mut names = BTreeSet::new();
         while names.len() < BURST {
-            let event = events.recv_timeout(TIMEOUT).expect("the rest of the burst");
+            let event = events
+                .receiver()
+                .recv_timeout(TIMEOUT)
+                .expect("the rest of the burst");
             match event.kind {
                 EventKind::UserEvent { name, .. } => assert!(names.insert(name), "a duplicate"),
                 EventKind::Disconnected { reason, .. } => panic!("disconnected: {reason}"),
@@ -290,7 +293,12 @@ fn a_restarted_node_does_not_hear_the_events_of_its_earlier_life_again() {
     loop {
         assert!(Instant::now() < deadline, "n3 hears nothing");
         nodes[0].emit_event("after", "").unwrap();
-        let next = std::iter::from_fn(|| events.recv_timeout(Duration::from_millis(300)));
+        let next = std::iter::from_fn(|| {
+            events
+                .receiver()
+                .recv_timeout(Duration::from_millis(300))
+                .ok()
+        });
         let names: Vec<_> = next
             .filter_map(|event| match event.kind {
                 EventKind::UserEvent { name, .. } => Some(name),

@@ -448,7 +448,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
     let is_admitted = |secret: &str| {
         let identity = Identity::from_secret(&secret.parse().unwrap(), &id("visitor")).unwrap();
         let visitor = nodosum::Node::builder(identity).start().unwrap();
-        visitor.join(&[&seed], TIMEOUT).is_ok()
+        visitor.join_cluster(&[&seed], TIMEOUT).is_ok()
     };
 
     under_load(&lab, 3, |_| {
@@ -661,8 +661,8 @@ fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
         });
     }
 
-    let first = Fingerprint(identity_of(&ca, &thieves[0][0]).fingerprint());
-    let last = Fingerprint(last.fingerprint());
+    let first = identity_of(&ca, &thieves[0][0]).certificate_fingerprint();
+    let last = last.certificate_fingerprint();
     write(
         &lab,
         "denied",

@@ -42,7 +42,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
     assert_eq!(nodes[3].lease("job", Duration::ZERO).err(), taken);
     assert!(nodes[3].lease("another job", Duration::ZERO).is_ok());
 
-    let fence = first.fence();
+    let fence = first.fencing_token();
     let second = thread::scope(|scope| {
         let waiting = scope.spawn(|| nodes[0].lease("job", TIMEOUT).unwrap());
         thread::sleep(Duration::from_millis(100));
@@ -50,7 +50,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
         drop(first);
         waiting.join().unwrap()
     });
-    assert!(second.fence() > fence);
+    assert!(second.fencing_token() > fence);
 
     for voter in nodes.drain(1..3) {
         voter.abort();

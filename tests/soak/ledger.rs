@@ -190,7 +190,7 @@ impl Ledger {
 impl Round {
     fn take_events(&mut self, member: &Member) {
         let here = member.node.id();
-        while let Some(event) = member.events.try_recv() {
+        while let Ok(event) = member.events.receiver().try_recv() {
             match event.kind {
                 EventKind::Disconnected {
                     node,

@@ -174,9 +174,7 @@ fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
 
     let totals = ledger.totals();
     let closed = |kind| -> u64 {
-        let figures = members
-            .iter()
-            .map(|it| it.node.figures().connections.closed);
+        let figures = members.iter().map(|it| it.node.stats().connections.closed);
         figures.filter_map(|closed| closed.get(kind).copied()).sum()
     };
     // Single rounds vary, so this compares the lowest values of the two halves.

@@ -193,7 +193,7 @@ pub fn await_event(
     let mut seen = Vec::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let Some(event) = events.recv_timeout(left) else {
+        let Ok(event) = events.receiver().recv_timeout(left) else {
             panic!("no {what}; seen: {seen:#?}");
         };
         let is_wanted = wanted(&event.kind);
@@ -258,7 +258,7 @@ impl Chatter {
         assert!(sent > 0);
         let names: Vec<&NodeId> = self.events.iter().map(|(name, _)| name).collect();
         for (name, events) in &self.events {
-            while let Some(event) = events.recv_timeout(Duration::ZERO) {
+            while let Ok(event) = events.receiver().recv_timeout(Duration::ZERO) {
                 let (EventKind::MemberDead { node, .. }
                 | EventKind::MemberLeft { node, .. }
                 | EventKind::Disconnected { node, .. }) = &event.kind

@@ -9,8 +9,8 @@ use std::{
 };
 
 use nodosum::{
-    App, CommandError, EventError, KeyId, LeaseError, MemberStatus, Node, NodeId, QueryFilter,
-    RegisterError, RequestError, SendErrorKind,
+    App, CommandError, EventError, JoinOutcome, KeyId, LeaseError, MemberStatus, Node, NodeId,
+    QueryFilter, RegisterError, RequestError, SendErrorKind,
     program::{
         Question,
         json::{self, SCHEMA, Seconds},
@@ -87,7 +87,10 @@ pub(super) fn execute(
             return Ok(write_payload(client, &reply));
         }
         Command::Join { seeds } => Reply::Joined {
-            answered: node.join(&seeds, timeout()?)?,
+            answered: match node.join_cluster(&seeds, timeout()?)? {
+                JoinOutcome::Joined => 1,
+                JoinOutcome::NobodyToDial => 0,
+            },
         },
         Command::Leave => {
             let report = node.leave(timeout()?)?;

@@ -34,7 +34,7 @@ pub(super) fn reply(name: &str, state: &LeaseState) -> Reply {
 pub(super) fn follow(client: &UnixStream, name: &str, watch: &LeaseWatch) -> io::Result<()> {
     let mut latest = None;
     loop {
-        match watch.changes().recv_timeout(HOLDER_INTERVAL) {
+        match watch.receiver().recv_timeout(HOLDER_INTERVAL) {
             Ok(state) => latest = Some(state),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),

@@ -68,7 +68,7 @@ pub(super) fn write(
         changes = Vec::new();
         while changes.is_empty() && watch.incomplete().is_none() == was_complete {
             let is_quiet = watch
-                .ready()
+                .receiver()
                 .recv_timeout(DISCONNECT_CHECK_INTERVAL)
                 .is_err();
             if is_quiet && is_gone(client) {
@@ -103,7 +103,7 @@ fn read_when_complete(watch: &StateWatch, timeout: Duration) -> Result<Vec<State
             return Ok(changes);
         }
         // The signal and the timeout both mean that it is time to look again.
-        let _ = watch.ready().recv_timeout(deadline.remaining());
+        let _ = watch.receiver().recv_timeout(deadline.remaining());
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::{
     io::{self, Write as _},
-    ops::ControlFlow,
     os::unix::net::UnixStream,
     time::Duration,
 };
 
+use crossbeam_channel::RecvTimeoutError;
 use nodosum::{
     Answers, EventKind, Node, NodeId,
     program::json::{self, Payload},
@@ -50,12 +50,16 @@ pub(super) fn write_events(node: &Node, stream: &UnixStream, follow: bool) -> io
         write(event.at, &event.kind)?;
     }
 
-    while follow && let ControlFlow::Continue(event) = events.next_within(DISCONNECT_CHECK_INTERVAL)
-    {
-        match event {
-            Some(event) => write(event.at, &event.kind)?,
-            None if is_gone(stream) => return Ok(()),
-            None => {}
+    if !follow {
+        return write_reply(stream, &Reply::End);
+    }
+
+    loop {
+        match events.receiver().recv_timeout(DISCONNECT_CHECK_INTERVAL) {
+            Ok(event) => write(event.at, &event.kind)?,
+            Err(RecvTimeoutError::Timeout) if is_gone(stream) => return Ok(()),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
         }
     }
     write_reply(stream, &Reply::End)
@@ -65,14 +69,18 @@ pub(super) fn write_events(node: &Node, stream: &UnixStream, follow: bool) -> io
 /// `absent` lists the selected nodes that cannot answer, because they are dead or have left the cluster.
 pub(super) fn write_answers(
     stream: &UnixStream,
-    mut answers: Answers,
+    answers: Answers,
     absent: Vec<NodeId>,
 ) -> io::Result<()> {
-    while let ControlFlow::Continue(came) = answers.next_within(DISCONNECT_CHECK_INTERVAL) {
+    loop {
+        let received = answers.recv_timeout(DISCONNECT_CHECK_INTERVAL);
+        if received == Err(RecvTimeoutError::Disconnected) {
+            break;
+        }
         if is_gone(stream) {
             return Ok(());
         }
-        if let Some((node, answer)) = came {
+        if let Ok((node, answer)) = received {
             let payload = Payload::new(&answer);
             write_reply(stream, &Reply::Answer(Answer { node, payload }))?;
         }

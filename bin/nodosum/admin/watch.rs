@@ -1,7 +1,8 @@
 //! The node's side of `nodosum watch` for members, and of `nodosum events` with a command.
 
-use std::{io, ops::ControlFlow, os::unix::net::UnixStream, thread, time::Duration};
+use std::{io, os::unix::net::UnixStream, thread, time::Duration};
 
+use crossbeam_channel::RecvTimeoutError;
 use nodosum::{
     EventKind, Events, Incomplete, NoContact, Node, NotReady, Ready,
     program::json::{self, SCHEMA},
@@ -49,7 +50,7 @@ pub(super) fn members(node: &Node, client: &UnixStream) -> Result<io::Result<()>
         }
 
         // Events only say when to look. So it does not matter which they are, or whether some were dropped.
-        if events.next_within(RECHECK_INTERVAL).is_break() {
+        if events.receiver().recv_timeout(RECHECK_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             return Err(stopped());
         }
         thread::sleep(MIN_VIEW_INTERVAL);
@@ -114,10 +115,10 @@ pub(super) fn user_events(
     let mut seq = 0;
 
     while written.is_ok() && !is_gone(client) {
-        let event = match events.next_within(DISCONNECT_CHECK_INTERVAL) {
-            ControlFlow::Continue(Some(event)) => event,
-            ControlFlow::Continue(None) => continue,
-            ControlFlow::Break(()) => return Err(stopped()),
+        let event = match events.receiver().recv_timeout(DISCONNECT_CHECK_INTERVAL) {
+            Ok(event) => event,
+            Err(RecvTimeoutError::Timeout) => continue,
+            Err(RecvTimeoutError::Disconnected) => return Err(stopped()),
         };
 
         let reply = match &event.kind {

@@ -57,11 +57,17 @@ impl Campaign {
 
     /// Returns the channel of gains and losses, for a loop or for `crossbeam_channel::select!`. It loses no event, and
     /// disconnects when the node stops.
-    pub fn events(&self) -> &Receiver<CampaignEvent> {
+    pub fn receiver(&self) -> &Receiver<CampaignEvent> {
         &self.events
     }
 
-    /// Takes the next lease out of [`events`](Self::events), and skips the losses before it. `timeout` has the same
+    /// The earlier name of [`receiver`](Self::receiver).
+    #[doc(hidden)]
+    pub fn events(&self) -> &Receiver<CampaignEvent> {
+        self.receiver()
+    }
+
+    /// Takes the next lease out of the [channel](Self::receiver), and skips the losses before it. `timeout` has the same
     /// meaning as in [`Node::lease`](crate::Node::lease).
     ///
     /// # Errors

@@ -119,7 +119,7 @@ impl Leases {
         // The handler holds `leases`, and the application in `leases` holds the handler. This cycle does not leak,
         // because the node drops the handler when it stops.
         let reader = Arc::clone(&leases);
-        leases.app.on_message_inline(move |message| {
+        leases.app.set_inline_messages(move |message| {
             reader.update(|state, now| {
                 state
                     .core

@@ -83,8 +83,14 @@ impl LeaseWatch {
     ///
     /// The channel holds the latest 64 changes, and disconnects when the node stops. A holder that keeps the lease for
     /// less than a round trip may not appear.
-    pub fn changes(&self) -> &Receiver<LeaseState> {
+    pub fn receiver(&self) -> &Receiver<LeaseState> {
         &self.changes
+    }
+
+    /// The earlier name of [`receiver`](Self::receiver).
+    #[doc(hidden)]
+    pub fn changes(&self) -> &Receiver<LeaseState> {
+        self.receiver()
     }
 
     /// Returns the latest state, which is [`Unknown`](LeaseState::Unknown) before the first answer. This call does not

@@ -107,7 +107,7 @@ impl StateWatch {
     /// [`State::incomplete`](crate::State::incomplete). The answer is of the moment of the last call that looked for a
     /// batch, whether it found one or not.
     ///
-    /// This can change while no entry does. [`ready`](Self::ready) signals that too.
+    /// This can change while no entry does. [`receiver`](Self::receiver) signals that too.
     pub fn incomplete(&self) -> Option<Incomplete> {
         self.reported.lock().incomplete.clone()
     }
@@ -161,8 +161,14 @@ impl StateWatch {
 
     /// Returns a channel for `crossbeam_channel::select!`. It is ready when there may be a batch or another answer of
     /// [`incomplete`](Self::incomplete), and when the node has stopped. Call [`try_recv`](Self::try_recv) then.
-    pub fn ready(&self) -> &Receiver<()> {
+    pub fn receiver(&self) -> &Receiver<()> {
         &self.ready
+    }
+
+    /// The earlier name of [`receiver`](Self::receiver).
+    #[doc(hidden)]
+    pub fn ready(&self) -> &Receiver<()> {
+        self.receiver()
     }
 }
 

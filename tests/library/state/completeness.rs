@@ -32,7 +32,7 @@ fn a_node_that_is_cut_off_calls_no_view_complete_that_lacks_a_member() {
     let mut entries = watch.try_recv().unwrap().len();
     let mut follow_until = |count: usize, is_complete: bool| {
         while entries != count || watch.incomplete().is_none() != is_complete {
-            watch.ready().recv_timeout(TIMEOUT).unwrap();
+            watch.receiver().recv_timeout(TIMEOUT).unwrap();
             for change in watch.try_recv().unwrap_or_default() {
                 match change {
                     nodosum::StateChange::Set(_) => entries += 1,
@@ -214,7 +214,7 @@ fn a_voter_that_reaches_no_seed_does_not_count_as_voting() {
     assert!(error.to_string().contains("seed"), "{error}");
     assert!(!lost.majority());
 
-    lost.join(&[first.quic_addr().to_string()], TIMEOUT)
+    lost.join_cluster(&[first.quic_addr().to_string()], TIMEOUT)
         .unwrap();
     lost.wait_voting(TIMEOUT).unwrap();
 }

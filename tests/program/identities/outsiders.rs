@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command};
 
-use nodosum::{EnrollError, Enrollment, Fingerprint, IssuerRefusal, Ready, StartError};
+use nodosum::{EnrollError, Enrollment, IssuerRefusal, Ready, StartError};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::*;
@@ -79,7 +79,7 @@ fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start()
     let key = KeyPair::generate().unwrap();
     let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
     let present = identity(&ca, "n3", &key, SystemTime::now() + DAY);
-    let list = [Fingerprint(present.fingerprint())];
+    let list = [present.certificate_fingerprint()];
     let start = || {
         member(&ca, "n1")
             .issuer(&ca)

@@ -261,7 +261,7 @@ fn take_turns(node: &Node, name: &str) {
             if !lease.is_held() {
                 break;
             }
-            tell(format_args!("held {name} {} {now}", lease.fence()));
+            tell(format_args!("held {name} {} {now}", lease.fencing_token()));
         }
     }
 }

@@ -208,10 +208,11 @@ impl Member {
     ) -> Result<Self, String> {
         let builder = Node::builder(ca.identity(&name(index), VALID_FOR).map_err(text)?);
         let app = builder.register(APP).map_err(text)?;
-        app.on_request_inline(|request| {
+        app.on_inline_request(|request| {
             HANDLED.fetch_add(1, Relaxed);
             Ok(request.payload.clone())
-        });
+        })
+        .map_err(text)?;
 
         let node = builder
             .max_connections(crowd.max_connections)
@@ -229,7 +230,10 @@ impl Member {
 
     /// Reads the new events. They have their own times, so no thread has to wait for them and disturb the nodes.
     fn catch_up(&mut self) -> Result<(), String> {
-        while let Some(event) = self.events.as_ref().and_then(Events::try_recv) {
+        let Some(events) = &self.events else {
+            return Ok(());
+        };
+        for event in events.receiver().try_iter() {
             match event.kind {
                 EventKind::MemberDead { node, .. } => _ = self.deaths.insert(node, event.at),
                 EventKind::Lagged { .. } => return Err(format!("{} lost events", self.node.id())),

@@ -216,7 +216,8 @@ fn start(count: usize, workers: usize) -> Result<Vec<Node>, String> {
 
 fn register(node: &Node) -> Result<App, String> {
     let app = node.register(APP).map_err(to_text)?;
-    app.on_request_inline(|request| Ok(request.payload.clone()));
+    app.on_inline_request(|request| Ok(request.payload.clone()))
+        .map_err(to_text)?;
     Ok(app)
 }
 

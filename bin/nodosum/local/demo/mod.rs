@@ -22,13 +22,13 @@ mod report;
 use std::{
     env, fs,
     net::{Ipv4Addr, SocketAddr},
-    ops::ControlFlow,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     process, thread,
     time::{Duration, Instant},
 };
 
+use crossbeam_channel::RecvTimeoutError;
 use nodosum::{
     App, ClusterName, EventKind, Identity, MemberStatus, Node, NodeId, NotReady, Profile, Ready,
     Side,
@@ -345,10 +345,11 @@ impl Demo {
                 )));
             }
 
-            let ControlFlow::Continue(event) = events.next_within(SLICE) else {
+            let received = events.receiver().recv_timeout(SLICE);
+            if received == Err(RecvTimeoutError::Disconnected) {
                 return Err(Failure::failed("a node stopped unexpectedly"));
-            };
-            if let Some(event) = event
+            }
+            if let Ok(event) = received
                 && let EventKind::MemberSuspect { node, reason } = event.kind
                 && node == *victim
             {

@@ -118,7 +118,7 @@ impl World {
 
         if let Some(stored) = &host.disk.stored
             && host.storage == Storage::Nothing
-            && stored.fingerprint() != process.own.identity().fingerprint()
+            && stored.certificate_fingerprint() != process.own.identity().certificate_fingerprint()
             && process.renewal.status(&process.own).save_error.is_none()
         {
             return Err(format!(

@@ -194,7 +194,7 @@ impl World {
         }
         self.count("denials");
 
-        let certificate = Fingerprint(identity.fingerprint());
+        let certificate = identity.certificate_fingerprint();
         let entry = match self.rng.below(3) {
             0 => identity.key_fingerprint(),
             1 => Fingerprint::of_node(identity.node()),

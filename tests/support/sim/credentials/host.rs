@@ -170,7 +170,8 @@ impl Host {
 
 impl Process {
     pub(super) fn install(&mut self, now: Instant, own: Credentials) {
-        let is_new = own.identity().fingerprint() != self.own.identity().fingerprint();
+        let is_new = own.identity().certificate_fingerprint()
+            != self.own.identity().certificate_fingerprint();
         self.own = own;
         self.renewal.handle_installed(now, is_new);
     }
