@@ -1,20 +1,16 @@
 //! A chat between several terminals. Lines travel as messages, and who is there is shared state. It shows how a program
 //! waits for both at the same time. Type `/me at lunch` to change what the others see of you.
 //!
-//! Run the first three commands once, in the checkout. Then run each of the last two in its own
-//! terminal:
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own terminal:
 //!
 //! ```sh
-//! cargo run -- tls ca create --cluster chat --out target/chat/ca
-//! cargo run -- tls cert create --ca target/chat/ca --node n1 --out target/chat/n1
-//! cargo run -- tls cert create --ca target/chat/ca --node n2 --out target/chat/n2
-//!
-//! cargo run --example chat -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example chat -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example chat -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example chat -- n2 127.0.0.1:7956 127.0.0.1:7946
 //! ```
 //!
-//! The first argument is the directory with ca.pem, node.pem and node.key. The second is the
-//! address of this node. All others are the addresses of nodes that are already running.
+//! The first argument is the name of this node, and the second its address. All others are the addresses of nodes that
+//! are already running.
 
 #![expect(
     clippy::print_stdout,
@@ -22,10 +18,10 @@
     reason = "it talks to a person"
 )]
 
-use std::{error::Error, io, time::Duration};
+use std::{env, error::Error, io, time::Duration};
 
 use nodosum::{
-    Identity, Node, State, StateChange, StateError,
+    Identity, Node, Secret, State, StateChange, StateError,
     crossbeam_channel::{Receiver, bounded, select},
 };
 
@@ -45,12 +41,15 @@ pub(crate) fn describe(change: &StateChange) -> String {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut args = std::env::args().skip(1);
-    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-        return Err("usage: chat TLS-DIR IP:PORT [SEED]...".into());
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: chat NAME IP:PORT [SEED]...".into());
     };
+    let secret: Secret = env::var("NODOSUM_SECRET")
+        .map_err(|_| "set NODOSUM_SECRET")?
+        .parse()?;
 
-    let node = Node::builder(Identity::from_dir(tls_dir)?)
+    let node = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args)
         .start()?;
@@ -59,11 +58,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let presence = node.state().watch(PRESENCE);
 
     let lines = stdin_lines()?;
-    println!(
-        "{} at {}; type, or end with Ctrl-D",
-        node.id(),
-        node.quic_addr()
-    );
+    println!("{} at {}", node.id(), node.quic_addr());
+    println!("type, or end with Ctrl-D");
 
     loop {
         select! {
@@ -82,7 +78,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 let message = message?;
                 println!("{}: {}", message.from, String::from_utf8_lossy(&message.payload));
             }
-            recv(presence.ready()) -> ready => {
+            recv(presence.receiver()) -> ready => {
                 ready?;
                 for change in presence.try_recv().unwrap_or_default() {
                     println!("{}", describe(&change));

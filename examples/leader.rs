@@ -1,13 +1,14 @@
 //! Leader election. All nodes run the same program and want serial numbers, but only the leader counts. The others
 //! forward their requests to it. If it stops, another node goes on.
 //!
-//! Create certificates as in `chat.rs`, also for `n3`. Then run each of these commands in its own
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own
 //! terminal, and end or stop (Ctrl-Z) the one that leads:
 //!
 //! ```sh
-//! cargo run --example leader -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example leader -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
-//! cargo run --example leader -- target/chat/n3 127.0.0.1:7966 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example leader -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example leader -- n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example leader -- n3 127.0.0.1:7966 127.0.0.1:7946
 //! ```
 
 #![expect(
@@ -18,6 +19,7 @@
 )]
 
 use std::{
+    env,
     error::Error,
     fs::File,
     io::{self, Read as _, Seek as _, Write as _},
@@ -28,7 +30,7 @@ use std::{
 };
 
 use nodosum::{
-    App, CampaignEvent, Identity, Lease, LeaseWatch, Node,
+    App, CampaignEvent, Identity, Lease, LeaseWatch, Node, Secret,
     crossbeam_channel::{bounded, select, tick},
 };
 use parking_lot::Mutex;
@@ -40,13 +42,17 @@ use signal_hook::{
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let mut args = std::env::args().skip(1);
-    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-        return Err("usage: leader TLS-DIR IP:PORT [SEED]...".into());
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: leader NAME IP:PORT [SEED]...".into());
     };
+    let secret: Secret = env::var("NODOSUM_SECRET")
+        .map_err(|_| "set NODOSUM_SECRET")?
+        .parse()?;
 
-    let store = Path::new(&tls_dir).with_file_name("count");
-    let node = Node::builder(Identity::from_dir(tls_dir)?)
+    // This file stands for a database that all nodes can reach.
+    let store = env::temp_dir().join("nodosum-example-count");
+    let node = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args)
         .voters(["n1", "n2", "n3"])
@@ -77,7 +83,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let ticks = tick(Duration::from_millis(300));
     loop {
         select! {
-            recv(campaign.events()) -> event => match event? {
+            recv(campaign.receiver()) -> event => match event? {
                 CampaignEvent::Gained(lease) => {
                     *leading.lock() = Some(lease);
                     println!("{} leads", node.id());

@@ -2,11 +2,12 @@
 //! An instance disappears when its node withdraws it or is declared dead, and some seconds after its node has stopped.
 //! A client that is itself cut off keeps the instances that it has.
 //!
-//! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal:
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own terminal:
 //!
 //! ```sh
-//! cargo run --example registry -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example registry -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example registry -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example registry -- n2 127.0.0.1:7956 127.0.0.1:7946
 //! ```
 //!
 //! Type `add orders 10.0.0.7:80` or `remove orders`, and end with Ctrl-D.
@@ -18,9 +19,9 @@
     reason = "it talks to a person, and starts its own thread"
 )]
 
-use std::{collections::BTreeMap, error::Error, io, net::SocketAddr, thread, time::Duration};
+use std::{collections::BTreeMap, env, error::Error, io, net::SocketAddr, thread, time::Duration};
 
-use nodosum::{Identity, Node, NodeId, State, StateChange, StateError, StateWatch};
+use nodosum::{Identity, Node, NodeId, Secret, State, StateChange, StateError, StateWatch};
 
 /// A node that restarts within this time keeps its instances.
 const GRACE: Duration = Duration::from_secs(5);
@@ -59,7 +60,7 @@ impl Client {
     /// Waits until the instances have changed and the node is sure of them. Returns `None` when the node has stopped.
     pub(crate) fn next_instances(&mut self) -> Option<Vec<SocketAddr>> {
         loop {
-            self.watch.ready().recv().ok()?;
+            self.watch.receiver().recv().ok()?;
             for change in self.watch.try_recv().unwrap_or_default() {
                 self.apply(change);
             }
@@ -90,12 +91,15 @@ impl Client {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut args = std::env::args().skip(1);
-    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-        return Err("usage: registry TLS-DIR IP:PORT [SEED]...".into());
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: registry NAME IP:PORT [SEED]...".into());
     };
+    let secret: Secret = env::var("NODOSUM_SECRET")
+        .map_err(|_| "set NODOSUM_SECRET")?
+        .parse()?;
 
-    let node = Node::builder(Identity::from_dir(tls_dir)?)
+    let node = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args)
         .start()?;

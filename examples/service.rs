@@ -1,16 +1,19 @@
-//! A service as it would run in production. It reads its certificate from files, remembers the cluster across
-//! restarts, serves health checks and metrics, reloads its certificate at SIGHUP, and leaves gracefully at SIGTERM.
+//! A service as it would run in production. It remembers the cluster across restarts, serves health checks and
+//! metrics, reloads its certificate at SIGHUP, and leaves gracefully at SIGTERM.
 //! Its own work is small: each instance answers greetings, and greets another instance once a second.
 //!
-//! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal:
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own terminal:
 //!
 //! ```sh
-//! HTTP_ADDR=127.0.0.1:7948 cargo run --example service -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example service -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) HTTP_ADDR=127.0.0.1:7948 cargo run --example service -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example service -- n2 127.0.0.1:7956 127.0.0.1:7946
 //! ```
 //!
 //! | environment variable | meaning |
 //! |---|---|
+//! | `NODOSUM_SECRET` | the secret that all nodes share |
+//! | `TLS_DIR` | instead of the secret, a directory with `ca.pem`, `node.pem` and `node.key` |
 //! | `STATE_DIRECTORY` | where the node remembers the other members; systemd sets it for `StateDirectory=` |
 //! | `HTTP_ADDR` | where it serves `/readyz`, `/metrics` and the status page |
 //! | `RUST_LOG` | the log filter, by default `info` |
@@ -24,7 +27,7 @@
 use std::{env, error::Error, net::SocketAddr, path::PathBuf, thread, time::Duration};
 
 use nodosum::{
-    App, EventKind, Identity, Node, Ready,
+    App, EventKind, Identity, Node, NodeId, Ready, Secret,
     crossbeam_channel::{Receiver, bounded, select, tick},
 };
 use signal_hook::{
@@ -40,7 +43,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Config {
-    tls_dir: PathBuf,
+    name: NodeId,
+    tls_dir: Option<PathBuf>,
     bind: SocketAddr,
     seeds: Vec<String>,
     state_dir: Option<PathBuf>,
@@ -50,8 +54,8 @@ struct Config {
 impl Config {
     fn read() -> Result<Self, Box<dyn Error>> {
         let mut args = env::args().skip(1);
-        let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-            return Err("usage: service TLS-DIR IP:PORT [SEED]...".into());
+        let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+            return Err("usage: service NAME IP:PORT [SEED]...".into());
         };
         let http = match env::var("HTTP_ADDR") {
             Ok(addr) => Some(addr.parse()?),
@@ -59,12 +63,23 @@ impl Config {
         };
 
         Ok(Self {
-            tls_dir: tls_dir.into(),
+            name: name.parse()?,
+            tls_dir: env::var_os("TLS_DIR").map(PathBuf::from),
             bind: bind.parse()?,
             seeds: args.collect(),
             state_dir: env::var_os("STATE_DIRECTORY").map(PathBuf::from),
             http,
         })
+    }
+
+    fn identity(&self) -> Result<Identity, Box<dyn Error>> {
+        if let Some(dir) = &self.tls_dir {
+            return Ok(Identity::from_dir(dir)?);
+        }
+        let secret: Secret = env::var("NODOSUM_SECRET")
+            .map_err(|_| "set NODOSUM_SECRET or TLS_DIR")?
+            .parse()?;
+        Ok(Identity::from_secret(&secret, &self.name)?)
     }
 }
 
@@ -103,7 +118,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn start(config: &Config) -> Result<(Node, App), Box<dyn Error>> {
-    let mut builder = Node::builder(Identity::from_dir(&config.tls_dir)?)
+    let mut builder = Node::builder(config.identity()?)
+        .expect_node(config.name.as_str())
         .bind(config.bind)
         .seeds(&config.seeds);
     if let Some(dir) = &config.state_dir {
@@ -152,7 +168,7 @@ fn report(event: &EventKind) {
 
 /// Peers stay connected. If the new files are invalid, the node keeps its old certificate.
 fn reload_certificate(node: &Node, config: &Config) -> Result<(), Box<dyn Error>> {
-    node.renew_identity(Identity::from_dir(&config.tls_dir)?)?;
+    node.renew_identity(config.identity()?)?;
     Ok(())
 }
 

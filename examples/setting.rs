@@ -4,13 +4,14 @@
 //! leader for a moment: it takes a lease, and publishes the value with the fencing token as its version. Every node
 //! republishes the highest version that it sees. The setting then lives as long as any node does.
 //!
-//! Create certificates as in `chat.rs`, also for `n3`. Then run each of these commands in its own terminal, and type
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own terminal, and type
 //! new values:
 //!
 //! ```sh
-//! cargo run --example setting -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example setting -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
-//! cargo run --example setting -- target/chat/n3 127.0.0.1:7966 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example setting -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example setting -- n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example setting -- n3 127.0.0.1:7966 127.0.0.1:7946
 //! ```
 
 #![expect(
@@ -20,9 +21,9 @@
     reason = "it talks to a person, and starts its own thread"
 )]
 
-use std::{error::Error, io, thread, time::Duration};
+use std::{env, error::Error, io, thread, time::Duration};
 
-use nodosum::{Builder, Identity, Node, State, StateChange, StateEntry, StateError};
+use nodosum::{Builder, Identity, Node, Secret, State, StateChange, StateEntry, StateError};
 
 const KEY: &str = "setting";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,12 +113,15 @@ pub(crate) fn set(node: &Node, value: &str) -> Result<(), Box<dyn Error>> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut args = std::env::args().skip(1);
-    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-        return Err("usage: setting TLS-DIR IP:PORT [SEED]...".into());
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: setting NAME IP:PORT [SEED]...".into());
     };
+    let secret: Secret = env::var("NODOSUM_SECRET")
+        .map_err(|_| "set NODOSUM_SECRET")?
+        .parse()?;
 
-    let builder = Node::builder(Identity::from_dir(tls_dir)?)
+    let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args);
     let node = start(builder)?;

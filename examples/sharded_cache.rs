@@ -1,11 +1,12 @@
 //! A cache that is spread over all nodes. Two nodes keep each value, so one of them may die.
 //!
-//! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal. Type
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own terminal. Type
 //! `colour=red` in one of them and `colour` in the other:
 //!
 //! ```sh
-//! cargo run --example sharded_cache -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example sharded_cache -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example sharded_cache -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example sharded_cache -- n2 127.0.0.1:7956 127.0.0.1:7946
 //! ```
 
 #![expect(
@@ -17,6 +18,7 @@
 
 use std::{
     collections::BTreeMap,
+    env,
     error::Error,
     io,
     sync::{Mutex, PoisonError},
@@ -24,7 +26,7 @@ use std::{
     time::Duration,
 };
 
-use nodosum::{App, Identity, Node};
+use nodosum::{App, Identity, Node, Secret};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
@@ -37,12 +39,15 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let mut args = std::env::args().skip(1);
-    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-        return Err("usage: sharded_cache TLS-DIR IP:PORT [SEED]...".into());
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: sharded_cache NAME IP:PORT [SEED]...".into());
     };
+    let secret: Secret = env::var("NODOSUM_SECRET")
+        .map_err(|_| "set NODOSUM_SECRET")?
+        .parse()?;
 
-    let builder = Node::builder(Identity::from_dir(tls_dir)?)
+    let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args);
 

@@ -1,12 +1,13 @@
 //! A work queue. Every node does jobs, and every node dispatches the jobs that it reads from its
 //! standard input. If a worker dies, another one does its job.
 //!
-//! Create certificates as in `chat.rs`. Then run each of these commands in its own terminal, and type
+//! Create a secret once, with `cargo run -- secret create --cluster demo > target/secret`.
+//! Then run each of these commands in its own terminal, and type
 //! numbers:
 //!
 //! ```sh
-//! cargo run --example work_queue -- target/chat/n1 127.0.0.1:7946
-//! cargo run --example work_queue -- target/chat/n2 127.0.0.1:7956 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example work_queue -- n1 127.0.0.1:7946
+//! NODOSUM_SECRET=$(cat target/secret) cargo run --example work_queue -- n2 127.0.0.1:7956 127.0.0.1:7946
 //! ```
 
 #![expect(
@@ -16,9 +17,9 @@
     reason = "it talks to a person, and starts its own threads"
 )]
 
-use std::{error::Error, io, thread, time::Duration};
+use std::{env, error::Error, io, thread, time::Duration};
 
-use nodosum::{App, Identity, Node, crossbeam_channel::bounded};
+use nodosum::{App, Identity, Node, Secret, crossbeam_channel::bounded};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
@@ -32,12 +33,15 @@ const DISPATCHERS: usize = 8;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let mut args = std::env::args().skip(1);
-    let (Some(tls_dir), Some(bind)) = (args.next(), args.next()) else {
-        return Err("usage: work_queue TLS-DIR IP:PORT [SEED]...".into());
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(bind)) = (args.next(), args.next()) else {
+        return Err("usage: work_queue NAME IP:PORT [SEED]...".into());
     };
+    let secret: Secret = env::var("NODOSUM_SECRET")
+        .map_err(|_| "set NODOSUM_SECRET")?
+        .parse()?;
 
-    let builder = Node::builder(Identity::from_dir(tls_dir)?)
+    let builder = Node::builder(Identity::from_secret(&secret, &name.parse()?)?)
         .bind(bind.parse()?)
         .seeds(args);
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Answers the application `upper`, and prints the living members whenever they change.
 
-Start it beside one node, and ask from another:
+Start the nodes of the README with their secret. Then run it beside one, and ask from another:
 
     NODOSUM_ADMIN=n1.sock python3 examples/worker.py
     nodosum request --to n1 --app upper hello --admin n2.sock

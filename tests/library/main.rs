@@ -21,6 +21,8 @@ mod nonblocking;
 mod outages;
 #[cfg(unix)]
 mod path_size;
+#[cfg(feature = "node")]
+mod payloads;
 #[cfg(unix)]
 mod refusals;
 #[cfg(unix)]

@@ -25,15 +25,30 @@ struct Program {
 }
 
 impl Program {
-    /// Starts the example as the node `node`, and returns it with its address.
+    /// Starts the example as the node `node`, and returns it with its address. The node uses a secret, unless the test
+    /// has made a certificate for it.
     fn start(lab: &Lab, example: &str, node: &str, seed: Option<&str>) -> (Self, String) {
-        lab.certify(node);
+        let secret = lab.path("secret");
+        if !secret.exists() {
+            fs::write(
+                &secret,
+                lab.done(&["secret", "create", "--cluster", "demo"]),
+            )
+            .unwrap();
+        }
+
         let built = Path::new(env!("CARGO_BIN_EXE_nodosum"));
         let binary = built.with_file_name("examples").join(example);
         assert!(binary.exists(), "run this first: cargo build --examples");
         let addr = free_addr().to_string();
-        let mut child = Command::new(binary)
-            .arg(lab.path(node))
+        let mut command = Command::new(binary);
+        if lab.path(node).exists() {
+            command.env("TLS_DIR", lab.path(node));
+        }
+        let mut child = command
+            .env("NODOSUM_SECRET", fs::read_to_string(secret).unwrap().trim())
+            .env("TMPDIR", lab.path(""))
+            .arg(node)
             .arg(&addr)
             .args(seed)
             .stdin(Stdio::piped())
@@ -102,6 +117,8 @@ impl Program {
 #[test]
 fn a_service_reloads_its_certificate_and_leaves_gracefully() {
     let lab = Lab::new("service");
+    lab.certify("n1");
+    lab.certify("n2");
     let (first, seed) = Program::start(&lab, "service", "n1", None);
     let (second, _) = Program::start(&lab, "service", "n2", Some(&seed));
     first.await_line("n2: hello n1");
@@ -121,6 +138,36 @@ fn a_service_reloads_its_certificate_and_leaves_gracefully() {
     second.end();
     first.await_line("n2 has left");
     first.end();
+}
+
+#[test]
+fn the_other_examples_start_with_a_secret_and_meet() {
+    let lab = Lab::new("secret-examples");
+    for (example, input, output) in [
+        ("service", "", "n2: hello n1"),
+        ("chat", "/me at lunch", "* n2 is at lunch"),
+        (
+            "registry",
+            "add orders 10.0.0.7:80",
+            "orders: [10.0.0.7:80]",
+        ),
+        ("setting", "blue", "n2 has set \"blue\""),
+    ] {
+        let (mut first, seed) = Program::start(&lab, example, "n1", None);
+        let (mut second, _) = Program::start(&lab, example, "n2", Some(&seed));
+        second.write(input);
+        first.await_line(output);
+        first.kill();
+        second.kill();
+    }
+}
+
+#[test]
+fn the_manual_shows_the_code_of_the_example_for_tokio() {
+    let manual = include_str!("../../docs/PROGRAMS.md");
+    let (_, rest) = manual.split_once("```rust\nasync fn").unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+    assert!(include_str!("../../examples/tokio/src/main.rs").contains(code));
 }
 
 #[test]

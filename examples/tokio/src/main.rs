@@ -1,0 +1,76 @@
+//! Requests and replies in a program with Tokio. Run it with `./run tokio`.
+//!
+//! Two nodes share one runtime with a single thread. So if a call of nodosum blocked that thread, no request would be
+//! answered, and the program would fail.
+
+use std::{error::Error, time::Duration};
+
+use nodosum::{
+    App, Identity, Node, NodeId, Ready, Secret,
+    errors::{RegisterError, RequestError},
+};
+use tokio::{runtime, task::JoinSet, time::sleep};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const REQUESTS: usize = 100;
+
+/// Together, the requests do not fit into the inbox of the server.
+const PAYLOAD_BYTES: usize = 32 << 10;
+
+fn main() -> Result<(), Box<dyn Error>> {
+    // Starting and stopping block, so they happen outside the runtime.
+    let secret = Secret::generate(&"shop".parse()?)?;
+    let server = Node::builder(Identity::from_secret(&secret, &"n1".parse()?)?).start()?;
+    let client = Node::builder(Identity::from_secret(&secret, &"n2".parse()?)?)
+        .seed(server.quic_addr().to_string())
+        .start()?;
+    client.wait_ready(Ready::Peers(1), TIMEOUT)?;
+
+    let runtime = runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    let serving = server.register("orders")?;
+    serve(&serving, runtime.handle().clone())?;
+
+    let asking = client.register("orders")?;
+    runtime.block_on(ask_many(&asking, server.id()))?;
+    println!("{REQUESTS} requests were answered");
+
+    client.shutdown(TIMEOUT);
+    server.shutdown(TIMEOUT);
+    Ok(())
+}
+
+async fn ask_many(orders: &App, shop: &NodeId) -> Result<(), Box<dyn Error>> {
+    let mut tasks = JoinSet::new();
+    for _ in 0..REQUESTS {
+        let orders = orders.clone();
+        let shop = shop.clone();
+        tasks.spawn(async move { ask(&orders, &shop, &vec![0; PAYLOAD_BYTES]).await });
+    }
+
+    while let Some(reply) = tasks.join_next().await {
+        assert_eq!(reply??, PAYLOAD_BYTES.to_string().as_bytes());
+    }
+    Ok(())
+}
+
+async fn ask(orders: &App, shop: &NodeId, order: &[u8]) -> Result<Vec<u8>, RequestError> {
+    orders.try_request(shop, order, TIMEOUT)?.await
+}
+
+fn serve(orders: &App, runtime: runtime::Handle) -> Result<(), RegisterError> {
+    orders.on_request_later(1, move |request, responder| {
+        runtime.spawn(async move {
+            let reply = handle(&request.payload).await;
+            // `reply` waits if the requester reads slowly.
+            tokio::task::spawn_blocking(move || responder.reply(Ok(reply)));
+        });
+    })
+}
+
+/// Stands for async work, such as a query of a database.
+async fn handle(order: &[u8]) -> Vec<u8> {
+    sleep(Duration::from_millis(50)).await;
+    order.len().to_string().into_bytes()
+}

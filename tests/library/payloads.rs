@@ -1,0 +1,45 @@
+//! Runs the manual's code for typed payloads.
+
+use std::error::Error;
+
+use nodosum::{App, NodeId, RegisterError};
+use serde::{Deserialize, Serialize};
+
+use crate::support::cluster::{Lab, TIMEOUT};
+
+#[derive(Serialize, Deserialize)]
+struct Order {
+    item: String,
+    #[serde(default)]
+    count: u32,
+}
+
+fn serve(orders: &App) -> Result<(), RegisterError> {
+    orders.on_request(4, |request| {
+        let order: Order = serde_json::from_slice(&request.payload).map_err(|it| it.to_string())?;
+        let receipt = format!("{} of {}", order.count, order.item);
+        serde_json::to_vec(&receipt).map_err(|it| it.to_string())
+    })
+}
+
+fn place(orders: &App, shop: &NodeId, order: &Order) -> Result<String, Box<dyn Error>> {
+    let reply = orders.request(shop, serde_json::to_vec(order)?, TIMEOUT)?;
+    Ok(serde_json::from_slice(&reply)?)
+}
+
+#[test]
+fn the_typed_request_of_the_manual_is_answered() {
+    let manual = include_str!("../../docs/PROGRAMS.md");
+    let (_, rest) = manual.split_once("```rust\n#[derive").unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+    assert!(include_str!("payloads.rs").contains(code));
+
+    let node = Lab::new("typed").builder("n1").start().unwrap();
+    let orders = node.register("orders").unwrap();
+    serve(&orders).unwrap();
+    let order = Order {
+        item: "tea".to_owned(),
+        count: 2,
+    };
+    assert_eq!(place(&orders, node.id(), &order).unwrap(), "2 of tea");
+}
