@@ -19,6 +19,17 @@ jobs:
       - uses: actions/checkout@v4
       - run: ./run test
 
+  dependents:
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [features, oldest-rust, tokio]
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: ./run ${{ matrix.command }}
+
   # `./run ports` type-checks the same suites for these two systems.
   library:
     strategy:

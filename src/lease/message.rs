@@ -94,7 +94,7 @@ pub(super) struct Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum AnswerBody {
     Ballots(Vec<Ballot>),
-    /// All held leases. Protocol version 1 also answers a watch with this list. A refusal looks like an empty list.
+    /// All held leases. Protocol version 2 also answers a watch with this list. A refusal looks like an empty list.
     List(BTreeMap<String, Holder>),
     Watched(BTreeMap<String, Occupancy>),
 }

@@ -1,6 +1,6 @@
 //! The bytes of the messages about leases.
 //!
-//! All kinds share one protobuf message, because protocol version 1 tells them apart by empty fields:
+//! All kinds share one protobuf message, because protocol version 2 tells them apart by empty fields:
 //!
 //! | `voters` | `claims` | `lease_micros` | kind |
 //! |---|---|---|---|
@@ -10,7 +10,7 @@
 //! | none | without names | | ballots |
 //! | none | with names, or none | | list of held leases, or news of the leases in `watched` |
 //!
-//! Protocol version 1 skips the fields that it does not know. It takes the kinds that have a field of their own for
+//! Protocol version 2 skips the fields that it does not know. It takes the kinds that have a field of their own for
 //! answers to the process 0, and so ignores them.
 
 use std::{
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::names::NodeId;
 
-/// Tags 1 to 6 belong to protocol version 1.
+/// Tags 1 to 6 belong to protocol version 2.
 #[derive(Clone, PartialEq, prost::Message)]
 struct MessageWire {
     #[prost(uint64, tag = "1")]
@@ -47,7 +47,7 @@ struct MessageWire {
     objection: String,
     #[prost(uint64, tag = "6")]
     process: u64,
-    /// 0 in protocol version 1, now 1.
+    /// 0 from nodes of protocol version 2, and 1 from later ones.
     #[prost(uint32, tag = "7")]
     version: u32,
     /// Above 0 while the voter waits after its start.
@@ -64,7 +64,7 @@ struct MessageWire {
     comparison: Option<ComparisonWire>,
 }
 
-/// Tags 1 to 5 belong to protocol version 1.
+/// Tags 1 to 5 belong to protocol version 2.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ClaimWire {
     /// Empty in a ballot, where `fence` identifies the claim.
@@ -364,7 +364,7 @@ fn encode_ballot(ballot: &Ballot) -> ClaimWire {
         Verdict::Granted => (GRANTED, 0),
         Verdict::Queued => (NOT_GRANTED, 0),
         Verdict::Full => (NOT_GRANTED, FULL),
-        // Protocol version 1 cannot yield. It takes this for `TooLow` and releases the claim, which frees the vote too.
+        // Protocol version 2 cannot yield. It takes this for `TooLow` and releases the claim, which frees the vote too.
         Verdict::Recalled => (ballot.fence.0.max(NOT_GRANTED), RECALLED),
         Verdict::TooLow { floor } => (floor.0.max(NOT_GRANTED), 0),
         Verdict::TooHigh { floor } => (floor.0.max(NOT_GRANTED), TOO_HIGH),

@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Follows who holds the lease `name`, without competing for it. The voters report each change at once. Voters that
-    /// speak protocol version 1 are asked five times in each lease time instead.
+    /// speak protocol version 2 are asked five times in each lease time instead.
     ///
     /// # Errors
     ///

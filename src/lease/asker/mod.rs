@@ -203,7 +203,7 @@ impl Asker {
 
     /// Repeats all claims to these voters.
     pub(super) fn renew(&self, now: Now, voters: &[NodeId], out: &mut Output) {
-        // Held leases get a request of their own, because a voter of protocol version 1 refuses a whole request for one
+        // Held leases get a request of their own, because a voter of protocol version 2 refuses a whole request for one
         // fence from a wrong clock.
         let (waiting, held): (Vec<&Claim>, Vec<&Claim>) =
             self.claims.values().partition(|claim| claim.is_waiting());

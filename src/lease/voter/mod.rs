@@ -268,7 +268,7 @@ impl Voter {
             return Err(Verdict::TooLow { floor: tail });
         }
 
-        // A fence from a wrong clock would raise all later ones. Protocol version 1 cannot choose a lower fence when it
+        // A fence from a wrong clock would raise all later ones. Protocol version 2 cannot choose a lower fence when it
         // is told to, so it gets more room.
         let allowed_ahead = match request.version {
             _ if is_holder || claim.follows_voters => MAX_AHEAD,
