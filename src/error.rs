@@ -472,8 +472,8 @@ pub enum RequestError {
     },
     /// This thread cannot wait for a reply, because the same thread may have to read that reply.
     /// The thread is running a function that you gave to
-    /// [`App::on_request_inline`](crate::App::on_request_inline),
-    /// [`App::on_message_inline`](crate::App::on_message_inline) or
+    /// [`App::on_inline_request`](crate::App::on_inline_request),
+    /// [`App::on_inline_message`](crate::App::on_inline_message) or
     /// [`App::request_then`](crate::App::request_then).
     ///
     /// If [`App::request`](crate::App::request) returns this error, the node has not sent the
@@ -482,8 +482,8 @@ pub enum RequestError {
     #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
     /// Too many requests to the peer are already waiting for a reply. Or the send queue is full,
-    /// and the caller is an inline handler, which cannot wait for room. The node did not send the
-    /// request.
+    /// and the caller cannot wait for room: an inline handler, or
+    /// [`App::try_request`](crate::App::try_request). The node did not send the request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
     /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
@@ -592,7 +592,7 @@ impl From<SendErrorKind> for RequestError {
     }
 }
 
-/// The reason why a call to a running node failed, for example [`Node::join`](crate::Node::join) or
+/// The reason why a call to a running node failed, for example [`Node::join_cluster`](crate::Node::join_cluster) or
 /// [`Node::set_tags`](crate::Node::set_tags).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -33,7 +33,7 @@
 //! - An asker that *yields* a vote keeps its claim, but ignores that voter's answers to all earlier requests. The voter
 //!   ends the vote only if it has answered no later request with it.
 //!
-//! The wall clock has no part in this. Nodes of protocol version 1 follow the same rules, except that they never yield.
+//! The wall clock has no part in this. Nodes of protocol version 2 follow the same rules, except that they never yield.
 //!
 //! **Why some node gets the lease.** If several nodes ask at once, the votes may be split. A voter that votes for one
 //! fence refuses all lower ones, and their askers release them and go to the end of the queue (`asker/bid.rs`). So the
@@ -176,6 +176,37 @@ impl Core {
     /// Ends a watch.
     pub fn unwatch(&mut self, id: WatchId) {
         self.observer.unwatch(id);
+    }
+
+    /// Checks whether a quorum has told the watch `id` that `fence` does not hold the lease `name`. The watch must have
+    /// begun after the release of that claim.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::NoMajority`], which names the other voters.
+    pub fn check_release(
+        &self,
+        now: Now,
+        id: WatchId,
+        name: &str,
+        fence: Fence,
+    ) -> Result<(), LeaseError> {
+        let confirmed = self.observer.voters_without(id, name, fence);
+        if confirmed.len() >= self.config.quorum() {
+            return Ok(());
+        }
+
+        let mut missing = Vec::new();
+        for voter in &self.config.voters {
+            if confirmed.contains(&voter) {
+                continue;
+            }
+            missing.push(match self.voter_state(now, voter) {
+                VoterState::Voting => format!("{voter}: it has not confirmed the release"),
+                state => format!("{voter}: {state}"),
+            });
+        }
+        Err(LeaseError::NoMajority(missing.join("; ")))
     }
 
     /// Asks the voters for all held leases. The caller must end the listing.

@@ -63,7 +63,7 @@ impl Node {
     /// # let node = Node::builder(identity).voters(["n1", "n2", "n3"]).start()?;
     /// # fn work_a_little(_: u64) {}
     /// let campaign = node.campaign("leader")?;
-    /// for event in campaign.events() {
+    /// for event in campaign.receiver() {
     ///     match event {
     ///         CampaignEvent::Gained(lease) => {
     ///             while lease.is_held() {
@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Follows who holds the lease `name`, without competing for it. The voters report each change at once. Voters that
-    /// speak protocol version 1 are asked five times in each lease time instead.
+    /// speak protocol version 2 are asked five times in each lease time instead.
     ///
     /// # Errors
     ///

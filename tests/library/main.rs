@@ -16,10 +16,13 @@ mod isolation;
 mod keys;
 #[cfg(target_os = "linux")]
 mod large;
+mod nonblocking;
 #[cfg(unix)]
 mod outages;
 #[cfg(unix)]
 mod path_size;
+#[cfg(feature = "node")]
+mod payloads;
 #[cfg(unix)]
 mod refusals;
 #[cfg(unix)]
