@@ -208,7 +208,7 @@ fn connect() -> Outcome<Pair> {
     let there = first.register("bench")?;
     there
         .on_inline_request(|request| Ok(request.payload.clone()))
-        .unwrap();
+        .expect("the application is new");
     let here = second.register("bench")?;
     Ok(Pair {
         peer: first.id().clone(),
