@@ -206,9 +206,7 @@ fn connect() -> Outcome<Pair> {
         .start()?;
     second.wait_ready(Ready::Peers(1), TIMEOUT)?;
     let there = first.register("bench")?;
-    there
-        .on_inline_request(|request| Ok(request.payload.clone()))
-        .unwrap();
+    there.on_inline_request(|request| Ok(request.payload.clone()))?;
     let here = second.register("bench")?;
     Ok(Pair {
         peer: first.id().clone(),

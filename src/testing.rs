@@ -23,8 +23,8 @@
 //! assert_eq!(known_to_n1(&cluster), 0);
 //! ```
 //!
-//! A node takes about @FD@ Many systems allow a process only
-//! 1,024, which all parallel tests share; `ulimit -n` raises that.
+//! A node takes 5 file descriptors on Linux, and 2 or 3 more for each peer. So three nodes take about 30, and ten take
+//! 230 to 320. Many systems allow a process only 1,024, which all parallel tests share; `ulimit -n` raises that.
 //!
 //! Like an assertion, every function here panics with a reason if it fails.
 

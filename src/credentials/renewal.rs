@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Credentials;
 use crate::{
-    names::observe::certificates::{CertificateSource, CertificateStatus, TrustReport},
+    observe::certificates::{CertificateSource, CertificateStatus, TrustReport},
     trust::{Identity, Setback, Unsaved},
 };
 
