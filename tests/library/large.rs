@@ -133,11 +133,11 @@ fn a_steady_load_loses_nothing_while_connections_give_way() {
     let handled = Arc::new(AtomicUsize::new(0));
     for (_, app) in &nodes {
         let handled = Arc::clone(&handled);
-        app.on_inline_request(move |request| {
+        // Only the released form replaces a handler.
+        app.on_request_inline(move |request| {
             handled.fetch_add(1, Relaxed);
             Ok(request.payload.clone())
-        })
-        .unwrap();
+        });
     }
     let load = nodes.iter().map(|(node, app)| {
         let (app, others, stop) = (app.clone(), others(node), Arc::clone(&stop));
@@ -174,18 +174,17 @@ fn an_inline_handler_does_not_wait_for_a_member_without_a_connection() {
     // A thread that waits for a reply runs inline handlers, so the slow member must not ask.
     let asks = |other: &&(Node, App)| other.0.id() != node.id() && *other.0.id() != far;
     let asking = nodes.iter().find(asks).unwrap();
-    slow.1
-        .on_inline_request(move |_| {
-            let _ = is_released.recv_timeout(TIMEOUT);
-            Ok(Vec::new())
-        })
-        .unwrap();
+    // Only the released form replaces a handler.
+    slow.1.on_request_inline(move |_| {
+        let _ = is_released.recv_timeout(TIMEOUT);
+        Ok(Vec::new())
+    });
     let pending = Mutex::new(app.request_async(&far, "x", TIMEOUT).ok());
-    app.on_inline_request(move |_| {
+    // Only the released form replaces a handler.
+    app.on_request_inline(move |_| {
         let reply = pending.lock().unwrap().take().unwrap();
         Ok(format!("{:?}", reply.wait()).into_bytes())
-    })
-    .unwrap();
+    });
     let outcome = asking.1.request(node.id(), "go", TIMEOUT).unwrap();
     let outcome = String::from_utf8(outcome).unwrap();
     drop(release);
@@ -276,11 +275,11 @@ fn a_call_that_got_no_connection_in_time_ends_then_and_never_arrives() {
     let arrived = Arc::new(Mutex::new(BTreeSet::new()));
     for (_, app) in &nodes {
         let arrived = Arc::clone(&arrived);
-        app.on_inline_request(move |request| {
+        // Only the released form replaces a handler.
+        app.on_request_inline(move |request| {
             assert!(arrived.lock().unwrap().insert(request.payload.clone()));
             Ok(Vec::new())
-        })
-        .unwrap();
+        });
     }
     let (mut refused, mut answered) = (Vec::new(), Vec::new());
     for (node, app) in &nodes {
