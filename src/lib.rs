@@ -258,7 +258,7 @@ pub mod program {
             json,
             text::{bytes, clean, duration, plural},
         },
-        node::check_seed,
+        node::{check_seed, default_state_capacity},
         observe::rows::Counters,
         pure::Rng,
         sys::{
@@ -292,10 +292,9 @@ pub mod unversioned {
     #[cfg(feature = "http")]
     pub use crate::sys::process::cpu_time;
     pub use crate::{
-        cluster, lease, membership, mesh, names::ConnectionId, node::check_seed,
-        node::default_state_capacity, pure::Rng, roster, strain::Strain, sys::address::connected,
-        sys::address::is_here, sys::group, sys::text_file, sys::threads::spawn_for_app,
-        sys::udp::forbid_fragments, trust, wire::record,
+        cluster, lease, membership, mesh, names::ConnectionId, node::check_seed, pure::Rng, roster,
+        strain::Strain, sys::address::connected, sys::address::is_here, sys::group, sys::text_file,
+        sys::threads::spawn_for_app, sys::udp::forbid_fragments, trust, wire::record,
     };
 }
 

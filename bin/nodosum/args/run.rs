@@ -164,5 +164,5 @@ pub(crate) const DEFAULT_FILTER: &str = "info,quiche=warn";
 
 /// Returns the library's default for `--state-capacity`, in MiB.
 fn default_state_capacity() -> String {
-    (nodosum::unversioned::default_state_capacity() >> 20).to_string()
+    (nodosum::program::default_state_capacity() >> 20).to_string()
 }
