@@ -582,6 +582,9 @@ impl World {
             if answer_to.is_none() {
                 self.tally.count("syncs_not_begun");
                 process.cluster.handle_sync_broken(id);
+            } else if let Some((conn, end)) = open {
+                // The transport closes a connection whose queue is full, so the peer does not wait for ever.
+                self.close(conn, end, CloseCode::Overloaded);
             }
             return;
         };
