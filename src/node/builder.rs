@@ -31,6 +31,7 @@ const MIN_CONNECTIONS: usize = 3;
 const STATE_CAPACITY: usize = 256 << 20;
 
 /// Returns the default of [`Builder::state_capacity`]. It leaves most of a container's memory to the application and to the buffers of connections.
+#[allow(unreachable_pub, reason = "it is exported only for the program")]
 pub fn default_state_capacity() -> usize {
     group::memory().map_or(STATE_CAPACITY, |all| STATE_CAPACITY.min(all / 4))
 }

@@ -46,7 +46,9 @@ use crate::{
 };
 
 pub use crate::reactor::commands::LeaveReport;
-pub use builder::{Builder, Profile, default_state_capacity};
+#[cfg(feature = "node")]
+pub use builder::default_state_capacity;
+pub use builder::{Builder, Profile};
 pub use calls::JoinOutcome;
 pub use checks::check_seed;
 pub use enrollment::{Enrollment, StateLock, roster_in};
