@@ -110,7 +110,20 @@ impl Program {
     /// Ends the program as a service manager does. It must end without an error.
     fn end(mut self) {
         self.signal(Signal::TERM);
-        assert!(self.child.wait().unwrap().success());
+        let mut status = None;
+        eventually("the program ends", || {
+            status = self.child.try_wait().unwrap();
+            status.is_some()
+        });
+        assert!(status.unwrap().success(), "{status:?}");
+    }
+}
+
+impl Drop for Program {
+    /// A test that fails must not leave its programs running.
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
