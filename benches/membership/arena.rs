@@ -180,6 +180,7 @@ struct SyncOnWire {
     end: u8,
     entries: Vec<SyncEntry>,
     known: Known,
+    omitted: Vec<NodeId>,
     stream: Option<u64>,
     tries: u8,
 }
@@ -1328,12 +1329,7 @@ impl Arena {
                 connection,
                 kind,
                 entries,
-            } => match kind {
-                SyncKind::Request(known) => self.send_sync(index, connection, None, known, entries),
-                SyncKind::Response { stream } => {
-                    self.send_sync(index, connection, Some(stream), Known::default(), entries)
-                }
-            },
+            } => self.send_sync(index, connection, kind, entries),
             cluster::Action::Ping { connection } => {
                 if let Some((conn, end)) = self.find(index, connection)
                     && self.is_up(conn, end)
@@ -1590,14 +1586,11 @@ impl Arena {
         self.settle(to);
     }
 
-    fn send_sync(
-        &mut self,
-        index: u32,
-        id: ConnectionId,
-        answer_to: Option<u64>,
-        known: Known,
-        entries: Vec<SyncEntry>,
-    ) {
+    fn send_sync(&mut self, index: u32, id: ConnectionId, kind: SyncKind, entries: Vec<SyncEntry>) {
+        let (answer_to, known, omitted) = match kind {
+            SyncKind::Request(known) => (None, known, Vec::new()),
+            SyncKind::Response { stream, omitted } => (Some(stream), Known::default(), omitted),
+        };
         let open = self
             .find(index, id)
             .filter(|(conn, end)| self.is_up(*conn, *end));
@@ -1611,6 +1604,7 @@ impl Arena {
             return;
         };
         let marks = 8 * known.marks.len();
+        let names: usize = omitted.iter().map(|node| node.as_str().len() + 1).sum();
         let bytes: usize = entries
             .iter()
             .map(|entry| {
@@ -1618,7 +1612,8 @@ impl Arena {
                 signed.payload.len() + signed.signature.len() + CERTIFICATE_BYTES + 16
             })
             .sum::<usize>()
-            + marks;
+            + marks
+            + names;
         let node = &mut self.nodes[index as usize];
         node.streams += 1;
         node.sync_bytes += bytes as u64;
@@ -1629,6 +1624,7 @@ impl Arena {
             end: 1 - end,
             entries,
             known,
+            omitted,
             stream,
             tries: 0,
         };
@@ -1676,6 +1672,7 @@ impl Arena {
         }
         let now = self.local();
         if let Some(Brain::Whole(cluster)) = &mut self.nodes[to as usize].brain {
+            cluster.handle_omitted(&sync.omitted);
             cluster.handle_entries(now, id, entries);
             match sync.stream {
                 Some(stream) => cluster.handle_sync_request(now, id, stream, sync.known),

@@ -30,6 +30,9 @@ pub enum SyncKind {
     Response {
         /// The stream on which the request arrived.
         stream: u64,
+        /// The living members that the peer lacks, and that this node is too busy to send. The peer passes them to
+        /// [`Cluster::handle_omitted`].
+        omitted: Vec<NodeId>,
     },
 }
 
@@ -94,15 +97,9 @@ impl Cluster {
         // A peer that has just started knows only itself.
         let is_new = known.marks.len() == 1;
         let (mut entries, is_behind) = self.swim.missing_entries(Some(&peer), known.marks);
+        let mut omitted = Vec::new();
         if is_new && self.swim.is_large() && self.swim.strain().is_high() {
-            // This node is busy, and hundreds of nodes may be joining through it. So it sends
-            // only its own record and those of the peer's near members. The peer can ask these
-            // members for the rest.
-            let near = self.mesh.near_members_of(&peer);
-            entries.retain(|entry| {
-                let node = &entry.record.record.node;
-                near.contains(node) || *node == self.swim.me().record.node
-            });
+            omitted = self.abridge(&peer, &mut entries);
         }
 
         if !known.is_asked_back {
@@ -112,7 +109,7 @@ impl Cluster {
             }
         }
 
-        let kind = SyncKind::Response { stream };
+        let kind = SyncKind::Response { stream, omitted };
         self.actions.push_back(Action::SendSync {
             connection,
             kind,
@@ -123,6 +120,26 @@ impl Cluster {
         if !is_behind {
             self.on_synced(now, &peer);
         }
+    }
+
+    /// Keeps only the entries of this node and of the near members of `peer`, and returns the living among the others.
+    ///
+    /// Hundreds of nodes may be joining through this one. They can ask their near members for the rest, and the names
+    /// tell them what to wait for.
+    fn abridge(&self, peer: &NodeId, entries: &mut Vec<SyncEntry>) -> Vec<NodeId> {
+        let near = self.mesh.near_members_of(peer);
+        let own = &self.swim.me().record.node;
+
+        let mut omitted = Vec::new();
+        entries.retain(|entry| {
+            let node = &entry.record.record.node;
+            let is_kept = near.contains(node) || node == own;
+            if !is_kept && entry.status.is_here() {
+                omitted.push(node.clone());
+            }
+            is_kept
+        });
+        omitted
     }
 
     /// Handles the end of the peer's response to this node's sync.

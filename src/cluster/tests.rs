@@ -85,7 +85,7 @@ fn syncs(cluster: &mut Cluster, now: Instant) -> Vec<(Option<u64>, Known, Vec<No
         Action::SendSync { kind, entries, .. } => {
             let (stream, known) = match kind {
                 SyncKind::Request(known) => (None, known),
-                SyncKind::Response { stream } => (Some(stream), Known::default()),
+                SyncKind::Response { stream, .. } => (Some(stream), Known::default()),
             };
             let nodes = entries.iter().map(|it| it.record.record.node.clone());
             Some((stream, known, nodes.collect()))

@@ -77,7 +77,8 @@ impl Reactor {
                 log::debug!(target: "swim", connection:%, frames = frames.len(); "sync request");
                 WorkerCommand::StartSync(frames)
             }
-            SyncKind::Response { stream } => {
+            SyncKind::Response { stream, omitted } => {
+                frames.extend(SyncFrame::omitted(&omitted).map(SyncFrame::encode));
                 frames.extend(member_frames(&Known::default(), entries));
                 log::debug!(target: "swim", connection:%, frames = frames.len(); "sync response");
                 WorkerCommand::AnswerSync { stream, frames }
@@ -118,6 +119,7 @@ impl Reactor {
                 known.marks.extend(part.marks.into_iter().take(room));
                 known.is_asked_back = part.is_asked_back;
             }
+            SyncFrame::Omitted(nodes) => self.cluster.handle_omitted(&nodes),
             SyncFrame::Keyring(_) | SyncFrame::Unknown => {}
         }
     }

@@ -238,6 +238,10 @@ pub enum Control {
 /// fits into [`MAX_CONTROL_BYTES`].
 const MAX_MARKS: usize = 1_000;
 
+/// The maximum number of names in one [`SyncFrame::Omitted`]. A name has at most 63 bytes, so the frame fits into
+/// [`MAX_CONTROL_BYTES`].
+const MAX_OMITTED: usize = 100;
+
 /// The request of a sync. It lists the records that the asking node already has. The other node answers with all other
 /// records.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -278,6 +282,8 @@ pub enum SyncFrame {
     Entry(Entry),
     /// A part of the list of records that the asking node already has; see [`Known`].
     Known(Known),
+    /// Living members whose entries a busy node has left out of its response.
+    Omitted(Vec<NodeId>),
     /// A frame that this version does not know. The peer has a newer version. The receiver ignores the frame.
     Unknown,
 }
@@ -324,7 +330,7 @@ struct EntryWire {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct SyncWire {
-    #[prost(oneof = "SyncBody", tags = "1, 2, 3")]
+    #[prost(oneof = "SyncBody", tags = "1, 2, 3, 4")]
     body: Option<SyncBody>,
 }
 
@@ -336,6 +342,9 @@ enum SyncBody {
     Entry(EntryWire),
     #[prost(message, tag = "3")]
     Known(Known),
+    /// The names, with a space between two.
+    #[prost(string, tag = "4")]
+    Omitted(String),
 }
 
 impl Control {
@@ -451,6 +460,13 @@ impl SyncFrame {
         })
     }
 
+    /// Splits the names of omitted members into frames that fit the size limit.
+    pub fn omitted(nodes: &[NodeId]) -> impl Iterator<Item = Self> + '_ {
+        nodes
+            .chunks(MAX_OMITTED)
+            .map(|nodes| Self::Omitted(nodes.to_vec()))
+    }
+
     /// Encodes the frame.
     pub fn encode(self) -> Vec<u8> {
         let body = match self {
@@ -469,6 +485,10 @@ impl SyncFrame {
                 })
             }
             Self::Known(known) => SyncBody::Known(known),
+            Self::Omitted(nodes) => {
+                let names: Vec<&str> = nodes.iter().map(NodeId::as_str).collect();
+                SyncBody::Omitted(names.join(" "))
+            }
             Self::Unknown => return SyncWire { body: None }.encode_to_vec(),
         };
         SyncWire { body: Some(body) }.encode_to_vec()
@@ -486,8 +506,21 @@ impl SyncFrame {
             Some(SyncBody::Keyring(bytes)) => Ok(Self::Keyring(bytes)),
             Some(SyncBody::Entry(entry)) => Self::from_entry(entry),
             Some(SyncBody::Known(known)) => Ok(Self::Known(known)),
+            Some(SyncBody::Omitted(names)) => Self::from_omitted(&names),
             None => Ok(Self::Unknown),
         }
+    }
+
+    fn from_omitted(names: &str) -> Result<Self, DecodeError> {
+        let invalid = || DecodeError::field("sync frame", "omitted");
+        let mut nodes = Vec::new();
+        for name in names.split(' ') {
+            if nodes.len() == MAX_OMITTED {
+                return Err(invalid());
+            }
+            nodes.push(name.parse().map_err(|_| invalid())?);
+        }
+        Ok(Self::Omitted(nodes))
     }
 
     fn from_entry(entry: EntryWire) -> Result<Self, DecodeError> {
@@ -596,6 +629,25 @@ mod tests {
                 Ok(Some(frame))
             );
         }
+    }
+
+    #[test]
+    fn the_longest_names_of_omitted_members_fit_their_frames() {
+        let nodes: Vec<NodeId> = (0..250)
+            .map(|number| format!("n{number:062}").parse().unwrap())
+            .collect();
+
+        let mut decoded = Vec::new();
+        for frame in SyncFrame::omitted(&nodes) {
+            let Ok(SyncFrame::Omitted(part)) = SyncFrame::decode(&frame.encode()) else {
+                panic!("the frame has not survived");
+            };
+            decoded.extend(part);
+        }
+        assert_eq!(decoded, nodes);
+
+        let too_many = vec!["n1".parse().unwrap(); MAX_OMITTED + 1];
+        assert!(SyncFrame::decode(&SyncFrame::Omitted(too_many).encode()).is_err());
     }
 
     #[test]

@@ -561,8 +561,11 @@ impl World {
                     status: statuses[input.index(4)],
                     forced: input.one_in(4).then(|| Box::new(Self::forced(input))),
                 });
-                let entries = entries.collect();
+                let entries: Vec<_> = entries.collect();
                 let stream = input.one_in(2).then_some(4);
+                if let Some(first) = entries.first().filter(|_| stream.is_none()) {
+                    core.handle_omitted(std::slice::from_ref(&first.record.record.node));
+                }
                 core.handle_entries(now, connection, entries);
                 let known = Known {
                     marks: (0..input.byte() % 3).map(u64::from).collect(),

@@ -6,7 +6,7 @@
 //!
 //! If too few answer, the losses stay. When the majority is back, the rest may be on its way too, so this node waits for
 //! [`RECOVERY`] before it accepts what is still missing. The same holds after a restart, for the members that it
-//! remembers as living.
+//! remembers as living, and for those whose entries a busy seed has omitted.
 
 use std::{
     collections::BTreeSet,
@@ -86,6 +86,15 @@ impl Losses {
         }
     }
 
+    /// Adds a member that a peer takes for living, and of which this node knows no such thing.
+    fn expect(&mut self, node: &NodeId) {
+        if self.missing.insert(node.clone()) {
+            self.uncounted.insert(node.clone());
+        }
+        self.remembered.remove(node);
+        self.recovery = Recovery::Due;
+    }
+
     /// Returns false if the member was not missing.
     fn remove(&mut self, node: &NodeId) -> bool {
         self.uncounted.remove(node);
@@ -111,12 +120,22 @@ impl Cluster {
         for entry in entries {
             let node = &entry.record.record.node;
             if entry.status.is_here() && self.status(node) == Some(MemberStatus::Dead) {
-                let losses = &mut self.contact.losses;
-                if losses.missing.insert(node.clone()) {
-                    losses.uncounted.insert(node.clone());
-                }
-                losses.remembered.remove(node);
-                losses.recovery = Recovery::Due;
+                self.contact.losses.expect(node);
+            }
+        }
+    }
+
+    /// Handles the names of living members whose entries a peer has left out of its response to a sync.
+    pub fn handle_omitted(&mut self, nodes: &[NodeId]) {
+        // Only a node that knows nobody gets such a response. So a peer cannot keep a view incomplete with names.
+        if self.contact.joining.is_over() {
+            return;
+        }
+
+        let max_members = self.swim.config().max_members;
+        for node in nodes {
+            if self.swim.member(node).is_none() && self.contact.losses.missing.len() < max_members {
+                self.contact.losses.expect(node);
             }
         }
     }

@@ -362,3 +362,28 @@ fn later_versions_of_the_state_are_announced_only_while_a_member_is_out_of_reach
     }
     assert_eq!(announced(&node), Some(2));
 }
+
+#[test]
+fn members_that_a_busy_seed_has_omitted_are_awaited() {
+    let mut node = Transcript::new(&[], &[2]);
+    let seed = node.connect(2, 1);
+    node.cluster.handle_omitted(&[name(3), name(4)]);
+    let standing = node.sync(seed, &[]);
+    assert_eq!(standing.contact, Ok(()));
+    assert_eq!(standing.unaccounted.map(|it| it.count), Some(2));
+
+    // Each arrival begins the wait anew.
+    node.wait(RECOVERY * 3 / 4);
+    node.connect(3, 1);
+    let standing = node.wait(RECOVERY * 3 / 4);
+    assert_eq!(standing.unaccounted.map(|it| it.first), Some(name(4)));
+
+    assert_eq!(node.wait(RECOVERY / 2).incomplete(), None);
+}
+
+#[test]
+fn a_node_that_has_joined_awaits_no_omitted_members() {
+    let (mut node, _) = Transcript::joined(2);
+    node.cluster.handle_omitted(&[name(3)]);
+    assert_eq!(node.standing().incomplete(), None);
+}

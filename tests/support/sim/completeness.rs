@@ -3,7 +3,8 @@
 //! 1. A complete view holds the map of every member that was alive and reachable throughout the life of its process. That
 //!    is a member that nobody has taken for dead in that time, and that the process could learn of: from a seed whose
 //!    dial and connection have not failed, or from its own roster. A seed that a peer lists is reachable only if it
-//!    answers within a second. In a large cluster, a busy seed sends a part of its list, and the rest has 10 s to arrive.
+//!    answers within a second. In a large cluster, a busy seed sends only the names of most members, which have 10 s
+//!    to arrive.
 //! 2. It also holds each map that it has held before, as long as it lists that process as living. This ends when it
 //!    forgets a member that announces no state.
 //! 3. A node that declares a member dead while it is cut off from everybody has no complete view.

@@ -18,6 +18,7 @@ use nodosum::{
     CloseCode, CloseReason, MemberStatus, NodeId, Side,
     unversioned::{
         ConnectionId,
+        cluster::SyncKind,
         membership::{Doubt, ForcedLeave, SyncEntry},
     },
     wire::control::{Control, Known},
@@ -66,6 +67,7 @@ pub(crate) struct SyncOnWire {
     pub(super) end: usize,
     entries: Vec<SyncEntry>,
     known: Known,
+    omitted: Vec<NodeId>,
     keys: u64,
     /// The number of this sync, which the receiver needs for its answer. `None` if this is already
     /// the answer.
@@ -562,10 +564,13 @@ impl World {
         &mut self,
         node: usize,
         id: ConnectionId,
-        answer_to: Option<u64>,
-        mut known: Known,
+        kind: SyncKind,
         mut entries: Vec<SyncEntry>,
     ) {
+        let (answer_to, mut known, omitted) = match kind {
+            SyncKind::Request(known) => (None, known, Vec::new()),
+            SyncKind::Response { stream, omitted } => (Some(stream), Known::default(), omitted),
+        };
         if answer_to.is_some() {
             self.ensure_key(node);
         }
@@ -621,6 +626,7 @@ impl World {
             end,
             entries,
             known,
+            omitted,
             keys,
             stream: answer_to.is_none().then_some(stream),
             tries: 0,
@@ -690,6 +696,7 @@ impl World {
             process.observer.on_sync(entries.len());
             let forced = entries.iter().filter_map(|entry| entry.forced.clone());
             let forced: Vec<_> = forced.collect();
+            process.cluster.handle_omitted(&sync.omitted);
             process.cluster.handle_entries(now, id, entries);
             for forced in forced {
                 process.cluster.swim.handle_forced_leave(now, *forced);

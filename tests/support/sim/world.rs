@@ -827,18 +827,12 @@ impl World {
                 kind,
                 entries,
             } => {
-                let (stream, known) = match kind {
-                    SyncKind::Request(known) => (None, known),
-                    SyncKind::Response { stream } => {
-                        (Some(stream), nodosum::wire::control::Known::default())
-                    }
-                };
                 if let Some(process) = &mut self.nodes[node].process
-                    && stream.is_none()
+                    && matches!(kind, SyncKind::Request(_))
                 {
                     process.owed_sync = None;
                 }
-                self.send_sync(node, connection, stream, known, entries);
+                self.send_sync(node, connection, kind, entries);
             }
             Action::Ping { connection } => {
                 if let Some((conn, end)) = self.end_of(node, connection)
