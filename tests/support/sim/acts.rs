@@ -424,6 +424,8 @@ impl World {
     /// Returns when the last disturbance of a node ends or has ended. This is `u64::MAX` if an act
     /// disturbs the node for ever. Acts for which `harmless` returns `true` do not count.
     pub(crate) fn disturbed_until(&self, node: usize, harmless: fn(&What) -> bool) -> u64 {
+        // An overlap disturbs both processes: the members talk to only one of them.
+        let node = self.identity(node);
         let acts = self.script.acts.iter().filter(|act| {
             act.what.disturbs(node) && !harmless(&act.what) && act.at_ms * MS <= self.now
         });
