@@ -234,16 +234,29 @@ fn layer(file: &Path) -> String {
 
 /// Returns the code of a file without its tests and comments.
 fn live_code(file: &Path) -> String {
-    let text = fs::read_to_string(file).expect("readable");
-    let live = text
-        .split("\n#[cfg(test)]\nmod ")
-        .next()
-        .and_then(|text| text.split("\n#[cfg(test)]\n#[cfg(feature").next())
-        .unwrap_or_default();
-    let lines = live
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
+    without_tests(&fs::read_to_string(file).expect("readable"))
+}
+
+/// Removes comments, and modules that only tests compile. It relies on rustfmt, which puts the closing brace of a
+/// module at the beginning of a line.
+fn without_tests(text: &str) -> String {
+    let mut live = Vec::new();
+    let mut is_for_tests = false;
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        if line.trim_start().starts_with("//") {
+            continue;
+        }
+        if line.starts_with("#[") {
+            is_for_tests |= line == "#[cfg(test)]";
+        } else if std::mem::take(&mut is_for_tests) && line.contains("mod ") && line.ends_with('{')
+        {
+            lines.find(|line| *line == "}");
+            continue;
+        }
+        live.push(line);
+    }
+    live.join("\n")
 }
 
 /// Returns the layers that the code imports with `crate::…` paths.
@@ -283,6 +296,19 @@ fn group_heads(group: &str) -> Vec<String> {
     }
     heads.push(head(part.trim()));
     heads
+}
+
+#[test]
+fn the_checks_see_all_code_but_that_of_tests() {
+    let code = without_tests(
+        "#[cfg(test)]\nmod tests;\nuse crate::reactor::Reactor;\n\
+         #[cfg(test)]\n#[cfg(feature = \"ca\")]\nmod more {\n    use crate::node::Node;\n    use std::thread;\n}\n\
+         // A Mutex.\nfn late() {\n    Instant::now();\n}\n",
+    );
+
+    assert_eq!(imports(&code), BTreeSet::from(["reactor".to_owned()]));
+    let impure: Vec<_> = IMPURE.iter().filter(|word| code.contains(**word)).collect();
+    assert_eq!(impure, [&"Instant::now"]);
 }
 
 #[test]
