@@ -99,9 +99,14 @@ fn put(node: &Node, cache: &App, key: &str, line: &str) {
 
 /// Asks the owners of the key, one after the other. An owner that is new does not have the value yet.
 fn get(node: &Node, cache: &App, key: &str) {
-    let owners = node.owners(key, REPLICAS, |_| true);
-    match cache.request_any_idempotent(&owners, key, TIMEOUT) {
-        Ok((owner, value)) => println!("{key}={} from {owner}", String::from_utf8_lossy(&value)),
-        Err(error) => eprintln!("{key}: {error}"),
+    for owner in node.owners(key, REPLICAS, |_| true) {
+        match cache.request(&owner, key, TIMEOUT) {
+            Ok(value) => {
+                println!("{key}={} from {owner}", String::from_utf8_lossy(&value));
+                return;
+            }
+            Err(error) => eprintln!("{key}: {error}"),
+        }
     }
+    println!("{key}: not found");
 }

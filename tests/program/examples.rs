@@ -229,8 +229,10 @@ fn a_sharded_cache_keeps_every_value_when_a_node_dies() {
             first.write(&format!("probe{key}=x"));
             first.line();
             first.write(&format!("probe{key}"));
-            let line = first.line();
-            owners.insert(line.rsplit(' ').next().unwrap().to_owned());
+            // The value is not found if two other owners have joined meanwhile.
+            if let Some((_, owner)) = first.line().split_once(" from ") {
+                owners.insert(owner.to_owned());
+            }
         }
         owners.len() == 3
     });
