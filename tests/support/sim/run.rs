@@ -454,8 +454,8 @@ impl World {
         }
     }
 
-    /// Returns true if all peers of a node with several rings have crashed. It chooses new neighbours only when it has
-    /// declared them dead.
+    /// Returns true if all neighbours of a node with several rings have crashed. It chooses new ones only when it has
+    /// declared them dead, and its other connections can be evicted meanwhile.
     fn has_lost_all_neighbours(&self, node: usize) -> bool {
         let Some(cluster) = self.cluster(node) else {
             return false;
@@ -465,7 +465,9 @@ impl World {
                 .and_then(|it| self.process(it))
                 .is_some()
         };
-        !self.has_one_ring() && !cluster.mesh.connected().any(|(peer, _)| is_running(peer))
+        let is_kept = |peer: &NodeId| cluster.mesh.peer(peer).is_some_and(|it| it.is_kept);
+        let mut peers = cluster.mesh.connected();
+        !self.has_one_ring() && !peers.any(|(peer, _)| is_running(peer) && is_kept(peer))
     }
 
     fn disagreement_of(&self, a: usize, b: usize, is_core: bool) -> Option<String> {
