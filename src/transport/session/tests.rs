@@ -875,6 +875,57 @@ mod of_two {
         }));
     }
 
+    /// Returns the datagrams that quiche has to send, without pacing.
+    fn unpaced_datagrams(end: &mut End) -> Vec<Vec<u8>> {
+        let mut datagrams = Vec::new();
+        let mut buffer = [0; 1_200];
+        while let Ok((length, _)) = end.session.quic.send(&mut buffer) {
+            datagrams.push(buffer[..length].to_vec());
+        }
+        datagrams
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn deliver(datagrams: Vec<Vec<u8>>, to: &mut End) {
+        for mut bytes in datagrams {
+            let (segment, from) = (bytes.len(), to.session.addr);
+            to.session
+                .receive(&mut bytes, segment, from, &mut to.node, Instant::now());
+        }
+    }
+
+    /// Sends a message whose first packet is overtaken by all others. Returns how many packets the sender took for lost.
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn losses_by_reordering([sender, receiver]: &mut [End; 2]) -> usize {
+        let lost_before = sender.session.quic.stats().lost;
+        let unit = Unit::new(&[], &[7; 8_000]);
+        let outbox = &mut sender.session.outbox;
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
+        outbox.write(&mut sender.session.quic);
+
+        let mut late = unpaced_datagrams(sender);
+        let early = late.split_off(1);
+        assert!(early.len() > 3, "QUIC allows for three packets anyway");
+
+        // The round trip, by which the sender judges whether a packet is overdue.
+        std::thread::sleep(Duration::from_millis(50));
+        for datagrams in [early, late] {
+            deliver(datagrams, receiver);
+            deliver(unpaced_datagrams(receiver), sender);
+        }
+        sender.session.quic.stats().lost - lost_before
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn once_a_late_packet_has_arrived_overtaken_ones_are_not_taken_for_lost() {
+        let mut ends = far_apart(Instant::now());
+        assert!(losses_by_reordering(&mut ends) > 0);
+
+        // On a busy host, this thread can pause between two packets, and then the first is really overdue.
+        assert!((0..10).any(|_| losses_by_reordering(&mut ends) == 0));
+    }
+
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn a_session_rests_only_if_it_sends_at_the_smallest_window_without_a_break() {
