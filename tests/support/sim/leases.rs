@@ -3,7 +3,7 @@
 //! Seven seeds of eight play a storm. Messages get lost, come twice, late or in another order. Processes crash, stand
 //! still and restart, clocks run apart by the limit, whole virtual machines stop, and one host can have wrong settings.
 //! Some seeds replace a voter as docs/LEASES.md tells, some have wrong wall clocks, some cut holders off from one voter
-//! after the other, and some mix in processes of the first release. These rules must hold:
+//! after the other, and some mix in processes of commit 052320a. These rules must hold:
 //!
 //! - No two claims hold a lease at the same time. The claims of a virtual machine that was stopped are an exception.
 //! - Each holder has a higher fence than all holders before, unless a clock was wrong and a voter has restarted too.
@@ -201,7 +201,7 @@ struct World {
     cuts: BTreeMap<(usize, usize), u64>,
     loss_percent: u64,
     longest_delay: u64,
-    /// True if processes can be of the first release.
+    /// True if processes can be of commit 052320a.
     is_mixed: bool,
     has_wrong_clocks: bool,
     has_voter_restarted: bool,

@@ -1,4 +1,4 @@
-//! Gives the present lease core and that of the first release one interface. All times are in microseconds.
+//! Gives the present lease core and that of commit 052320a one interface. All times are in microseconds.
 
 use std::{collections::BTreeSet, time::Duration};
 

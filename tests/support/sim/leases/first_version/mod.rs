@@ -1,4 +1,4 @@
-//! The lease core of release 0.1.0, so that the simulation can mix it with the present one.
+//! The lease core of commit 052320a (protocol version 2), so that the simulation can mix it with the present one.
 //!
 //! Nodes of both versions must exclude each other, as voters and as askers. Do not improve this code: it stands for
 //! programs that are already running.
