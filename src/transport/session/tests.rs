@@ -895,7 +895,6 @@ mod of_two {
     }
 
     /// Sends a message whose first packet is overtaken by all others. Returns how many packets the sender took for lost.
-    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn losses_by_reordering([sender, receiver]: &mut [End; 2]) -> usize {
         let lost_before = sender.session.quic.stats().lost;
         let unit = Unit::new(&[], &[7; 8_000]);
