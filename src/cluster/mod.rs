@@ -726,7 +726,7 @@ impl Cluster {
                     let record = &member.record.record;
                     mesh.member_up(now, node, record.quic_addr, record.boot);
                 }
-                self.report_if_met(node);
+                self.report_if_met(now, node);
             }
             membership::Event::Dead { node, .. } | membership::Event::Left { node, .. } => {
                 let has_left = matches!(event, membership::Event::Left { .. });
@@ -804,7 +804,7 @@ impl Cluster {
         match event {
             mesh::Event::Connected { node, .. } => {
                 self.unmet.insert(node.clone(), now + MEET_TIMEOUT);
-                self.report_if_met(&node);
+                self.report_if_met(now, &node);
             }
             mesh::Event::SeedReached { node, .. } => self.on_seed_reached(now, &node),
             mesh::Event::JoinRoundOver { round, reached, .. } => {
@@ -816,11 +816,12 @@ impl Cluster {
 
     /// Reports [`Event::Met`] for a connected peer if the member table lists the peer as alive or
     /// suspect, with the same boot id as on the connection.
-    fn report_if_met(&mut self, node: &NodeId) {
+    fn report_if_met(&mut self, now: Instant, node: &NodeId) {
         let is_there = self.swim.member(node).is_some_and(|member| {
             member.status.is_here() && Some(member.record.record.boot) == self.mesh.life(node)
         });
         if is_there {
+            self.await_if_seed(now, node);
             self.report_met(node);
         }
     }

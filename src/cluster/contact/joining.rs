@@ -97,6 +97,21 @@ impl Cluster {
         }
     }
 
+    /// Handles a member that has connected. It may be a seed whose dial has overtaken this node's.
+    pub(in crate::cluster) fn await_if_seed(&mut self, now: Instant, peer: &NodeId) {
+        if self.contact.joining.is_over {
+            return;
+        }
+        let Some(member) = self.swim.member(peer) else {
+            return;
+        };
+
+        let addr = member.record.record.quic_addr;
+        if self.mesh.open_seed_addrs().any(|open| open.addr == addr) {
+            self.on_seed_reached(now, peer);
+        }
+    }
+
     /// Asks again for the members of a seed whose sync has not come to an end.
     pub(in crate::cluster) fn repeat_awaited_sync(&mut self, now: Instant, peer: &NodeId) {
         if self.contact.joining.awaited.contains(peer)
