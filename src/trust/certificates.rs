@@ -31,6 +31,7 @@ use super::{
     DenyList, MAX_MEMBERS,
     checked::Checked,
     identity::Identity,
+    issuers::Issuers,
     leaf::{Leaf, fingerprint},
     marks::{Ids, ids_of},
 };
@@ -71,6 +72,7 @@ struct Stored {
 #[derive(Debug)]
 pub struct Certificates {
     pub(super) identity: Identity,
+    issuers: Issuers,
     by_fingerprint: BTreeMap<[u8; 32], Stored>,
     by_node: BTreeMap<NodeId, Vec<[u8; 32]>>,
     denied: DenyList,
@@ -84,6 +86,7 @@ impl Certificates {
     pub fn new(identity: &Identity) -> Self {
         let mut certificates = Self {
             identity: identity.clone(),
+            issuers: identity.issuers(),
             by_fingerprint: BTreeMap::new(),
             by_node: BTreeMap::new(),
             denied: DenyList::default(),
@@ -102,6 +105,7 @@ impl Certificates {
             self.distrusted.clear();
         }
         self.identity = identity.clone();
+        self.issuers = identity.issuers();
         // `insert` never refuses this node's own certificate.
         let _ = self.insert(Arc::clone(identity.leaf()), Origin::Own);
     }
@@ -140,9 +144,7 @@ impl Certificates {
             return Ok(known.fingerprint);
         }
 
-        let issuers = self.identity.issuers(now);
-        let facts: Vec<&[u8]> = issuers.iter().map(Vec::as_slice).chain([der]).collect();
-        let leaf = KNOWN.once(&facts, || {
+        let leaf = KNOWN.once(&[&self.issuers.key_at(now), der], || {
             let (leaf, x509) = parse(der)?;
             if let Err(why) = self.identity.verify_chain(&x509, now) {
                 return Err(format!(

@@ -39,7 +39,8 @@ use super::{
         NO_CHECK_TIME, append_missing, chain_of, clear_errors, contains_all, trusting, verify,
         verify_chain,
     },
-    leaf::{Leaf, validity_of},
+    issuers::Issuers,
+    leaf::Leaf,
     load::{MAX_PEM_CERTIFICATES, Malformed, belongs_to, certificates, certificates_and_key},
     marks,
 };
@@ -550,21 +551,9 @@ impl Identity {
         &self.chain()[1..]
     }
 
-    /// Lists the issuer certificates that [`verify_chain`](Self::verify_chain) can use. This list and
-    /// the leaf certificate form the key under which that function's result is cached.
-    ///
-    /// The list has the intermediate certificates, an empty separator, and the CA's
-    /// certificates. Each entry is the DER bytes plus one byte: 1 if valid at `now`, otherwise 0.
-    pub(super) fn issuers(&self, now: SystemTime) -> Vec<Vec<u8>> {
-        let mut facts = Vec::new();
-        for certificate in self.intermediates() {
-            facts.push(issuer_fact(certificate, now));
-        }
-        facts.push(Vec::new());
-        for certificate in &self.0.authority {
-            facts.push(issuer_fact(certificate, now));
-        }
-        facts
+    /// Returns the certificates on which the result of [`verify_chain`](Self::verify_chain) depends.
+    pub(super) fn issuers(&self) -> Issuers {
+        Issuers::new(self.intermediates(), &self.0.authority)
     }
 
     /// Checks that `leaf` is valid at `now`, and that its chain of issuers leads to the CA. The chain
@@ -584,14 +573,6 @@ impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Identity({})", self.certificate_name())
     }
-}
-
-/// Returns one entry of [`Identity::issuers`].
-fn issuer_fact(certificate: &X509, now: SystemTime) -> Vec<u8> {
-    let is_valid = validity_of(certificate).is_ok_and(|(from, until)| from <= now && now < until);
-    let mut fact = certificate.to_der().unwrap_or_default();
-    fact.push(u8::from(is_valid));
-    fact
 }
 
 /// Returns the HKDF key from which a node derives all its secrets. Refuses private keys that are not on the

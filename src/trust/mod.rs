@@ -13,6 +13,7 @@ mod der;
 mod draft;
 pub mod identity;
 mod issuer;
+mod issuers;
 mod join_token;
 mod keyring;
 mod keys;
