@@ -105,6 +105,28 @@ fn flush_waits_for_a_replaced_connection_that_outlives_its_successor() {
     assert_eq!(third.flush(&app, Instant::now() + TIMEOUT), Ok(()));
 }
 
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the turn takes real time")]
+fn the_figures_of_a_busy_connection_are_fresh() {
+    let nodes = connected(2);
+    let apps = [0, 1].map(|i| nodes[i].register("orders").unwrap());
+    let link = nodes[0].handle.shared.snapshot.peer(nodes[1].id()).unwrap();
+    let before = link.info().sent_bytes;
+    apps[0]
+        .send_confirmed(nodes[1].id(), vec![0; 100_000], TIMEOUT)
+        .unwrap();
+
+    let info = std::thread::scope(|scope| {
+        let turn = link.hold();
+        let reader = scope.spawn(|| link.fresh_info(Instant::now() + TIMEOUT));
+        std::thread::sleep(Duration::from_millis(20));
+        drop(turn);
+        reader.join().unwrap()
+    });
+
+    assert!(info.sent_bytes >= before + 100_000, "{info:?}");
+}
+
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `n2` never really dies. The test only tells the connection of `n1` that `n2` is dead. Later it

@@ -15,11 +15,6 @@ use crate::{
     transport::{Connection, History},
 };
 
-/// A function that reads the statistics of a connection: either `Connection::fresh_info` or `Connection::last_info`. The
-/// first updates the statistics before it returns them. `last_info` is cheaper, because it returns the statistics that were
-/// last published.
-type ReadInfo = fn(&Connection) -> Arc<ConnectionInfo>;
-
 impl Snapshot {
     /// Adds a connection to the published list. Its handshake may still be in progress.
     pub(crate) fn add_link(&self, link: &Arc<Connection>) {
@@ -79,7 +74,10 @@ impl Snapshot {
     /// Returns one row for each connection, and one for each member that should be connected but is
     /// not. That excludes this node, members that have left, and members that are dialled only on
     /// demand. `info` reads the statistics of a connection.
-    pub(crate) fn connections(&self, info: ReadInfo) -> Vec<ConnectionInfo> {
+    pub(crate) fn connections(
+        &self,
+        info: impl Fn(&Connection) -> Arc<ConnectionInfo>,
+    ) -> Vec<ConnectionInfo> {
         let known = self.rows();
         let mut rows: Vec<ConnectionInfo> = self
             .links()

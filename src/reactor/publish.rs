@@ -25,9 +25,12 @@ use crate::{
         explain::Explanation,
         shared::{AdvertisedAddrs, Shared},
     },
-    sys::threads,
+    sys::{threads, waker::now},
     transport::{Connection, IDLE_THREADS, QUICHE_VERSION, process_queued},
 };
+
+/// How long a caller waits for fresh figures of all connections. A turn takes less, unless its thread has lost the CPU.
+const INFO_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Reactor {
     pub(super) fn emit(&self, kind: EventKind) {
@@ -147,7 +150,8 @@ impl Shared {
     }
 
     pub(crate) fn connections(&self) -> Vec<ConnectionInfo> {
-        self.snapshot.connections(Connection::fresh_info)
+        let deadline = now() + INFO_TIMEOUT;
+        self.snapshot.connections(|link| link.fresh_info(deadline))
     }
 
     pub(crate) fn status(&self) -> Status {

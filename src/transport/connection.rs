@@ -148,9 +148,6 @@ pub(super) struct State {
 
 pub(super) type Guard<'a> = MutexGuard<'a, State>;
 
-/// How long a caller waits for fresh statistics. A turn takes less, unless its thread has lost the CPU.
-const INFO_TIMEOUT: Duration = Duration::from_millis(100);
-
 impl State {
     /// Locks `state` for a call from the application. Returns `None` if this thread already holds the lock of a
     /// connection, because locking again could deadlock. For example, quiche logs a line while the lock is held, and
@@ -324,10 +321,10 @@ impl Connection {
         self.last_info()
     }
 
-    /// Like [`info`](Self::info), but waits for the turn of another thread to end, for at most [`INFO_TIMEOUT`].
-    pub(crate) fn fresh_info(&self) -> Arc<ConnectionInfo> {
+    /// Like [`info`](Self::info), but waits for the turn of another thread to end, at most until `deadline`.
+    pub(crate) fn fresh_info(&self, deadline: Instant) -> Arc<ConnectionInfo> {
         if !holds_lock()
-            && let Some(state) = self.state.try_lock_for(INFO_TIMEOUT)
+            && let Some(state) = self.state.try_lock_until(deadline)
         {
             if !state.is_over() {
                 self.publish_info(&state.session);

@@ -6,7 +6,7 @@
 //!
 //! quiche cannot change the controller of a connection, and the first connection to a seed comes before any other
 //! traffic. So the dialler measures the round trip before its handshake, with a [`probe`] that every QUIC server
-//! answers. It marks its connection id if the peer is near, and the acceptor follows that mark.
+//! answers. It marks its connection id if the peer is on its LAN, and the acceptor follows that mark.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -15,12 +15,12 @@ use quiche::CongestionControlAlgorithm;
 use super::{MIN_DATAGRAM_BYTES, token::ID_BYTES};
 use crate::sys::is_without;
 
-/// A peer is near if it answers a probe within this time. That leaves room for two threads to wake up, and Reno still
-/// fills a path of this length. It is also the longest that a probe delays a dial.
-pub(super) const NEAR_WITHIN: Duration = Duration::from_millis(5);
+/// A peer is on the LAN if it answers a probe within this time. That leaves room for two threads to wake up, and Reno
+/// still fills a path of this length. It is also the longest that a probe delays a dial.
+pub(super) const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
 
-/// The first bytes of the connection id of a dialler whose peer is near. Earlier releases draw them at random.
-const NEAR_MARK: &[u8] = b"lan";
+/// The first bytes of the connection id of a dialler whose peer is on its LAN. Earlier releases draw them at random.
+const LAN_MARK: &[u8] = b"lan";
 
 /// A version that RFC 9000 §15 reserves for causing a version negotiation.
 const RESERVED_VERSION: u32 = 0x0a0a_0a0a;
@@ -31,7 +31,7 @@ const LONG_HEADER: u8 = 0xc0;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Distance {
     SameHost,
-    Near,
+    Lan,
     /// Also if the distance is unknown, because BBR is slow on a LAN, but Reno can be useless on a long path.
     Far,
 }
@@ -53,8 +53,8 @@ impl Distance {
 
     /// Returns the distance that the dialler with this connection id has measured.
     pub(super) fn marked_in(id: &[u8]) -> Self {
-        if id.starts_with(NEAR_MARK) {
-            Self::Near
+        if id.starts_with(LAN_MARK) {
+            Self::Lan
         } else {
             Self::Far
         }
@@ -62,8 +62,8 @@ impl Distance {
 
     /// Makes a random connection id tell the acceptor this distance.
     pub(super) fn mark(self, mut id: [u8; ID_BYTES]) -> [u8; ID_BYTES] {
-        if self == Self::Near {
-            id[..NEAR_MARK.len()].copy_from_slice(NEAR_MARK);
+        if self == Self::Lan {
+            id[..LAN_MARK.len()].copy_from_slice(LAN_MARK);
         }
         id
     }
@@ -75,7 +75,7 @@ impl Distance {
     pub(super) fn controller(self) -> CongestionControlAlgorithm {
         match self {
             Self::SameHost => CongestionControlAlgorithm::CUBIC,
-            Self::Near => CongestionControlAlgorithm::Reno,
+            Self::Lan => CongestionControlAlgorithm::Reno,
             Self::Far => CongestionControlAlgorithm::Bbr2Gcongestion,
         }
     }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn the_acceptor_reads_the_distance_from_the_id_of_the_dialler() {
-        for distance in [Distance::Near, Distance::Far] {
+        for distance in [Distance::Lan, Distance::Far] {
             assert_eq!(Distance::marked_in(&distance.mark([7; ID_BYTES])), distance);
         }
     }

@@ -274,7 +274,7 @@ impl Endpoint {
                 name,
                 local,
                 addr,
-                Distance::Near,
+                Distance::Lan,
             )?)),
         };
 

@@ -170,7 +170,7 @@ pub(super) struct Start {
     pub(super) side: Side,
     pub(super) addr: SocketAddr,
     pub(super) quic: Quic,
-    /// Set if this node dials, and must first find out whether the peer is near.
+    /// Set if this node dials, and must first find out whether the peer is on its LAN.
     pub(super) probe: Option<Box<Probe>>,
     /// The name of the node that this node wants to reach, if the name is known.
     pub(super) expected: Option<NodeId>,

@@ -4,22 +4,22 @@ use std::time::Instant;
 
 use super::Session;
 use crate::transport::{
-    distance::{self, NEAR_WITHIN},
+    distance::{self, LAN_ROUND_TRIP},
     quic::Quic,
 };
 
 /// The measurement at the start of a dial. Until it ends, the session has the QUIC connection for a far peer.
 pub(in crate::transport) struct Probe {
-    /// The QUIC connection for a near peer. Neither of the two has sent anything yet.
-    near: Quic,
+    /// The QUIC connection for a LAN. Neither of the two has sent anything yet.
+    lan: Quic,
     /// `None` until the probe is sent.
     pub(super) deadline: Option<Instant>,
 }
 
 impl Probe {
-    pub(in crate::transport) fn new(near: Quic) -> Box<Self> {
+    pub(in crate::transport) fn new(lan: Quic) -> Box<Self> {
         Box::new(Self {
-            near,
+            lan,
             deadline: None,
         })
     }
@@ -39,8 +39,8 @@ impl Session {
             return Some(0);
         }
 
-        probe.deadline = Some(now + NEAR_WITHIN);
-        let datagram = distance::probe(&probe.near.source_id());
+        probe.deadline = Some(now + LAN_ROUND_TRIP);
+        let datagram = distance::probe(&probe.lan.source_id());
         buffer[..datagram.len()].copy_from_slice(&datagram);
         Some(datagram.len())
     }
@@ -50,10 +50,10 @@ impl Session {
     pub(super) fn take_probe_answer(&mut self, datagram: &[u8], now: Instant) {
         let answered = self.probe.take_if(|probe| {
             let is_in_time = probe.deadline.is_some_and(|at| now < at);
-            is_in_time && distance::is_answer(datagram, &probe.near.source_id())
+            is_in_time && distance::is_answer(datagram, &probe.lan.source_id())
         });
         if let Some(probe) = answered {
-            self.quic = probe.near;
+            self.quic = probe.lan;
         }
     }
 }

@@ -51,13 +51,15 @@ fn a_batch_is_neither_larger_nor_of_more_datagrams_than_the_system_takes() {
 /// Two sessions exchange datagrams in memory, without a socket or a thread.
 #[cfg(feature = "ca")]
 mod of_two {
+    use std::collections::VecDeque;
+
     use super::*;
     use crate::{
         delivery::stream::Given,
         names::{BootId, ClusterName},
         transport::{
             calls::Waiter,
-            distance::{Distance, NEAR_WITHIN},
+            distance::{Distance, LAN_ROUND_TRIP},
             quic::quic_config,
             session::{health::SentPing, pace::SEND_AHEAD, send_stream::Unit},
         },
@@ -947,23 +949,116 @@ mod of_two {
         assert_eq!(rest_at(1, false), None, "the window is above its floor");
     }
 
+    const ROUND_TRIP: Duration = Duration::from_millis(40);
+
+    /// One direction of a path in real time. It has a bottleneck with a queue, and then half of the round trip.
+    struct Line {
+        drained_at: Instant,
+        in_flight: VecDeque<(Instant, Vec<u8>)>,
+    }
+
+    impl Line {
+        const QUEUE_BYTES: usize = 100_000;
+
+        fn take_from(&mut self, end: &mut End, mbit: u64, now: Instant) {
+            let time_to_send = |bytes: usize| Duration::from_nanos(bytes as u64 * 8_000 / mbit);
+
+            end.write(now);
+            while end.session.pace.paused_until.is_none()
+                && let Some((bytes, _)) = end.next_batch(false, now)
+            {
+                let backlog = self.drained_at.saturating_duration_since(now);
+                if backlog <= time_to_send(Self::QUEUE_BYTES) {
+                    self.drained_at = now + backlog + time_to_send(bytes.len());
+                    self.in_flight
+                        .push_back((self.drained_at + ROUND_TRIP / 2, bytes));
+                }
+            }
+        }
+
+        fn deliver_to(&mut self, end: &mut End, now: Instant) {
+            let due = self.in_flight.partition_point(|(at, _)| *at <= now);
+            let datagrams = self.in_flight.drain(..due).map(|(_, bytes)| bytes);
+            deliver(datagrams.collect(), end);
+            end.on_time(now);
+            end.turn(now, |session, turn| session.proceed(turn));
+        }
+    }
+
+    /// Sends messages for 15 s at 3 Mbit/s, and then at 30 Mbit/s. Returns the Mbit/s of the sixth second after that.
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn rate_after_widening(may_rest: bool) -> usize {
+        const MESSAGE_BYTES: usize = 10_000;
+        let began = Instant::now();
+        let mut ends = pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, began);
+        let mut lines = [(); 2].map(|()| Line {
+            drained_at: began,
+            in_flight: VecDeque::new(),
+        });
+        let mut commands = VecDeque::from([Command::Accept, Command::Use]);
+        let unit = Unit::new(&[], &[7; MESSAGE_BYTES]);
+
+        while began.elapsed() < Duration::from_secs(21) {
+            let now = Instant::now();
+            let seconds = (now - began).as_secs();
+            let [sender, receiver] = &mut ends;
+            if sender.session.phase == Phase::InUse {
+                let outbox = &mut sender.session.outbox;
+                while outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None) {}
+            } else if !std::mem::take(&mut sender.session.notices).is_empty()
+                && let Some(command) = commands.pop_front()
+            {
+                sender.turn(now, |session, turn| session.handle_command(turn, command));
+            }
+            if !may_rest {
+                sender.session.pace.rests.note_break();
+            }
+            if seconds < 20 {
+                receiver.node.messages.clear();
+            }
+
+            let mbit = if seconds < 15 { 3 } else { 30 };
+            lines[0].take_from(sender, mbit, now);
+            lines[0].deliver_to(receiver, now);
+            lines[1].take_from(receiver, mbit, now);
+            lines[1].deliver_to(sender, now);
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        ends[1].node.messages.len() * MESSAGE_BYTES * 8 / 1_000_000
+    }
+
+    #[test]
+    #[ignore = "takes 21 s on a quiet host; `./run endurance` runs it"]
+    fn the_rate_returns_when_a_narrow_path_widens() {
+        let mbit = rate_after_widening(true);
+        assert!(mbit >= 15, "{mbit} Mbit/s");
+    }
+
+    /// If this fails after an update of quiche, `bbr::Rests` can go.
+    #[test]
+    #[ignore = "takes 21 s on a quiet host; `./run endurance` runs it"]
+    fn quiche_alone_does_not_notice_when_a_narrow_path_widens() {
+        let mbit = rate_after_widening(false);
+        assert!((1..10).contains(&mbit), "{mbit} Mbit/s");
+    }
+
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
-    fn a_dial_takes_the_connection_for_a_near_peer_only_if_the_probe_is_answered_in_time() {
+    fn a_dial_takes_the_connection_for_a_lan_only_if_the_probe_is_answered_in_time() {
         let now = Instant::now();
-        for (delay, uses_bbr) in [(NEAR_WITHIN / 2, false), (NEAR_WITHIN, true)] {
+        for (delay, uses_bbr) in [(LAN_ROUND_TRIP / 2, false), (LAN_ROUND_TRIP, true)] {
             let [mut dialler, _] =
                 pair_at(["192.0.2.1:1", "192.0.2.2:1"], Config::default(), 7, now);
-            let [near, _] = pair_with(Config::default(), 8, now);
-            let near_uses_bbr = near.session.quic.gcongestion_enabled() == Some(true);
-            dialler.session.probe = Some(Probe::new(near.session.quic));
+            let [lan, _] = pair_with(Config::default(), 8, now);
+            let lan_uses_bbr = lan.session.quic.gcongestion_enabled() == Some(true);
+            dialler.session.probe = Some(Probe::new(lan.session.quic));
 
             let (mut probe, _) = dialler.next_batch(true, now).unwrap();
             assert!(
                 dialler.next_batch(true, now).is_none(),
                 "the handshake waits"
             );
-            assert_eq!(dialler.session.next_deadline(), Some(now + NEAR_WITHIN));
+            assert_eq!(dialler.session.next_deadline(), Some(now + LAN_ROUND_TRIP));
 
             let header = quiche::Header::from_slice(&mut probe, ID_BYTES).unwrap();
             let mut answer = [0; 100];
@@ -982,7 +1077,7 @@ mod of_two {
                 dialler.next_batch(true, now + delay).is_some(),
                 "the handshake begins"
             );
-            let expected = Some(uses_bbr || near_uses_bbr);
+            let expected = Some(uses_bbr || lan_uses_bbr);
             assert_eq!(dialler.session.quic.gcongestion_enabled(), expected);
         }
     }
