@@ -75,6 +75,9 @@ pub(crate) struct Bench {
     /// Connections that each of the --members may have
     #[arg(long, value_name = "N", default_value_t = 24, requires = "members")]
     pub(crate) max_connections: u16,
+    /// How many of the --members share a process, and with it their checks of signatures
+    #[arg(long, value_name = "N", default_value_t = 50, requires = "members", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) per_process: u16,
     /// Be one of these processes
     #[arg(long, hide = true, requires = "members")]
     pub(crate) crowd: bool,

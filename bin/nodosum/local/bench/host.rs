@@ -44,6 +44,8 @@ static HANDLED: AtomicUsize = AtomicUsize::new(0);
 pub(crate) struct Crowd {
     pub(crate) members: usize,
     pub(crate) max_connections: usize,
+    /// The most nodes in one process, except in the one that is killed.
+    pub(crate) per_process: usize,
 }
 
 /// What the parent asks of this process. Each `Count…` is answered with a number.

@@ -35,9 +35,6 @@ use crate::act::command_without_secrets;
 /// The number of nodes that are killed at the end.
 const KILLED: usize = 10;
 
-/// The maximum number of nodes in one process.
-const NODES_PER_PROCESS: usize = 50;
-
 /// The number of requests to members without a connection.
 const REQUESTS: usize = 200;
 
@@ -92,7 +89,7 @@ impl Run<'_> {
             let to = if from == 0 {
                 1
             } else if from < self.survivors {
-                self.survivors.min(from + NODES_PER_PROCESS)
+                self.survivors.min(from + self.crowd.per_process)
             } else {
                 members
             };
@@ -301,7 +298,7 @@ impl Host {
             .arg("--crowd")
             // Nodes on hosts of their own share no lock of the allocator. Here, a thread that waits for a CPU with
             // such a lock would stop other nodes. The default of glibc is eight locks for each CPU.
-            .env("MALLOC_ARENA_MAX", (4 * NODES_PER_PROCESS).to_string())
+            .env("MALLOC_ARENA_MAX", (4 * crowd.per_process).to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

@@ -54,6 +54,7 @@ fn execute(scale: &Bench, out: &mut dyn Write) -> Result<(), String> {
         let crowd = Crowd {
             members: members.into(),
             max_connections: scale.max_connections.into(),
+            per_process: scale.per_process.into(),
         };
         return if scale.crowd {
             host::run(&crowd, out)
