@@ -30,7 +30,7 @@ use std::{
 use bytes::Bytes;
 use nodosum::{
     App, Identity, Node, NodeId, Profile, Ready,
-    ca::Authority,
+    ca::CertificateAuthority,
     transport::{Config, Offload},
 };
 
@@ -82,15 +82,15 @@ const NODES_PER_SECOND: f64 = 1_000.0;
 
 pub(crate) fn make_authority(dir: &Path) -> io::Result<()> {
     let cluster = "peers".parse().map_err(io::Error::other)?;
-    let authority = Authority::new(&cluster, VALID_FOR).map_err(io::Error::other)?;
+    let authority = CertificateAuthority::new(&cluster, VALID_FOR).map_err(io::Error::other)?;
     fs::write(dir.join(CERTIFICATE), authority.certificate_pem())?;
     fs::write(dir.join(KEY), authority.key_pem())
 }
 
-pub(crate) fn read_authority(dir: &Path) -> io::Result<Authority> {
+pub(crate) fn read_authority(dir: &Path) -> io::Result<CertificateAuthority> {
     let certificate = fs::read_to_string(dir.join(CERTIFICATE))?;
     let key = fs::read_to_string(dir.join(KEY))?;
-    Authority::from_pem(&certificate, &key).map_err(io::Error::other)
+    CertificateAuthority::from_pem(&certificate, &key).map_err(io::Error::other)
 }
 
 /// Returns why [`THREADED`] does not run a workload, or `None` if it does.
@@ -102,7 +102,7 @@ pub(crate) fn threaded_cannot(work: Work) -> Option<&'static str> {
 }
 
 struct Nodes {
-    authority: Authority,
+    authority: CertificateAuthority,
     config: Config,
 }
 
@@ -185,7 +185,8 @@ pub(crate) fn serve(job: &Job) -> io::Result<()> {
             app.on_request(HANDLER_THREADS, |request| Ok(request.payload.clone()))
                 .map_err(io::Error::other)?;
         } else {
-            app.on_request_inline(|request| Ok(request.payload.clone()));
+            app.on_inline_request(|request| Ok(request.payload.clone()))
+                .map_err(io::Error::other)?;
         }
         match job.work() {
             Work::Bulk { .. } => take_bulk(&app, &received),
@@ -417,7 +418,8 @@ pub(crate) fn wait_beside_a_loop(dir: &Path) -> io::Result<f64> {
     let start = |side, seed| -> io::Result<(Node, App)> {
         let node = nodes.start(nodes.identity(&name(side, 0)?)?, seed)?;
         let app = node.register(APP).map_err(io::Error::other)?;
-        app.on_request_inline(|request| Ok(request.payload.clone()));
+        app.on_inline_request(|request| Ok(request.payload.clone()))
+            .map_err(io::Error::other)?;
         Ok((node, app))
     };
     let (node, app) = start('s', None)?;

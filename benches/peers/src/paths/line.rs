@@ -10,18 +10,14 @@ use std::{
     io::{self, Read as _, Write as _},
     net::Ipv4Addr,
     os::fd::{AsFd as _, AsRawFd as _},
-    process::{Command, Stdio},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
-    thread,
     time::{Duration, Instant},
 };
 
-use nix::sched::{CloneFlags, unshare};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tappers::Tun;
 
-use super::plan::Path;
-use crate::{Process, blocking::joined};
+use super::{host::run, plan::Line};
 
 const MTU: usize = 1_500;
 
@@ -35,33 +31,8 @@ const READS_AT_ONCE: usize = 64;
 /// An idle line checks at this interval whether it must stop.
 const IDLE_CHECK: Duration = Duration::from_millis(20);
 
-/// A process in a network namespace of its own. The namespace has no name, so it disappears with this value.
-pub(super) struct Host {
-    pub(super) process: Process,
-    pub(super) device: File,
-}
-
-impl Host {
-    pub(super) fn start(ip: Ipv4Addr, mut command: Command) -> io::Result<Self> {
-        // `unshare` moves only the calling thread, and the processes that this thread starts.
-        joined(thread::spawn(move || {
-            unshare(CloneFlags::CLONE_NEWNET).map_err(|error| {
-                io::Error::other(format!("a network namespace needs root: {error}"))
-            })?;
-            let device = create_device(ip)?;
-            let child = command
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .spawn()?;
-            Ok(Self {
-                process: Process(child),
-                device,
-            })
-        }))
-    }
-}
-
-fn create_device(ip: Ipv4Addr) -> io::Result<File> {
+/// Makes the only device of the calling thread's namespace.
+pub(super) fn create_device(ip: Ipv4Addr) -> io::Result<File> {
     let mut tun = Tun::new().map_err(|error| {
         io::Error::other(format!(
             "cannot create a TUN device (/dev/net/tun): {error}"
@@ -76,24 +47,11 @@ fn create_device(ip: Ipv4Addr) -> io::Result<File> {
     std::mem::forget(tun);
     nix::unistd::close(descriptor)?;
 
-    run_ip(&format!("address add {ip}/24 dev {name}"))?;
-    run_ip(&format!(
-        "link set {name} mtu {MTU} txqueuelen {DEVICE_QUEUE_PACKETS} up"
+    run(&format!("ip address add {ip}/24 dev {name}"))?;
+    run(&format!(
+        "ip link set {name} mtu {MTU} txqueuelen {DEVICE_QUEUE_PACKETS} up"
     ))?;
-    run_ip("link set lo up")?;
     Ok(device)
-}
-
-fn run_ip(arguments: &str) -> io::Result<()> {
-    let output = Command::new("ip")
-        .args(arguments.split(' '))
-        .output()
-        .map_err(|error| io::Error::other(format!("cannot run `ip` (iproute2): {error}")))?;
-    if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("ip {arguments}: {}", why.trim())));
-    }
-    Ok(())
 }
 
 struct Packet {
@@ -103,7 +61,7 @@ struct Packet {
 
 /// One direction of a path.
 struct Direction<'a> {
-    path: &'a Path,
+    path: &'a Line,
     /// When the bottleneck will have sent everything in its queue.
     drained_at: Instant,
     /// The packets in the queue and on the wire. The queue, the rate and the delay limit their number.
@@ -114,7 +72,7 @@ struct Direction<'a> {
 }
 
 impl<'a> Direction<'a> {
-    fn new(path: &'a Path, now: Instant) -> Self {
+    fn new(path: &'a Line, now: Instant) -> Self {
         Self {
             path,
             drained_at: now,
@@ -125,7 +83,7 @@ impl<'a> Direction<'a> {
     }
 
     fn time_to_send(&self, bytes: u64) -> Duration {
-        Duration::from_nanos(bytes * 8_000 / u64::from(self.path.mbit))
+        Duration::from_nanos(bytes * 8_000 / u64::from(self.path.bottleneck.mbit))
     }
 
     /// Puts a packet on the path, unless it is lost or the queue is full.
@@ -137,7 +95,7 @@ impl<'a> Direction<'a> {
         }
 
         let backlog = self.drained_at.saturating_duration_since(now);
-        if backlog > self.time_to_send(self.path.queue_bytes.into()) {
+        if backlog > self.time_to_send(self.path.bottleneck.queue_bytes.into()) {
             return;
         }
 
@@ -178,7 +136,7 @@ impl<'a> Direction<'a> {
 }
 
 /// Carries packets between two devices until `stop` is set.
-pub(super) fn carry(path: &Path, a: &File, b: &File, stop: &AtomicBool) -> io::Result<()> {
+pub(super) fn carry(path: &Line, a: &File, b: &File, stop: &AtomicBool) -> io::Result<()> {
     let mut forth = Direction::new(path, Instant::now());
     let mut back = Direction::new(path, Instant::now());
     while !stop.load(Relaxed) {

@@ -1,12 +1,14 @@
-//! Compares nodosum with TCP and quinn on paths with delay, a bottleneck and loss: `./run bench paths`.
+//! Compares nodosum with TCP and quinn on a switch, and on paths with delay and loss: `./run bench paths`.
 //!
-//! Each run starts this program twice, as a server and as a client, in two new network namespaces. [`line`] connects
-//! them. The candidates take turns, so a change on the machine affects all of them.
+//! Each run starts this program twice, as a server and as a client, in two new network namespaces. [`switch`] or [`line`]
+//! connects them. The candidates take turns, so a change on the machine affects all of them.
 
 mod byte_streams;
+mod host;
 mod line;
 mod plan;
 mod results;
+mod switch;
 mod with_nodosum;
 mod with_quinn;
 mod with_tcp;
@@ -22,12 +24,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use line::Host;
-use plan::{CLIENT_IP, Candidate, Job, PATHS, Path, SERVER_IP, Workload};
+use host::Host;
+use plan::{CLIENT_IP, Candidate, Job, Line, Link, PATHS, Path, SERVER_IP, Workload};
 use results::Row;
+use switch::Switch;
 
 use crate::{
-    Format, Progress, RUN_TIMEOUT, Scratch, ended, exit_code, first_line,
+    Format, Process, Progress, RUN_TIMEOUT, Scratch, ended, exit_code, first_line,
     machine::Machine,
     measure::Outcome,
     note_run, parse, parse_runs, parse_seconds,
@@ -46,7 +49,7 @@ usage: ./run bench paths [OPTIONS]
   -o FORMAT         table, json (one object a line) or markdown (default: table)
   --svg FILE        draw the rates of the workload `stream`
 
-It needs root, /dev/net/tun and `ip`. With the defaults, it takes a quarter of an hour.
+It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes half an hour.
 
 example: ./run bench paths --path lossy --workload stream --runs 1
 ";
@@ -240,13 +243,33 @@ fn command(role: &str, job: &Job) -> io::Result<Command> {
 /// the path, so that further runs are useless.
 fn run_once(path: &Path, job: &Job) -> io::Result<Result<Outcome, String>> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
-    let mut server = Host::start(SERVER_IP, command("--serve", job)?)?;
-    match first_line(&mut server.process, deadline) {
-        Ok(line) if line == "ready" => {}
-        Ok(why) | Err(why) => return Ok(Err(format!("the server did not start: {why}"))),
+    match &path.link {
+        Link::Switch(port) => run_on_switch(&Switch::new(*port)?, job, deadline),
+        Link::Line(line) => run_on_line(line, job, deadline),
+    }
+}
+
+fn run_on_switch(
+    switch: &Switch,
+    job: &Job,
+    deadline: Instant,
+) -> io::Result<Result<Outcome, String>> {
+    let mut server = Host::start(command("--serve", job)?, || switch.plug_in(SERVER_IP))?;
+    if let Err(why) = await_server(&mut server.process, deadline) {
+        return Ok(Err(why));
     }
 
-    let mut client = Host::start(CLIENT_IP, command("--client", job)?)?;
+    let mut client = Host::start(command("--client", job)?, || switch.plug_in(CLIENT_IP))?;
+    Ok(whole_output(&mut client.process, deadline).and_then(|output| parse(&output)))
+}
+
+fn run_on_line(path: &Line, job: &Job, deadline: Instant) -> io::Result<Result<Outcome, String>> {
+    let mut server = Host::start(command("--serve", job)?, || line::create_device(SERVER_IP))?;
+    if let Err(why) = await_server(&mut server.process, deadline) {
+        return Ok(Err(why));
+    }
+
+    let mut client = Host::start(command("--client", job)?, || line::create_device(CLIENT_IP))?;
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let line = scope.spawn(|| line::carry(path, &server.device, &client.device, &stop));
@@ -256,4 +279,11 @@ fn run_once(path: &Path, job: &Job) -> io::Result<Result<Outcome, String>> {
             .map_err(|_| io::Error::other("the line panicked"))??;
         Ok(output.and_then(|output| parse(&output)))
     })
+}
+
+fn await_server(server: &mut Process, deadline: Instant) -> Result<(), String> {
+    match first_line(server, deadline) {
+        Ok(line) if line == "ready" => Ok(()),
+        Ok(why) | Err(why) => Err(format!("the server did not start: {why}")),
+    }
 }

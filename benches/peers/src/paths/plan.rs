@@ -9,6 +9,9 @@ pub(super) const LARGE_REQUEST_BYTES: usize = 8 << 20;
 pub(super) const SMALL_REQUEST_BYTES: usize = 64;
 pub(super) const MESSAGE_BYTES: usize = 1_024;
 
+/// The small requests that a connection has carried before a workload begins, as most connections have.
+pub(super) const EARLIER_REQUESTS: usize = 30;
+
 /// How long data flows before it counts. Slow start takes most of this time on the longest path.
 pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -19,70 +22,133 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Path {
     pub(super) name: &'static str,
+    pub(super) link: Link,
+}
+
+#[derive(Debug)]
+pub(super) enum Link {
+    /// A switch, with the limits of its ports if they have any.
+    Switch(Option<Bottleneck>),
+    Line(Line),
+}
+
+/// A long path.
+#[derive(Debug)]
+pub(super) struct Line {
     pub(super) round_trip: Duration,
-    /// The rate of the bottleneck in Mbit/s, counted in IP packets.
-    pub(super) mbit: u32,
-    /// The size of the drop-tail queue in front of the bottleneck.
-    pub(super) queue_bytes: u32,
+    pub(super) bottleneck: Bottleneck,
     /// The fraction of packets that is lost at random.
     pub(super) loss: f64,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bottleneck {
+    /// The rate in Mbit/s, headers included.
+    pub(super) mbit: u32,
+    /// The size of the drop-tail queue in front of it.
+    pub(super) queue_bytes: u32,
+}
+
 impl Path {
+    pub(super) fn bottleneck(&self) -> Option<Bottleneck> {
+        match &self.link {
+            Link::Switch(port) => *port,
+            Link::Line(line) => Some(line.bottleneck),
+        }
+    }
+
     pub(super) fn describe(&self) -> String {
-        let mut text = format!(
-            "{} ms, {} Mbit/s, queue {} KB",
-            self.round_trip.as_millis(),
-            self.mbit,
-            self.queue_bytes / 1_000
-        );
-        if self.loss > 0.0 {
-            text.push_str(&format!(", {} % loss", self.loss * 100.0));
+        let mut text = match &self.link {
+            Link::Switch(_) => "a switch".to_owned(),
+            Link::Line(line) => format!("{} ms", line.round_trip.as_millis()),
+        };
+        if let Some(Bottleneck { mbit, queue_bytes }) = self.bottleneck() {
+            text.push_str(&format!(
+                ", {mbit} Mbit/s, queue {} KB",
+                queue_bytes / 1_000
+            ));
+        }
+        if let Link::Line(line) = &self.link
+            && line.loss > 0.0
+        {
+            text.push_str(&format!(", {} % loss", line.loss * 100.0));
         }
         text
     }
 }
 
-pub(super) static PATHS: [Path; 5] = [
+pub(super) static PATHS: [Path; 7] = [
+    Path {
+        name: "switch",
+        link: Link::Switch(None),
+    },
+    Path {
+        name: "gigabit",
+        link: Link::Switch(Some(Bottleneck {
+            mbit: 1_000,
+            queue_bytes: 1_000_000,
+        })),
+    },
     Path {
         name: "zones",
-        round_trip: Duration::from_millis(2),
-        mbit: 1_000,
-        queue_bytes: 500_000,
-        loss: 0.0,
+        link: Link::Line(Line {
+            round_trip: Duration::from_millis(2),
+            bottleneck: Bottleneck {
+                mbit: 1_000,
+                queue_bytes: 500_000,
+            },
+            loss: 0.0,
+        }),
     },
     Path {
         name: "regions",
-        round_trip: Duration::from_millis(20),
-        mbit: 500,
-        queue_bytes: 1_250_000,
-        loss: 0.0,
+        link: Link::Line(Line {
+            round_trip: Duration::from_millis(20),
+            bottleneck: Bottleneck {
+                mbit: 500,
+                queue_bytes: 1_250_000,
+            },
+            loss: 0.0,
+        }),
     },
     Path {
         name: "continents",
-        round_trip: Duration::from_millis(80),
-        mbit: 300,
-        queue_bytes: 3_000_000,
-        loss: 0.0,
+        link: Link::Line(Line {
+            round_trip: Duration::from_millis(80),
+            bottleneck: Bottleneck {
+                mbit: 300,
+                queue_bytes: 3_000_000,
+            },
+            loss: 0.0,
+        }),
     },
     Path {
         name: "shallow",
-        round_trip: Duration::from_millis(20),
-        mbit: 200,
-        queue_bytes: 64_000,
-        loss: 0.0,
+        link: Link::Line(Line {
+            round_trip: Duration::from_millis(20),
+            bottleneck: Bottleneck {
+                mbit: 200,
+                queue_bytes: 64_000,
+            },
+            loss: 0.0,
+        }),
     },
     Path {
         name: "lossy",
-        round_trip: Duration::from_millis(40),
-        mbit: 100,
-        queue_bytes: 500_000,
-        loss: 0.005,
+        link: Link::Line(Line {
+            round_trip: Duration::from_millis(40),
+            bottleneck: Bottleneck {
+                mbit: 100,
+                queue_bytes: 500_000,
+            },
+            loss: 0.005,
+        }),
     },
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Workload {
+    Small,
     Stream,
     Request,
     Messages,
@@ -96,6 +162,10 @@ pub(super) struct Metric {
     pub(super) title: &'static str,
 }
 
+pub(super) const LONE_REQUEST_TIME: Metric = Metric {
+    key: "lone_request_us",
+    title: "A request of 64 bytes, µs",
+};
 pub(super) const STREAM_RATE: Metric = Metric {
     key: "stream_mbit",
     title: "One stream, Mbit/s",
@@ -106,7 +176,7 @@ pub(super) const SMALL_REQUEST_TIME: Metric = Metric {
 };
 pub(super) const LARGE_REQUEST_TIME: Metric = Metric {
     key: "large_request_ms",
-    title: "A request of 8 MiB on a new connection, ms",
+    title: "A request of 8 MiB, ms",
 };
 pub(super) const MESSAGE_RATE: Metric = Metric {
     key: "messages_mbit",
@@ -118,7 +188,13 @@ pub(super) const SHARE: Metric = Metric {
 };
 
 impl Workload {
-    pub(super) const ALL: [Self; 4] = [Self::Stream, Self::Request, Self::Messages, Self::Shared];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Small,
+        Self::Stream,
+        Self::Request,
+        Self::Messages,
+        Self::Shared,
+    ];
 
     pub(super) fn named(name: &str) -> Result<Self, String> {
         Self::ALL
@@ -129,6 +205,7 @@ impl Workload {
 
     pub(super) fn name(self) -> &'static str {
         match self {
+            Self::Small => "small",
             Self::Stream => "stream",
             Self::Request => "request",
             Self::Messages => "messages",
@@ -138,8 +215,9 @@ impl Workload {
 
     pub(super) fn about(self) -> &'static str {
         match self {
+            Self::Small => "the time of small requests, one after the other",
             Self::Stream => "the rate of one stream, and the time of small requests beside it",
-            Self::Request => "the time of one request of 8 MiB on a new connection",
+            Self::Request => "the time of the first request of 8 MiB",
             Self::Messages => "the rate of messages of 1 KiB, each sent with its own call",
             Self::Shared => "the share of one stream that competes with a TCP stream",
         }
@@ -147,6 +225,7 @@ impl Workload {
 
     pub(super) fn metrics(self) -> &'static [Metric] {
         match self {
+            Self::Small => &[LONE_REQUEST_TIME],
             Self::Stream => &[STREAM_RATE, SMALL_REQUEST_TIME],
             Self::Request => &[LARGE_REQUEST_TIME],
             Self::Messages => &[MESSAGE_RATE],

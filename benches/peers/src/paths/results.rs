@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::plan::{Candidate, Metric, Path, SHARE, STREAM_RATE};
+use super::plan::{Bottleneck, Candidate, Metric, Path, SHARE, STREAM_RATE};
 use crate::{
     Format,
     plot::{colour, escaped},
@@ -118,6 +118,9 @@ pub(super) fn svg(rows: &[Row], subtitle: &str) -> String {
     let mut bars = String::new();
     let mut y = TOP;
     for row in rows {
+        let Some(bottleneck) = row.path.bottleneck() else {
+            continue;
+        };
         let _ = writeln!(
             bars,
             r##"<text x="16" y="{}" font-weight="bold">{}</text><text x="16" y="{}" fill="#555555">{}</text>"##,
@@ -127,7 +130,7 @@ pub(super) fn svg(rows: &[Row], subtitle: &str) -> String {
             row.path.describe(),
         );
         for series in &row.series {
-            draw_bar(&mut bars, row.path, series, y);
+            draw_bar(&mut bars, bottleneck, series, y);
             y += BAR_HEIGHT;
         }
         y += ROW_GAP;
@@ -156,7 +159,7 @@ pub(super) fn svg(rows: &[Row], subtitle: &str) -> String {
     out + &bars + "</svg>\n"
 }
 
-fn draw_bar(out: &mut String, path: &Path, series: &Series, y: f64) {
+fn draw_bar(out: &mut String, bottleneck: Bottleneck, series: &Series, y: f64) {
     let baseline = y + 13.0;
     let _ = writeln!(
         out,
@@ -169,7 +172,7 @@ fn draw_bar(out: &mut String, path: &Path, series: &Series, y: f64) {
         return;
     };
 
-    let scale = BARS_WIDTH / f64::from(path.mbit);
+    let scale = BARS_WIDTH / f64::from(bottleneck.mbit);
     let _ = writeln!(
         out,
         r##"<rect x="{BARS_LEFT}" y="{}" width="{:.1}" height="{}" fill="{}"/><path d="M{:.1} {}H{:.1}" stroke="#000000" stroke-width="1.5"/><text x="{:.1}" y="{baseline}">{:.0} Mbit/s</text>"##,

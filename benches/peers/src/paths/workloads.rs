@@ -9,8 +9,9 @@ use std::{
 use super::{
     byte_streams,
     plan::{
-        Candidate, Job, LARGE_REQUEST_BYTES, LARGE_REQUEST_TIME, MESSAGE_RATE, Metric, SHARE,
-        SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME, STREAM_RATE, WARM_UP, Workload,
+        Candidate, EARLIER_REQUESTS, Job, LARGE_REQUEST_BYTES, LARGE_REQUEST_TIME,
+        LONE_REQUEST_TIME, MESSAGE_RATE, Metric, SHARE, SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME,
+        STREAM_RATE, WARM_UP, Workload,
     },
     with_nodosum, with_quinn, with_tcp,
 };
@@ -59,10 +60,23 @@ fn connect(candidate: Candidate, job: &Job) -> io::Result<Box<dyn Client>> {
 /// Runs the workload, and prints its results.
 pub(super) fn measure(job: &Job) -> io::Result<()> {
     let mut client = connect(job.candidate, job)?;
+    for _ in 0..EARLIER_REQUESTS {
+        client.request(&[0; SMALL_REQUEST_BYTES])?;
+    }
+
     let mut outcome = Outcome::default();
     let mut report = |metric: Metric, value| outcome.set(metric.key, value);
 
     match job.workload {
+        Workload::Small => {
+            let started_at = Instant::now();
+            let mut times = Vec::new();
+            while started_at.elapsed() < job.duration {
+                times.push(time_request(&mut *client, SMALL_REQUEST_BYTES)?);
+            }
+            let time = median(times).ok_or_else(|| io::Error::other("no request was sent"))?;
+            report(LONE_REQUEST_TIME, time * 1e3);
+        }
         Workload::Stream => {
             let rate = measure_rate(client.start_stream()?, job.duration);
             thread::sleep(WARM_UP);

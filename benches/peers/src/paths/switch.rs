@@ -1,0 +1,55 @@
+//! Joins hosts by a bridge of the kernel, as a switch does. No thread of this program carries their packets.
+
+use std::{fs::File, io, net::Ipv4Addr, os::fd::AsRawFd as _};
+
+use nix::sched::{CloneFlags, setns};
+
+use super::{
+    host::{in_new_namespace, on_own_thread, run},
+    plan::Bottleneck,
+};
+
+/// What a port may send at once. It must hold the largest batch of a sender, which has 64 KiB.
+const BURST_BYTES: u32 = 128 << 10;
+
+pub(super) struct Switch {
+    /// The bridge is in a namespace of its own, which lives as long as this file is open.
+    namespace: File,
+    port: Option<Bottleneck>,
+}
+
+impl Switch {
+    pub(super) fn new(port: Option<Bottleneck>) -> io::Result<Self> {
+        let namespace = in_new_namespace(|| {
+            run("ip link add switch up type bridge")?;
+            File::open("/proc/thread-self/ns/net")
+        })?;
+        Ok(Self { namespace, port })
+    }
+
+    /// Gives the calling thread's namespace a cable to this switch.
+    pub(super) fn plug_in(&self, ip: Ipv4Addr) -> io::Result<()> {
+        let port = format!("port{}", ip.octets()[3]);
+        let namespace = format!(
+            "/proc/{}/fd/{}",
+            std::process::id(),
+            self.namespace.as_raw_fd()
+        );
+        run(&format!(
+            "ip link add eth0 type veth peer name {port} netns {namespace}"
+        ))?;
+        run(&format!("ip address add {ip}/24 dev eth0"))?;
+        run("ip link set eth0 up")?;
+
+        on_own_thread(|| {
+            setns(&self.namespace, CloneFlags::CLONE_NEWNET)?;
+            run(&format!("ip link set {port} master switch up"))?;
+            if let Some(Bottleneck { mbit, queue_bytes }) = self.port {
+                run(&format!(
+                    "tc qdisc add dev {port} root tbf rate {mbit}mbit burst {BURST_BYTES} limit {queue_bytes}"
+                ))?;
+            }
+            Ok(())
+        })
+    }
+}
