@@ -23,7 +23,7 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum};
-use nodosum::{App, Node, NodeId, Ready, ca::Authority};
+use nodosum::{App, Node, NodeId, Ready, ca::CertificateAuthority};
 use serde_json::json;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
@@ -199,7 +199,7 @@ fn run(cli: &Cli) -> Outcome<()> {
 }
 
 fn connect() -> Outcome<Pair> {
-    let authority = Authority::new(&"bench".parse()?, VALID_FOR)?;
+    let authority = CertificateAuthority::new(&"bench".parse()?, VALID_FOR)?;
     let first = Node::builder(authority.identity(&"n1".parse()?, VALID_FOR)?).start()?;
     let second = Node::builder(authority.identity(&"n2".parse()?, VALID_FOR)?)
         .seed(first.quic_addr().to_string())

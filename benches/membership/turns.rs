@@ -21,7 +21,7 @@ use std::{
 
 use nodosum::{
     BootId, Fingerprint, Identity, MemberStatus, Node, NodeId, Ready,
-    ca::Authority,
+    ca::CertificateAuthority,
     unversioned::record::Record,
     wire::control::{Control, Entry, SyncFrame},
     wire::framing::StreamKind,
@@ -44,7 +44,8 @@ pub(crate) const E15: (&str, &str, Experiment) = (
 
 fn longest_turns(context: &Context) -> Findings {
     let members = context.nodes.unwrap_or_else(|| context.some(10_000, 100));
-    let authority = Authority::new(&"turns".parse().expect("a label"), DAY).expect("an authority");
+    let authority =
+        CertificateAuthority::new(&"turns".parse().expect("a label"), DAY).expect("an authority");
     let node = Node::builder(identity(&authority, "a"))
         .start()
         .expect("a node");
@@ -124,14 +125,14 @@ fn longest_turn(node: &Node, what: impl FnOnce()) -> Duration {
     })
 }
 
-fn identity(authority: &Authority, name: &str) -> Identity {
+fn identity(authority: &CertificateAuthority, name: &str) -> Identity {
     let name = name.parse().expect("a label");
     authority.identity(&name, DAY).expect("a certificate")
 }
 
 /// Creates a member's certificate and record. Returns the certificate's fingerprint, and an encoded [`SyncFrame`] that
 /// tells a node about this member.
-fn stranger(authority: &Authority, number: usize) -> (Fingerprint, Vec<u8>) {
+fn stranger(authority: &CertificateAuthority, number: usize) -> (Fingerprint, Vec<u8>) {
     let identity = identity(authority, &format!("n{number}"));
     let ip = Ipv4Addr::from(0x7f01_0000 + number as u32);
     let record = Record {
@@ -160,7 +161,7 @@ fn stranger(authority: &Authority, number: usize) -> (Fingerprint, Vec<u8>) {
 }
 
 /// Connects a peer that sends exactly the bytes that the experiment gives it.
-fn connect(authority: &Authority, node: &Node) -> Raw {
+fn connect(authority: &CertificateAuthority, node: &Node) -> Raw {
     let name = "b";
     let issued = authority.issue(&name.parse().expect("a label"), DAY);
     let certificate = Certificate::from(issued.expect("a certificate"));

@@ -653,7 +653,7 @@ struct Pair {
 impl Pair {
     fn start() -> Self {
         let day = Duration::from_secs(86_400);
-        let authority = nodosum::ca::Authority::new(&cluster(), day).unwrap();
+        let authority = CertificateAuthority::new(&cluster(), day).unwrap();
         let builder = |index: usize| {
             let identity = authority.identity(&node(index), day).unwrap();
             nodosum::Node::builder(identity).profile(nodosum::Profile::Local)

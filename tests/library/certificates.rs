@@ -17,7 +17,7 @@ use std::{
 use nodosum::{
     CommandError, ConnectionState, EventKind, Events, Fingerprint, Identity, IdentityError, KeyId,
     Node, NodeId, Ready, RenewError, StartError,
-    ca::Authority,
+    ca::CertificateAuthority,
     unversioned::{record::Record, roster::Image},
 };
 
@@ -30,7 +30,10 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const GONE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Creates an identity from a new certificate. The identity trusts these authorities.
-fn identity((certificate, key): (String, String), authorities: &[&Authority]) -> Identity {
+fn identity(
+    (certificate, key): (String, String),
+    authorities: &[&CertificateAuthority],
+) -> Identity {
     let trusted: String = authorities.iter().map(|a| a.certificate_pem()).collect();
     Identity::from_pem(certificate.as_bytes(), key.as_bytes(), trusted.as_bytes()).unwrap()
 }
@@ -208,16 +211,16 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
     let chatter = Chatter::begin(&nodes);
     let (old, new) = (
         &lab.authority,
-        Authority::new(lab.cluster(), 24 * HOUR).unwrap(),
+        CertificateAuthority::new(lab.cluster(), 24 * HOUR).unwrap(),
     );
-    let issue = |authority: &Authority, node: &Node, step: u32| {
+    let issue = |authority: &CertificateAuthority, node: &Node, step: u32| {
         let begins = SystemTime::now() - HOUR + Duration::from_secs(60) * step;
         crate::support::certificates::issue(authority, node.id().as_str(), |params| {
             params.not_before = begins.into();
         })
     };
     // All nodes finish a step before the next step begins, as docs/IDENTITIES.md requires.
-    let steps: [(&Authority, &[&Authority]); 4] = [
+    let steps: [(&CertificateAuthority, &[&CertificateAuthority]); 4] = [
         (old, &[old]),
         (old, &[old, &new]),
         (&new, &[old, &new]),
@@ -325,7 +328,7 @@ fn the_certificates_that_the_manual_makes_with_openssl_serve_a_cluster() {
 
     // `nodosum tls cert create` must also be able to use the authority that openssl created.
     let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
-    let authority = Authority::from_pem(&read("ca.pem"), &read("ca.key")).unwrap();
+    let authority = CertificateAuthority::from_pem(&read("ca.pem"), &read("ca.key")).unwrap();
     let mut identities = vec![authority.identity(&id("n4"), HOUR).unwrap()];
     identities.extend(["n1", "n2", "n3"].map(|node| Identity::from_dir(dir.join(node)).unwrap()));
     let mut nodes: Vec<Node> = Vec::new();
@@ -338,7 +341,11 @@ fn the_certificates_that_the_manual_makes_with_openssl_serve_a_cluster() {
     fs::remove_dir_all(dir).unwrap();
 }
 
-fn issued_by(issuer: &Authority, node: &str, trusted: &[&Authority]) -> Identity {
+fn issued_by(
+    issuer: &CertificateAuthority,
+    node: &str,
+    trusted: &[&CertificateAuthority],
+) -> Identity {
     let issued = issuer.issue(&id(node), HOUR).unwrap();
     identity((issued.certificate_pem, issued.key_pem), trusted)
 }
@@ -382,7 +389,7 @@ fn newest_key(node: &Node) -> KeyId {
 fn a_node_of_a_replaced_ca_is_removed_everywhere_and_gets_no_new_key() {
     let lab = Lab::new("replaced");
     let old = &lab.authority;
-    let new = Authority::new(lab.cluster(), 24 * HOUR).unwrap();
+    let new = CertificateAuthority::new(lab.cluster(), 24 * HOUR).unwrap();
     // Most members have no connection to the node that stays behind.
     let mut nodes = start_limited(&lab, 8, 6);
     let behind = nodes.pop().unwrap();
@@ -398,7 +405,7 @@ fn a_node_of_a_replaced_ca_is_removed_everywhere_and_gets_no_new_key() {
         .iter()
         .map(|node| new.issue(node.id(), HOUR).unwrap())
         .collect();
-    let trusting = |index: usize, trusted: &[&Authority]| {
+    let trusting = |index: usize, trusted: &[&CertificateAuthority]| {
         let issued = issued[index].clone();
         identity((issued.certificate_pem, issued.key_pem), trusted)
     };
@@ -429,7 +436,7 @@ fn a_node_of_a_replaced_ca_is_removed_everywhere_and_gets_no_new_key() {
 #[test]
 fn members_find_each_other_after_they_change_their_ca_in_one_step() {
     let lab = Lab::new("jump");
-    let new = Authority::new(lab.cluster(), 24 * HOUR).unwrap();
+    let new = CertificateAuthority::new(lab.cluster(), 24 * HOUR).unwrap();
     let nodes = lab.start(2);
     let seed = nodes[0].quic_addr().to_string();
     nodes[1].edit_seeds(Vec::new(), vec![seed]).unwrap();
@@ -450,7 +457,7 @@ fn members_find_each_other_after_they_change_their_ca_in_one_step() {
 fn a_restart_without_the_old_ca_forgets_its_members_and_rotates_the_key() {
     let lab = Lab::new("restarted");
     let old = &lab.authority;
-    let new = Authority::new(lab.cluster(), 24 * HOUR).unwrap();
+    let new = CertificateAuthority::new(lab.cluster(), 24 * HOUR).unwrap();
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("old-ca-{}", std::process::id()));
     let builder = |identity| Node::builder(identity).profile(nodosum::Profile::Local);
 

@@ -26,7 +26,7 @@ use std::{
 use nodosum::{
     App, ClusterName, ConnectionState, EventKind, Events, Identity, IdentityError, Node, Profile,
     Ready, StartError,
-    ca::Authority,
+    ca::CertificateAuthority,
     transport,
     wire::{
         control::{Control, Hello, Ping},
@@ -107,7 +107,7 @@ impl Unconstrained {
 }
 
 fn issue(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     node: &str,
     change: impl FnOnce(&mut rcgen::CertificateParams),
 ) -> Certificate {
@@ -118,8 +118,8 @@ fn issue(
     }
 }
 
-fn other_authority(cluster: &str) -> Authority {
-    Authority::new(&ClusterName::new(cluster).unwrap(), 24 * HOUR).unwrap()
+fn other_authority(cluster: &str) -> CertificateAuthority {
+    CertificateAuthority::new(&ClusterName::new(cluster).unwrap(), 24 * HOUR).unwrap()
 }
 
 /// A node that records everything that reaches its application.

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use nodosum::ca::Authority;
+use nodosum::ca::CertificateAuthority;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
@@ -208,7 +208,7 @@ fn a_certificate_that_is_not_valid_yet_is_loaded_when_it_is() {
     n1.start();
 
     let read = |name| fs::read_to_string(lab.path(name)).unwrap();
-    let authority = Authority::from_pem(&read("ca/ca.pem"), &read("ca/ca.key")).unwrap();
+    let authority = CertificateAuthority::from_pem(&read("ca/ca.pem"), &read("ca/ca.key")).unwrap();
     let begins = SystemTime::now() + Duration::from_secs(5);
     let (certificate, key) = crate::support::certificates::issue(&authority, "n1", |params| {
         params.not_before = begins.into();

@@ -1,13 +1,13 @@
 //! Issues certificates that the library itself would not issue.
 
-use nodosum::ca::Authority;
+use nodosum::ca::CertificateAuthority;
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 
 /// Returns a certificate for `node` and its key, both in PEM. `change` can make the certificate wrong.
 pub fn issue(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     node: &str,
     change: impl FnOnce(&mut CertificateParams),
 ) -> (String, String) {

@@ -13,7 +13,7 @@ use std::{
 use nodosum::{
     App, BootId, Builder, ClusterName, Event, EventKind, Events, Identity, Node, NodeId, Profile,
     Ready,
-    ca::Authority,
+    ca::CertificateAuthority,
     unversioned::mesh::{self, Mesh},
 };
 
@@ -80,7 +80,7 @@ pub fn bystanders_between(names: &[String]) -> Vec<String> {
 
 /// A test's cluster: its authority, its name, and functions that start nodes.
 pub struct Lab {
-    pub authority: Authority,
+    pub authority: CertificateAuthority,
     cluster: ClusterName,
 }
 
@@ -88,7 +88,7 @@ impl Lab {
     pub fn new(cluster: &str) -> Self {
         let _ = env_logger::builder().is_test(true).try_init();
         let cluster = ClusterName::new(cluster).unwrap();
-        let authority = Authority::new(&cluster, Duration::from_secs(86_400)).unwrap();
+        let authority = CertificateAuthority::new(&cluster, Duration::from_secs(86_400)).unwrap();
         Self { authority, cluster }
     }
 

@@ -303,7 +303,7 @@ impl Script {
         }
     }
 
-    /// Returns whether a node is like one of the first released version. In its syncs, it sends and gets whole member
+    /// Returns whether a node is like one of protocol version 1. In its syncs, it sends and gets whole member
     /// lists. A ninth of all scripts has such nodes.
     pub(crate) fn is_old(&self, node: usize) -> bool {
         self.seed % 9 == 2 && node.is_multiple_of(2)
