@@ -249,6 +249,7 @@ impl Loopback {
         };
         let call = Arc::new(Call {
             node: self.node.clone(),
+            snapshot: Arc::downgrade(&self.snapshot),
             timeout: options.timeout,
             callback: Mutex::new(Some(Box::new(callback))),
         });
@@ -422,6 +423,7 @@ fn abandon(call: &Weak<Call>) {
 /// A request of this node to itself.
 struct Call {
     node: NodeId,
+    snapshot: Weak<Snapshot>,
     timeout: Duration,
     /// Gives the outcome to the requester. `None` after the reply, or after the requester has stopped waiting.
     callback: Mutex<Option<Callback>>,
@@ -442,6 +444,10 @@ impl Call {
         }
     }
 
+    fn is_node_stopped(&self) -> bool {
+        self.snapshot.upgrade().is_none_or(|it| it.is_stopped())
+    }
+
     fn end(&self, outcome: Outcome) {
         let callback = self.callback.lock().take();
         if let Some(callback) = callback {
@@ -458,6 +464,7 @@ impl Replier for Call {
             }
             Answer::Reply(Ok(payload)) => Ok(payload),
             Answer::Reply(Err(message)) => Err(self.remote_error(message)),
+            Answer::NoHandler if self.is_node_stopped() => Err(RequestError::Stopped),
             Answer::NoHandler => Err(RequestError::NoHandler {
                 peer: self.node.clone(),
                 app: app.to_string(),

@@ -146,7 +146,8 @@ fn every_future_ends_when_its_node_stops() {
     cluster.node("n1").abort();
 
     for reply in replies {
-        assert!(block_on(reply).is_err());
+        let error = block_on(reply).unwrap_err();
+        assert!(!matches!(error, RequestError::NoHandler { .. }), "{error}");
     }
     let late = caller.app.try_request(&id("n2"), "", TIMEOUT);
     assert_eq!(late.unwrap_err(), RequestError::Stopped);
