@@ -182,7 +182,11 @@ fn unreachable_seeds(status: &Status) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     for seed in status.seeds.iter().take(seeds::MAX_SEEDS) {
-        if let Some(why) = seed.trouble() {
+        if seed.is_this_node() {
+            let message = format!("its only seed, {}, is this node itself", seed.seed);
+            let hint = "name two or three nodes as seeds, so that this one finds its cluster after a restart";
+            findings.push(warn("seeds", message, hint));
+        } else if let Some(why) = seed.trouble() {
             let message = format!("{} is unreachable: {why}", seed.seed);
             findings.push(finding(level, "seeds", message, hint));
         }
