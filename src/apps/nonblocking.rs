@@ -37,7 +37,8 @@ impl App {
     ///
     /// [`RequestError::Busy`] if there is no room for the request; try again after an earlier one has ended. Another
     /// [`RequestError`] if it cannot be sent at all, for example to a dead member. After any error of this call, the
-    /// request has not run. The future returns all later errors.
+    /// request has not run. The future returns all later errors. They include `Busy` if the timeout has ended while the
+    /// request still waited for room. [`RequestError::may_have_run`] tells whether a retry is safe.
     pub fn try_request(
         &self,
         to: &NodeId,

@@ -169,7 +169,7 @@ pub struct ConnectionInfo {
     pub lost_packets: u64,
     /// The number of bytes in the sent QUIC packets that were lost.
     pub lost_bytes: u64,
-    /// The number of open streams.
+    /// The number of open QUIC streams, including those that carry messages, requests and control frames.
     pub streams: u64,
     /// The time since this node received the last datagram from the peer.
     pub idle: Option<Duration>,

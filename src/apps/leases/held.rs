@@ -85,7 +85,7 @@ impl Lease {
     ///
     /// [`LeaseError::NoMajority`] if no quorum has confirmed within `timeout`, [`LeaseError::TooManyWatches`] or
     /// [`LeaseError::Stopped`]. This node no longer holds the lease in any case, but others may have to wait until it
-    /// expires.
+    /// expires. With a `timeout` of zero, or after [`Node::leave`](crate::Node::leave), no confirmation can arrive.
     pub fn release(self, timeout: Duration) -> Result<(), LeaseError> {
         let leases = Arc::clone(&self.leases);
         let name = Arc::clone(&self.name);
