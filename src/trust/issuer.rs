@@ -175,7 +175,8 @@ impl Issuer {
         let key = keys::generate().map_err(unusable_key)?;
         let key_info = key.public_key_to_der().map_err(unusable_key)?;
         let subject = [(COMMON_NAME, node.as_str())];
-        let role = Role::Node(&full_name(node, &self.cluster));
+        let name = full_name(node, &self.cluster);
+        let role = Role::Node(&name);
         let certificate = self
             .sign(&subject, &key_info, role, policy.lifetime, now)
             .map_err(unusable_key)?;
@@ -326,7 +327,8 @@ impl Issuer {
         }
         subject.extend(origins.iter().map(|origin| (UNIT, origin.as_str())));
 
-        let role = Role::Node(&full_name(&approval.node, &self.cluster));
+        let name = full_name(&approval.node, &self.cluster);
+        let role = Role::Node(&name);
         let certificate = self
             .sign(&subject, &approval.key_info, role, policy.lifetime, now)
             .and_then(|certificate| certificate.to_der())

@@ -145,6 +145,7 @@ impl Secret {
             (ORGANIZATION, SECRET_ORGANIZATION),
             (UNIT, &id[..16]),
         ]);
+        let certified = format!("{}.{NAME_SUFFIX}", self.cluster);
         let draft = Draft {
             issuer: &subject,
             issuer_key_id: None,
@@ -152,7 +153,7 @@ impl Secret {
             key_info: &key_info,
             not_before: UNIX_EPOCH,
             not_after: UNIX_EPOCH + FOR_EVER,
-            role: Role::Authority(&format!("{}.{NAME_SUFFIX}", self.cluster)),
+            role: Role::Authority(&certified),
         };
         let certificate = draft.sign(&key)?;
         Ok((certificate, key))
@@ -167,6 +168,7 @@ impl Secret {
 
     fn certify(&self, node: &NodeId, key: &PKey<Private>) -> Result<(X509, X509), ErrorStack> {
         let (authority, authority_key) = self.authority()?;
+        let certified = full_name(node, &self.cluster);
         let draft = Draft {
             issuer: &authority.subject_name().to_der()?,
             issuer_key_id: None,
@@ -174,7 +176,7 @@ impl Secret {
             key_info: &key.public_key_to_der()?,
             not_before: UNIX_EPOCH,
             not_after: UNIX_EPOCH + FOR_EVER,
-            role: Role::Node(&full_name(node, &self.cluster)),
+            role: Role::Node(&certified),
         };
         let certificate = draft.sign(&authority_key)?;
         Ok((certificate, authority))

@@ -12,6 +12,7 @@ use nodosum::{
     testing::{Cluster, TIMEOUT, eventually},
 };
 
+#[cfg(unix)]
 use crate::support::{
     cluster::{Lab, free_addr},
     path::Path,
@@ -259,6 +260,7 @@ fn a_watch_beyond_the_limit_is_refused() {
 }
 
 #[test]
+#[cfg(unix)]
 fn a_call_that_does_not_wait_for_a_lease_still_waits_for_the_dial_of_a_distant_voter() {
     let lab = Lab::new("distant-voter");
     let addr = free_addr();
