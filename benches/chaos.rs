@@ -10,11 +10,6 @@
     reason = "a program for people: results on stdout, the rest on stderr"
 )]
 
-#[path = "../tests/support/chaos/mod.rs"]
-mod chaos;
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::{
     process::ExitCode,
     sync::{
@@ -25,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use chaos::{
+use kit::chaos::{
     cluster::INTERRUPTED,
     matrix::{ROWS, Row, Terms, missing},
     member, nemesis, network,
@@ -117,6 +112,7 @@ fn arguments() -> Result<Arguments, String> {
 }
 
 fn main() -> ExitCode {
+    kit::chaos::PROGRAM.get_or_init(|| PROGRAM);
     if std::env::args().nth(1).as_deref() == Some(member::FLAG) {
         return member::main(std::env::args().skip(2));
     }
@@ -194,3 +190,8 @@ fn finish(report: &Report, terms: &Terms) -> ExitCode {
         ExitCode::FAILURE
     }
 }
+
+const PROGRAM: kit::processes::Program = kit::processes::Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};

@@ -9,9 +9,6 @@
     reason = "real processes run against the real clock"
 )]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::{
     error::Error,
     process::{Child, Command, ExitCode, Stdio},
@@ -19,8 +16,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kit::{
+    ports::free_addr,
+    processes::Site,
+    wait::{TIMEOUT, eventually},
+};
 use nodosum::{App, Identity, Node, NodeId};
-use support::process::{Lab, TIMEOUT, eventually, free_addr};
 
 /// The rate that the best row must reach.
 const MIN_RATE: f64 = 5_000.0;
@@ -40,8 +41,8 @@ impl Drop for Worker {
 }
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let lab = Lab::new("bench-python");
-    let mut host = lab.node("host");
+    let site = Site::new(PROGRAM, "bench-python");
+    let mut host = site.node("host");
     host.start();
     let _worker = Worker(
         Command::new("python3")
@@ -49,15 +50,15 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
                 "-B",
                 concat!(env!("CARGO_MANIFEST_DIR"), "/examples/worker.py"),
             ])
-            .current_dir(lab.path(""))
+            .current_dir(site.path(""))
             .env("NODOSUM_ADMIN", "host.sock")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?,
     );
 
-    lab.certify("caller");
-    let node = Node::builder(Identity::from_dir(lab.path("caller"))?)
+    site.certify("caller");
+    let node = Node::builder(Identity::from_dir(site.path("caller"))?)
         .bind(free_addr())
         .seeds([&host.quic])
         .start()?;
@@ -113,3 +114,8 @@ fn call_until(app: &App, to: &NodeId, deadline: Instant) -> Vec<Duration> {
     }
     latencies
 }
+
+const PROGRAM: kit::processes::Program = kit::processes::Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};

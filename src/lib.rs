@@ -286,7 +286,7 @@ pub mod program {
 pub mod unversioned {
     #[cfg(feature = "http")]
     pub use crate::http::{
-        json,
+        head, json,
         text::{bytes, clean, duration, plural},
     };
     #[cfg(feature = "http")]

@@ -8,13 +8,9 @@
 
 #![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 
-#[path = "support/chaos/mod.rs"]
-mod chaos;
-mod support;
-
 use std::{process::ExitCode, thread, time::Duration};
 
-use chaos::{
+use kit::chaos::{
     matrix::{ROWS, Row, Terms, missing},
     member, network,
     report::{Entry, play},
@@ -33,6 +29,7 @@ const WITH_VALUE: &[&str] = &[
 ];
 
 fn main() -> ExitCode {
+    kit::chaos::PROGRAM.get_or_init(|| PROGRAM);
     if std::env::args().nth(1).as_deref() == Some(member::FLAG) {
         return member::main(std::env::args().skip(2));
     }
@@ -84,3 +81,8 @@ fn main() -> ExitCode {
         false => ExitCode::FAILURE,
     }
 }
+
+const PROGRAM: kit::processes::Program = kit::processes::Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};

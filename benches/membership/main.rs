@@ -9,27 +9,18 @@
     reason = "a program for people: results on stdout, the rest on stderr"
 )]
 
-#[path = "../../tests/support/sim/queue.rs"]
-mod queue;
-#[path = "../../tests/support/sim/registry.rs"]
-#[expect(dead_code, reason = "forced leaves have no part in any experiment")]
-mod registry;
-
-#[path = "../../tests/support/mod.rs"]
-mod support;
-
-mod arena;
-mod experiments;
-mod many;
-mod plot;
-mod promises;
-mod report;
 mod turns;
 
 use std::{fs, path::Path, process::ExitCode};
 
-use experiments::{Context, EXPERIMENTS, Experiment};
-use report::Findings;
+use kit::{
+    experiments::{
+        experiments::{self, Context, EXPERIMENTS, Experiment},
+        many, promises,
+        report::{self, Findings},
+    },
+    report::plot,
+};
 
 const USAGE: &str = "\
 usage: ./run bench membership [OPTIONS]

@@ -30,8 +30,8 @@ use nodosum::{
 use super::{
     experiments::{Context, Experiment},
     report::{Findings, Row},
-    support::raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit},
 };
+use kit::raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);

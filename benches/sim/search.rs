@@ -7,7 +7,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use crate::sim::planted::{self, Planted};
+use kit::sim::planted::{self, Planted};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 

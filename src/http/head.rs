@@ -10,29 +10,29 @@ use std::net::SocketAddr;
 /// The maximum size of a request's head. The limit is generous, because a browser sends the cookies of all servers on
 /// `localhost` to each of these servers. Even with the maximum number of clients, the buffers for heads need only 4
 /// MiB.
-pub(crate) const MAX_HEAD_BYTES: usize = 32 * 1_024;
+pub const MAX_HEAD_BYTES: usize = 32 * 1_024;
 
 /// The maximum number of headers. Browsers send about twenty.
 const MAX_HEADERS: usize = 64;
 
 /// The head of a request that the server can answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Head {
+pub struct Head {
     /// True if the method is HEAD. The answer then has no body.
-    pub(crate) is_head: bool,
+    pub is_head: bool,
     /// The part of the request target before `?`.
-    pub(crate) path: String,
+    pub path: String,
     /// The part of the request target after `?`.
-    pub(crate) query: String,
+    pub query: String,
     /// The values of the `Accept` headers, joined by commas. Empty if the request has no such header.
-    pub(crate) accept: String,
+    pub accept: String,
     /// True if the server keeps the connection open for another request.
-    pub(crate) keep_alive: bool,
+    pub keep_alive: bool,
 }
 
 impl Head {
     /// Returns the value of `name` in the query, such as `1` in `?verbose=1`. In `?verbose`, the value is empty.
-    pub(crate) fn value(&self, name: &str) -> Option<&str> {
+    pub fn value(&self, name: &str) -> Option<&str> {
         self.query
             .split('&')
             .map(|part| part.split_once('=').unwrap_or((part, "")))
@@ -42,7 +42,7 @@ impl Head {
 }
 
 /// The status and the text with which the server refuses a request. After a refusal, the server closes the connection.
-pub(crate) type Refusal = (&'static str, &'static str);
+pub type Refusal = (&'static str, &'static str);
 
 /// The refusal of a request that is not valid HTTP/1, for example because it has two `Host` headers.
 const MALFORMED: Refusal = ("400 Bad Request", "not an HTTP/1 request with one Host\n");
@@ -73,7 +73,7 @@ fn is_served(host: &str, names: &[String]) -> bool {
 
 /// Reads the head of a request from the bytes that a client has sent until now. Returns the head and its length
 /// in bytes, or `None` if the head is not complete yet.
-pub(crate) fn parse(bytes: &[u8], hosts: &[String]) -> Result<Option<(Head, usize)>, Refusal> {
+pub fn parse(bytes: &[u8], hosts: &[String]) -> Result<Option<(Head, usize)>, Refusal> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
     let length = match request.parse(bytes) {

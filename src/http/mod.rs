@@ -12,7 +12,7 @@
 //! The thread `nd-http` serves all sockets, creates the answers, and samples the node's statistics, so that the page
 //! can show the last minute. More clients do not need more threads.
 
-mod head;
+pub mod head;
 mod health;
 #[doc(hidden)]
 pub mod json;

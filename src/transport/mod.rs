@@ -56,7 +56,7 @@ mod slot;
 mod sync;
 pub(crate) mod timer;
 mod tls;
-mod token;
+pub mod token;
 mod workers;
 
 use std::{

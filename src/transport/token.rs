@@ -22,18 +22,18 @@ use crate::wire::record::encode_addr;
 /// The length in bytes of the connection ids that this node chooses. In practice, nobody can guess an id of eight
 /// bytes. Longer ids would make every packet to this node larger. They might also not fit into the handshake: quiche
 /// has only 128 bytes for the transport parameters, which contain three ids after a Retry.
-pub(crate) const ID_BYTES: usize = 8;
+pub const ID_BYTES: usize = 8;
 
 /// The time for which a Retry token is valid.
-pub(crate) const RETRY_LIFETIME: Duration = Duration::from_secs(10);
+pub const RETRY_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Creates and checks Retry tokens. The key exists only in memory. So a restarted node refuses old
 /// tokens, and the client must start a new handshake.
-pub(crate) struct RetryTokens(hmac::Key);
+pub struct RetryTokens(hmac::Key);
 
 impl RetryTokens {
     /// Creates a random key. Returns `None` if the system provides no random numbers.
-    pub(crate) fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
         key.ok().map(Self)
     }
@@ -41,7 +41,7 @@ impl RetryTokens {
     /// Returns a token for `addr`. `scid` is the source connection id of this node's Retry packet. `odcid` is the
     /// original destination connection id, from the client's first Initial packet. `age` is the time since the start of
     /// the node. The token's expiry time is `age` plus `RETRY_LIFETIME`.
-    pub(crate) fn seal(
+    pub fn seal(
         &self,
         addr: SocketAddr,
         scid: &[u8; ID_BYTES],
@@ -57,7 +57,7 @@ impl RetryTokens {
 
     /// Checks a token that arrived from `addr` in a packet for the connection id `scid`. Returns the original
     /// destination connection id, which the token contains. Returns `None` if the token is forged or too old.
-    pub(crate) fn open(
+    pub fn open(
         &self,
         addr: SocketAddr,
         scid: &[u8; ID_BYTES],
@@ -80,15 +80,15 @@ fn signed(addr: SocketAddr, scid: &[u8; ID_BYTES], body: &[u8]) -> Vec<u8> {
 }
 
 /// Calculates the tokens for stateless resets.
-pub(crate) struct ResetTokens(hmac::Key);
+pub struct ResetTokens(hmac::Key);
 
 impl ResetTokens {
-    pub(crate) fn new(key: &[u8; 32]) -> Self {
+    pub fn new(key: &[u8; 32]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, key))
     }
 
     /// Returns the reset token for a connection id.
-    pub(crate) fn token(&self, id: &[u8]) -> u128 {
+    pub fn token(&self, id: &[u8]) -> u128 {
         let tag = hmac::sign(&self.0, id);
         let mut token = [0; 16];
         token.copy_from_slice(&tag.as_ref()[..16]);

@@ -10,7 +10,7 @@ use std::{
 
 use nodosum::{Identity, Node, NodeId, Ready};
 
-use crate::support::process::TIMEOUT;
+use kit::wait::TIMEOUT;
 
 pub(crate) const FLAG: &str = "--ask";
 

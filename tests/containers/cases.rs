@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::{
     Length, asker,
     engine::{Cluster, Image, Outcome, docker, eventually, must, run, user},
-    support::process::{Lab, TIMEOUT, free_addr},
 };
+use kit::{ports::free_addr, processes::Site, wait::TIMEOUT};
 
 pub(crate) struct Case {
     pub(crate) name: &'static str,
@@ -247,8 +247,8 @@ fn published(image: &Image, _: Length) -> Outcome<String> {
         &told[1],
     ];
     cluster.start("n1", &flags)?;
-    let lab: &Lab = &cluster.lab;
-    let mut outside = lab.node("outside").flags(&["--seed", &quic]);
+    let site: &Site = &cluster.site;
+    let mut outside = site.node("outside").flags(&["--seed", &quic]);
     outside.bind("0.0.0.0:0");
     outside.start();
     outside.wait(2, 1, SECOND * 15);
@@ -331,7 +331,10 @@ fn bad_volumes(image: &Image, _: Length) -> Outcome<String> {
     eventually(TIMEOUT, || docker(&["exec", &filler, "sh", "-c", is_full]))?;
     let read_only = format!("{}-ro:/var/lib/nodosum:ro", cluster.name);
     // Docker gives a new directory of the host to root.
-    let foreign = format!("{}:/var/lib/nodosum", cluster.lab.path("of-root").display());
+    let foreign = format!(
+        "{}:/var/lib/nodosum",
+        cluster.site.path("of-root").display()
+    );
     let mut told = Vec::new();
     for (what, mount) in [
         ("full", mount),

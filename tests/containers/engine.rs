@@ -14,7 +14,10 @@ use std::{
 use rustix::process::geteuid;
 use serde_json::Value;
 
-use crate::support::process::{Lab, TIMEOUT, time};
+use kit::{
+    processes::{Site, time},
+    wait::TIMEOUT,
+};
 
 /// The user in the image.
 const USER: u32 = 10_001;
@@ -121,7 +124,7 @@ impl Drop for Image {
 /// A network with nodes in containers. The name `nodes` leads to all of them.
 pub(crate) struct Cluster<'a> {
     image: &'a Image,
-    pub(crate) lab: Lab,
+    pub(crate) site: Site,
     pub(crate) name: String,
 }
 
@@ -129,7 +132,7 @@ impl<'a> Cluster<'a> {
     pub(crate) fn new(image: &'a Image, name: &str) -> Outcome<Self> {
         let cluster = Self {
             image,
-            lab: Lab::new(name),
+            site: Site::new(crate::PROGRAM, name),
             name: own(name),
         };
         docker(&["network", "create", &cluster.name])?;
@@ -143,9 +146,9 @@ impl<'a> Cluster<'a> {
 
     /// Returns the directory with the certificate of a node. The user of the image can read it.
     pub(crate) fn certificate(&self, node: &str) -> Outcome<String> {
-        let dir = self.lab.path(node);
+        let dir = self.site.path(node);
         if !dir.exists() {
-            self.lab.certify(node);
+            self.site.certify(node);
             let entries = fs::read_dir(&dir).map_err(|error| error.to_string())?;
             let files = entries.flatten().map(|entry| entry.path());
             for path in files.chain([dir.clone()]).filter(|_| geteuid().is_root()) {

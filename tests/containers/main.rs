@@ -10,8 +10,6 @@
 mod asker;
 mod cases;
 mod engine;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::{
     process::ExitCode,
@@ -97,3 +95,8 @@ fn main() -> ExitCode {
         ExitCode::FAILURE
     }
 }
+
+const PROGRAM: kit::processes::Program = kit::processes::Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};

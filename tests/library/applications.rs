@@ -22,7 +22,10 @@ use nodosum::{
     RequestError, SendErrorKind, crossbeam_channel::bounded,
 };
 
-use crate::support::cluster::{Lab, TIMEOUT, bystanders, eventually, id};
+use kit::{
+    nodes::{Lab, bystanders, id},
+    wait::{TIMEOUT, eventually},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -21,7 +21,10 @@ use nodosum::{
     unversioned::{record::Record, roster::Image},
 };
 
-use crate::support::cluster::{Chatter, Lab, TIMEOUT, await_event, eventually, full_mesh, id};
+use kit::{
+    nodes::{Chatter, Lab, await_event, full_mesh, id},
+    wait::{TIMEOUT, eventually},
+};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -215,7 +218,7 @@ fn a_cluster_moves_to_another_authority_and_renews_every_certificate_under_load(
     );
     let issue = |authority: &CertificateAuthority, node: &Node, step: u32| {
         let begins = SystemTime::now() - HOUR + Duration::from_secs(60) * step;
-        crate::support::certificates::issue(authority, node.id().as_str(), |params| {
+        kit::certificates::issue(authority, node.id().as_str(), |params| {
             params.not_before = begins.into();
         })
     };
@@ -518,7 +521,7 @@ fn no_event_is_lost_when_a_certificate_is_renewed_or_rolled_back_in_a_large_clus
     // The later certificates are older than all that the members know.
     for (step, age) in [2, 1, 30, 40].into_iter().enumerate() {
         let begins = SystemTime::now() - Duration::from_secs(60) * age;
-        let issued = crate::support::certificates::issue(&lab.authority, "n4", |params| {
+        let issued = kit::certificates::issue(&lab.authority, "n4", |params| {
             params.not_before = begins.into();
         });
         renewed

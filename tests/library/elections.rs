@@ -13,10 +13,7 @@ use nodosum::{
 };
 
 #[cfg(unix)]
-use crate::support::{
-    cluster::{Lab, free_addr},
-    path::Path,
-};
+use kit::{nodes::Lab, path::Path, ports::free_addr};
 
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 

@@ -15,7 +15,10 @@ use nodosum::{
     crossbeam_channel::bounded, transport::Config,
 };
 
-use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, raise_descriptor_limit};
+use kit::{
+    nodes::{Lab, await_event, raise_descriptor_limit},
+    wait::{TIMEOUT, eventually},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

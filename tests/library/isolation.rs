@@ -21,7 +21,10 @@ use nodosum::{
     SendErrorKind,
 };
 
-use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, id};
+use kit::{
+    nodes::{Lab, await_event, id},
+    wait::{TIMEOUT, eventually},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -11,7 +11,10 @@ use std::thread;
 
 use nodosum::{CommandError, KeyId, MemberStatus, Node, Profile, Ready};
 
-use crate::support::cluster::{Chatter, Lab, TIMEOUT, eventually, full_mesh};
+use kit::{
+    nodes::{Chatter, Lab, full_mesh},
+    wait::{TIMEOUT, eventually},
+};
 
 fn keys_of(node: &Node) -> Vec<KeyId> {
     let keys = node.keys().unwrap().keys;

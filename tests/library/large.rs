@@ -19,7 +19,10 @@ use std::{
 
 use nodosum::{App, Builder, MemberStatus, Node, NodeId, Profile, Ready, RequestError};
 
-use crate::support::cluster::{Lab, TIMEOUT, eventually, id};
+use kit::{
+    nodes::{Lab, id},
+    wait::{TIMEOUT, eventually},
+};
 
 const MEMBERS: usize = 10;
 

@@ -3,15 +3,13 @@
 //! The modules share one binary, so that the support code and the library's generic functions compile once. A test that
 //! counts the threads, memory or log lines of its process needs a file of its own in `tests/`.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod applications;
 #[cfg(unix)]
 mod certificates;
 mod elections;
 #[cfg(target_os = "linux")]
 mod eviction;
+mod hostile;
 mod isolation;
 mod keys;
 #[cfg(target_os = "linux")]

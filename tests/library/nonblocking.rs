@@ -15,7 +15,7 @@ use nodosum::{
     testing::{Cluster, TIMEOUT},
 };
 
-use crate::support::cluster::id;
+use kit::nodes::id;
 
 const PAYLOAD_BYTES: usize = 64 << 10;
 

@@ -13,9 +13,11 @@ use nodosum::{
     crossbeam_channel::bounded,
 };
 
-use crate::support::{
-    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, full_mesh, id},
+use kit::{
+    nodes::{Lab, await_event, full_mesh, id},
     path::Path,
+    ports::free_addr,
+    wait::{TIMEOUT, eventually},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

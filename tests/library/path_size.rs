@@ -14,9 +14,11 @@ use std::{
 
 use nodosum::{App, Builder, DatagramError, EventKind, Node, transport::Config};
 
-use crate::support::{
-    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, full_mesh},
+use kit::{
+    nodes::{Lab, await_event, full_mesh},
     path::Path,
+    ports::free_addr,
+    wait::{TIMEOUT, eventually},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

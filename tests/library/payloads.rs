@@ -5,7 +5,7 @@ use std::error::Error;
 use nodosum::{App, NodeId, RegisterError};
 use serde::{Deserialize, Serialize};
 
-use crate::support::cluster::{Lab, TIMEOUT};
+use kit::{nodes::Lab, wait::TIMEOUT};
 
 #[derive(Serialize, Deserialize)]
 struct Order {

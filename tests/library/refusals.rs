@@ -34,13 +34,15 @@ use nodosum::{
     },
 };
 
-use crate::support::{
+use kit::{
     certificates::names,
-    cluster::{Lab, TIMEOUT, await_event, eventually, free_addr, id},
+    nodes::{Lab, await_event, id},
+    ports::free_addr,
     raw_quic::{
         ALPN, CONTROL, Certificate, End, Raw, RawServer, config, control, hello, preamble, request,
         unit,
     },
+    wait::{TIMEOUT, eventually},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -111,7 +113,7 @@ fn issue(
     node: &str,
     change: impl FnOnce(&mut rcgen::CertificateParams),
 ) -> Certificate {
-    let (certificate_pem, key_pem) = crate::support::certificates::issue(authority, node, change);
+    let (certificate_pem, key_pem) = kit::certificates::issue(authority, node, change);
     Certificate {
         certificate_pem,
         key_pem,

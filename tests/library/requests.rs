@@ -21,9 +21,11 @@ use nodosum::{
     transport::Config,
 };
 
-use crate::support::{
-    cluster::{Chatter, Lab, TIMEOUT, eventually, free_addr, full_mesh},
+use kit::{
+    nodes::{Chatter, Lab, full_mesh},
     path::Path,
+    ports::free_addr,
+    wait::{TIMEOUT, eventually},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -15,7 +15,10 @@ use std::{
 
 use nodosum::{Builder, EventKind, MemberStatus, Node, StartError};
 
-use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, full_mesh, id};
+use kit::{
+    nodes::{Lab, await_event, full_mesh, id},
+    wait::{TIMEOUT, eventually},
+};
 
 /// The state directories of all nodes, which are removed at the end.
 struct States(PathBuf);

@@ -17,9 +17,11 @@ use nodosum::{
     App, Bytes, DatagramError, Node, NodeId, RequestError, SendErrorKind, Stream, transport::Config,
 };
 
-use crate::support::{
-    cluster::{Lab, TIMEOUT, eventually, free_addr, full_mesh},
+use kit::{
+    nodes::{Lab, full_mesh},
     path::Path,
+    ports::free_addr,
+    wait::{TIMEOUT, eventually},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

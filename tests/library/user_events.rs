@@ -15,7 +15,10 @@ use nodosum::{
     CommandError, EventError, EventKind, Events, MAX_EVENT_BYTES, Node, QueryFilter, RegisterError,
 };
 
-use crate::support::cluster::{Lab, TIMEOUT, await_event, eventually, id};
+use kit::{
+    nodes::{Lab, await_event, id},
+    wait::{TIMEOUT, eventually},
+};
 
 /// Returns the user events up to and including the event `until`.
 fn heard(events: &Events, until: &str) -> Vec<(String, String, Vec<u8>, u64)> {
@@ -87,7 +90,7 @@ fn a_burst_of_large_events_arrives_without_gossip_and_breaks_no_connection() {
     const BURST: usize = 900;
     let lab = Lab::new("burst");
     let (nodes, _sinks) = without_gossip(&lab, 3);
-    crate::support::cluster::full_mesh(&nodes, TIMEOUT);
+    kit::nodes::full_mesh(&nodes, TIMEOUT);
     let events: Vec<_> = nodes.iter().map(Node::events).collect();
 
     for number in 0..BURST {
@@ -146,7 +149,7 @@ fn a_query_brings_the_answers_of_those_it_asks() {
         builder.start().unwrap()
     };
     let nodes = [first, start("n2", "web"), start("n3", "db")];
-    crate::support::cluster::full_mesh(&nodes, TIMEOUT);
+    kit::nodes::full_mesh(&nodes, TIMEOUT);
     for node in &nodes {
         let me = node.id().to_string();
         node.on_query("load", move |query| {

@@ -8,9 +8,10 @@ use std::process::Child;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{
-    cluster::{SMALLEST_LIMIT, bystanders_between},
-    process::{Lab, Node, TIMEOUT, eventually, first_line},
+use kit::{
+    nodes::{SMALLEST_LIMIT, bystanders_between},
+    processes::{Node, Site, first_line},
+    wait::{TIMEOUT, eventually},
 };
 
 /// The timeout of commands that must succeed.
@@ -18,13 +19,13 @@ const LONG: [&str; 2] = ["--timeout", "60s"];
 
 /// Starts `n1` to `n4`, and as many other members as keep these four from being each other's permanent peers. `n1` to
 /// `n4` come first in the result, and the last three of them are the voters.
-fn start(lab: &Lab, max_connections: usize) -> Vec<Node<'_>> {
+fn start(site: &Site, max_connections: usize) -> Vec<Node<'_>> {
     let names = ["n1", "n2", "n3", "n4"].map(str::to_owned);
     let bystanders = bystanders_between(&names);
 
     let mut nodes: Vec<Node<'_>> = Vec::new();
     for name in bystanders.iter().chain(&names) {
-        let mut node = lab.node(name);
+        let mut node = site.node(name);
         node.add_flags(&["--max-connections", &max_connections.to_string()]);
         node.add_flags(&["--voter", "n2,n3,n4", "--lease-time", "2s"]);
         if let Some(first) = nodes.first() {
@@ -229,16 +230,16 @@ fn try_every_command(nodes: &mut [Node<'_>]) {
 
 #[test]
 fn the_commands_are_right_in_a_full_mesh() {
-    let lab = Lab::new("commands-small");
-    let mut nodes = start(&lab, 256);
-    crate::support::process::meshed(&nodes, TIMEOUT);
+    let site = Site::new(crate::PROGRAM, "commands-small");
+    let mut nodes = start(&site, 256);
+    kit::processes::meshed(&nodes, TIMEOUT);
     try_every_command(&mut nodes);
 }
 
 #[test]
 fn the_commands_are_right_beyond_max_connections() {
-    let lab = Lab::new("commands-large");
-    let mut nodes = start(&lab, SMALLEST_LIMIT);
+    let site = Site::new(crate::PROGRAM, "commands-large");
+    let mut nodes = start(&site, SMALLEST_LIMIT);
     let here = &nodes[0];
     for other in ["n2", "n3", "n4"] {
         assert_eq!(here.member(other)["on_demand"], true);

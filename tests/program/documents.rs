@@ -12,7 +12,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::support::process::{Lab, eventually, free_addr};
+use kit::{ports::free_addr, processes::Site, wait::eventually};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -218,8 +218,8 @@ const ELSEWHERE: [&str; 11] = [
 
 #[test]
 fn what_the_manual_says_to_ask_a_node_is_answered() {
-    let lab = Lab::new("manual");
-    let nodes = lab.three("local");
+    let site = Site::new(crate::PROGRAM, "manual");
+    let nodes = site.three("local");
     let mut answered = 0;
     for name in ["docs/OPERATING.md", "docs/JSON.md", "docs/MONITORING.md"] {
         let text = fs::read_to_string(root().join(name)).unwrap();
@@ -231,7 +231,7 @@ fn what_the_manual_says_to_ask_a_node_is_answered() {
             // These commands run until the user stops them, so one line of output is enough.
             if words[0] == "top" || words.contains(&"-f") {
                 let mut following = nodes[0].follow(&words);
-                let line = crate::support::process::first_line(&mut following);
+                let line = kit::processes::first_line(&mut following);
                 following.kill().unwrap();
                 following.wait().unwrap();
                 assert!(!line.is_empty(), "{words:?}");
@@ -354,9 +354,9 @@ fn json_is_what_its_document_says() {
         objects: objects(&document),
         seen: BTreeSet::new(),
     };
-    let lab = Lab::new("json");
-    let mut nodes = lab.three("local");
-    let demo = lab.run(&["demo", "-o", "json"]);
+    let site = Site::new(crate::PROGRAM, "json");
+    let mut nodes = site.three("local");
+    let demo = site.run(&["demo", "-o", "json"]);
     assert!(demo.status.success(), "{demo:?}");
     let last = demo
         .stdout
@@ -411,7 +411,7 @@ fn json_is_what_its_document_says() {
     for (anchor, command) in reads {
         let args = [command, &["-o", "json"]].concat();
         let output = if ["tls-inspect", "config-show"].contains(&anchor) {
-            lab.run(&args)
+            site.run(&args)
         } else {
             n1.client(&args)
         };
@@ -426,7 +426,7 @@ fn json_is_what_its_document_says() {
     for event in n1.events() {
         compared.object("events", &event);
     }
-    let ports = fs::read(lab.path("n2.ports")).unwrap();
+    let ports = fs::read(site.path("n2.ports")).unwrap();
     compared.object("--ports-file", &serde_json::from_slice(&ports).unwrap());
 
     // The formats JSONL and TSV must use the same key names as JSON.

@@ -36,10 +36,12 @@ use nodosum::{
 use prost::Message as _;
 use rustix::process::Signal;
 
-use crate::support::{
+use kit::{
     path::Path,
-    process::{Lab, Node, TIMEOUT, eventually, for_a_while, free_addr, meshed, within},
+    ports::free_addr,
+    processes::{Node, Site, meshed},
     raw_quic::{self, CONTROL, Certificate, End, Raw},
+    wait::{TIMEOUT, eventually, for_a_while, within},
     web,
 };
 
@@ -55,40 +57,40 @@ fn id(name: &str) -> NodeId {
 }
 
 /// Replaces a file atomically, for this user alone.
-fn write(lab: &Lab, name: &str, content: impl AsRef<[u8]>) {
-    let temporary = lab.path(&format!("{name}.new"));
+fn write(site: &Site, name: &str, content: impl AsRef<[u8]>) {
+    let temporary = site.path(&format!("{name}.new"));
     fs::write(&temporary, content).unwrap();
     fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::rename(temporary, lab.path(name)).unwrap();
+    fs::rename(temporary, site.path(name)).unwrap();
 }
 
-fn read(lab: &Lab, name: &str) -> String {
-    fs::read_to_string(lab.path(name)).unwrap()
+fn read(site: &Site, name: &str) -> String {
+    fs::read_to_string(site.path(name)).unwrap()
 }
 
-fn new_secret(lab: &Lab) -> String {
-    let line = lab.done(&["secret", "create", "--cluster", &lab.cluster]);
+fn new_secret(site: &Site) -> String {
+    let line = site.done(&["secret", "create", "--cluster", &site.cluster]);
     line.trim().to_owned()
 }
 
-fn authority(lab: &Lab) -> CertificateAuthority {
-    CertificateAuthority::from_pem(&read(lab, "ca/ca.pem"), &read(lab, "ca/ca.key")).unwrap()
+fn authority(site: &Site) -> CertificateAuthority {
+    CertificateAuthority::from_pem(&read(site, "ca/ca.pem"), &read(site, "ca/ca.key")).unwrap()
 }
 
 /// Prepares a node whose directory has no certificate.
-fn bare<'lab>(lab: &'lab Lab, name: &str) -> Node<'lab> {
-    fs::create_dir(lab.path(name)).unwrap();
-    lab.node(name)
+fn bare<'site>(site: &'site Site, name: &str) -> Node<'site> {
+    fs::create_dir(site.path(name)).unwrap();
+    site.node(name)
 }
 
 /// Prepares nodes with fixed addresses and hand-made certificates. The first `issuers` of them are issuers, and all
 /// have the first two nodes as seeds.
-fn with_issuers<'lab>(
-    lab: &'lab Lab,
+fn with_issuers<'site>(
+    site: &'site Site,
     count: usize,
     issuers: usize,
     lifetime: &str,
-) -> Vec<Node<'lab>> {
+) -> Vec<Node<'site>> {
     let addresses: Vec<String> = (0..count).map(|_| free_addr().to_string()).collect();
     let seeds = addresses[..2].join(",");
 
@@ -96,7 +98,7 @@ fn with_issuers<'lab>(
     for (index, address) in addresses.iter().enumerate() {
         let name = format!("n{index}");
         // This is due for renewal at once, because its validity begins five minutes ago.
-        lab.done(&[
+        site.done(&[
             "tls",
             "cert",
             "create",
@@ -111,13 +113,13 @@ fn with_issuers<'lab>(
         ]);
 
         let state = format!("{name}.state");
-        let mut node = lab
+        let mut node = site
             .node(&name)
             .flags(&["--seed", &seeds, "--state-dir", &state]);
         if index < issuers {
             let config = format!("{name}.toml");
             write(
-                lab,
+                site,
                 &config,
                 format!("ca = 'ca'\ncert_lifetime = '{lifetime}'\n"),
             );
@@ -172,8 +174,8 @@ fn await_issued(nodes: &[Node<'_>]) {
     }
 }
 
-fn logged(lab: &Lab, node: &Node<'_>, text: &str) -> usize {
-    read(lab, &format!("{}.log", node.name))
+fn logged(site: &Site, node: &Node<'_>, text: &str) -> usize {
+    read(site, &format!("{}.log", node.name))
         .matches(text)
         .count()
 }
@@ -190,9 +192,9 @@ fn metric(node: &Node<'_>, series: &str) -> f64 {
 }
 
 /// Runs a node that must refuse to start, and returns its error.
-fn refusal(lab: &Lab, flags: &[&str]) -> String {
+fn refusal(site: &Site, flags: &[&str]) -> String {
     let own = ["run", "--bind", "127.0.0.1:0", "--admin", "refused.sock"];
-    let output = lab.run(&[&own, flags].concat());
+    let output = site.run(&[&own, flags].concat());
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(5), "{flags:?}: {error}");
     error
@@ -202,7 +204,7 @@ fn refusal(lab: &Lab, flags: &[&str]) -> String {
 type Resting = Mutex<Option<String>>;
 
 /// Runs `work` while the nodes `n0` to `n<count - 1>` send requests to each other. Fails if one request fails.
-fn under_load(lab: &Lab, count: usize, work: impl FnOnce(&Resting)) {
+fn under_load(site: &Site, count: usize, work: impl FnOnce(&Resting)) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -243,7 +245,7 @@ fn under_load(lab: &Lab, count: usize, work: impl FnOnce(&Resting)) {
                     "60s",
                     "x",
                 ];
-                let output = lab.run(&args);
+                let output = site.run(&args);
                 drop(resting);
                 assert!(output.status.success(), "{from} to {to}: {output:?}");
                 answered += 1;
@@ -257,25 +259,25 @@ fn under_load(lab: &Lab, count: usize, work: impl FnOnce(&Resting)) {
         load.join().unwrap()
     });
     assert!(answered > 0);
-    eprintln!("{}: {answered} requests, none failed", lab.cluster);
+    eprintln!("{}: {answered} requests, none failed", site.cluster);
 }
 
 // ---- a shared secret
 
 #[test]
 fn one_secret_makes_a_cluster_however_it_is_pasted_and_is_shown_nowhere() {
-    let lab = Lab::new("one-secret");
-    let secret = new_secret(&lab);
-    write(&lab, "plain", &secret);
-    write(&lab, "pasted", format!("\u{feff} \"{secret}\" \r\n"));
-    write(&lab, "other", new_secret(&lab));
+    let site = Site::new(crate::PROGRAM, "one-secret");
+    let secret = new_secret(&site);
+    write(&site, "plain", &secret);
+    write(&site, "pasted", format!("\u{feff} \"{secret}\" \r\n"));
+    write(&site, "other", new_secret(&site));
     let seed = free_addr().to_string();
 
     let variable = format!("NODOSUM_SECRET='{secret}'");
     let mut nodes = [
-        bare(&lab, "n0").flags(&["--secret-file", "plain"]),
-        bare(&lab, "n1").flags(&["--secret-file", "pasted"]),
-        bare(&lab, "n2").within(&["env", &variable]),
+        bare(&site, "n0").flags(&["--secret-file", "plain"]),
+        bare(&site, "n1").flags(&["--secret-file", "pasted"]),
+        bare(&site, "n2").within(&["env", &variable]),
     ];
     nodes[0].bind(&seed);
     for node in &mut nodes {
@@ -292,10 +294,10 @@ fn one_secret_makes_a_cluster_however_it_is_pasted_and_is_shown_nowhere() {
     start_all(&mut nodes);
 
     let flags = ["--secret-file", "other", "--node", "n3", "--seed", &seed];
-    let mut stranger = bare(&lab, "n3").flags(&flags);
+    let mut stranger = bare(&site, "n3").flags(&flags);
     stranger.start();
     eventually("the stranger says why it stays outside", || {
-        logged(&lab, &stranger, "the secret is of another cluster") > 0
+        logged(&site, &stranger, "the secret is of another cluster") > 0
     });
     assert_eq!(nodes[0].status_of("n3"), "unknown");
 
@@ -318,9 +320,9 @@ fn one_secret_makes_a_cluster_however_it_is_pasted_and_is_shown_nowhere() {
     let identity = Identity::from_secret(&parsed, &id("n9")).unwrap();
     for text in [
         shown,
-        fs::read(lab.path("bundle.tar")).unwrap(),
-        read(&lab, "n0.log").into(),
-        read(&lab, "n2.log").into(),
+        fs::read(site.path("bundle.tar")).unwrap(),
+        read(&site, "n0.log").into(),
+        read(&site, "n2.log").into(),
         format!("{parsed:?} {:?}", nodosum::Node::builder(identity)).into(),
     ] {
         assert!(!text.is_empty());
@@ -330,13 +332,13 @@ fn one_secret_makes_a_cluster_however_it_is_pasted_and_is_shown_nowhere() {
 
 #[test]
 fn a_wrong_secret_or_token_gets_an_error_that_says_why_and_does_not_repeat_it() {
-    let lab = Lab::new("wrong-text");
-    let secret = new_secret(&lab);
-    let token = lab
+    let site = Site::new(crate::PROGRAM, "wrong-text");
+    let secret = new_secret(&site);
+    let token = site
         .done(&["token", "create", "--ca", "ca", "--node", "n0"])
         .trim()
         .to_owned();
-    let brief = lab.done(&["token", "create", "--ca", "ca", "--valid-for", "1s"]);
+    let brief = site.done(&["token", "create", "--ca", "ca", "--valid-for", "1s"]);
     let expires = brief.parse::<JoinToken>().unwrap().expires();
     eventually("the token expires", || SystemTime::now() >= expires);
 
@@ -374,8 +376,8 @@ fn a_wrong_secret_or_token_gets_an_error_that_says_why_and_does_not_repeat_it() 
         ("--token-file", &token, &[], "needs a seed"),
     ];
     for (flag, text, more, reason) in cases {
-        write(&lab, "text", text);
-        let error = refusal(&lab, &[&[flag, "text", "--node", "n0"], more].concat());
+        write(&site, "text", text);
+        let error = refusal(&site, &[&[flag, "text", "--node", "n0"], more].concat());
         assert!(error.contains(reason), "{error}");
         assert!(
             !error.contains("horse")
@@ -384,9 +386,9 @@ fn a_wrong_secret_or_token_gets_an_error_that_says_why_and_does_not_repeat_it() 
         );
     }
 
-    write(&lab, "typed.toml", format!("secret_file = {secret}\n"));
+    write(&site, "typed.toml", format!("secret_file = {secret}\n"));
     for flags in [["--secret-file", &secret], ["--config", "typed.toml"]] {
-        let error = refusal(&lab, &flags);
+        let error = refusal(&site, &flags);
         assert!(
             error.contains("secret") && !error.contains(&secret[40..]),
             "{error}"
@@ -408,18 +410,18 @@ fn a_wrong_secret_or_token_gets_an_error_that_says_why_and_does_not_repeat_it() 
 
 #[test]
 fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
-    let lab = Lab::new("rotation");
-    let [old, new] = [(); 2].map(|()| new_secret(&lab));
+    let site = Site::new(crate::PROGRAM, "rotation");
+    let [old, new] = [(); 2].map(|()| new_secret(&site));
     let seed = free_addr().to_string();
     let mut nodes = ["n0", "n1", "n2"].map(|name| {
-        write(&lab, &format!("{name}.secret"), &old);
+        write(&site, &format!("{name}.secret"), &old);
         write(
-            &lab,
+            &site,
             &format!("{name}.toml"),
             format!("secret_file = '{name}.secret'\n"),
         );
         let config = format!("{name}.toml");
-        bare(&lab, name).flags(&["--node", name, "--seed", &seed, "--config", &config])
+        bare(&site, name).flags(&["--node", name, "--seed", &seed, "--config", &config])
     });
     nodes[0].bind(&seed);
     start_all(&mut nodes);
@@ -428,13 +430,13 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
         let certificate = |node: &Node<'_>| node.member(&node.name)["fingerprint_sha256"].clone();
         let reloads = nodes
             .each_ref()
-            .map(|node| logged(&lab, node, "certificates reloaded"));
+            .map(|node| logged(&site, node, "certificates reloaded"));
         for node in &nodes {
             change(node);
         }
         for (node, before) in nodes.iter().zip(reloads) {
             eventually("a reload", || {
-                logged(&lab, node, "certificates reloaded") > before
+                logged(&site, node, "certificates reloaded") > before
             });
         }
         for node in &nodes {
@@ -451,28 +453,28 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
         visitor.join_cluster(&[&seed], TIMEOUT).is_ok()
     };
 
-    under_load(&lab, 3, |_| {
+    under_load(&site, 3, |_| {
         for secrets in [
             format!("{old}\n{new}"),
             format!("{new}\n{old}"),
             new.clone(),
         ] {
-            round(&|node| write(&lab, &format!("{}.secret", node.name), &secrets));
+            round(&|node| write(&site, &format!("{}.secret", node.name), &secrets));
         }
         assert!(!is_admitted(&old));
 
         round(&|node| {
             write(
-                &lab,
+                &site,
                 &format!("{}/ca.pem", node.name),
-                read(&lab, "ca/ca.pem"),
+                read(&site, "ca/ca.pem"),
             )
         });
         round(&|node| {
-            let issued = authority(&lab).issue(&id(&node.name), HOUR).unwrap();
-            write(&lab, &format!("{}/node.key", node.name), issued.key_pem);
+            let issued = authority(&site).issue(&id(&node.name), HOUR).unwrap();
+            write(&site, &format!("{}/node.key", node.name), issued.key_pem);
             write(
-                &lab,
+                &site,
                 &format!("{}/node.pem", node.name),
                 issued.certificate_pem,
             );
@@ -481,7 +483,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
             });
         });
         round(&|node| {
-            write(&lab, &format!("{}.toml", node.name), "");
+            write(&site, &format!("{}.toml", node.name), "");
             node.signal(Signal::HUP);
         });
         assert!(!is_admitted(&new));
@@ -491,7 +493,7 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
         let status = node.json(&["status"]);
         assert_eq!(status["certificate_source"], "manual");
         assert_eq!(status["trusts_secret"], false);
-        assert_eq!(logged(&lab, node, "member removed"), 0);
+        assert_eq!(logged(&site, node, "member removed"), 0);
     }
 }
 
@@ -499,18 +501,18 @@ fn a_secret_is_rotated_and_exchanged_for_a_ca_under_load() {
 
 #[test]
 fn certificates_renew_themselves_under_requests_and_restarts() {
-    let lab = Lab::new("renewing");
+    let site = Site::new(crate::PROGRAM, "renewing");
     let (size, lifetime, length) = if is_full() {
         (10, "1m", Duration::from_secs(600))
     } else {
         (4, "8s", Duration::ZERO)
     };
-    let mut nodes = with_issuers(&lab, size, 2, lifetime);
+    let mut nodes = with_issuers(&site, size, 2, lifetime);
     start_all(&mut nodes);
 
     let begun = Instant::now();
     let mut restarts = 0;
-    under_load(&lab, size, |resting| {
+    under_load(&site, size, |resting| {
         while restarts < 2 || begun.elapsed() < length {
             await_renewals(&nodes, 1);
 
@@ -531,22 +533,22 @@ fn certificates_renew_themselves_under_requests_and_restarts() {
 
     let renewals: usize = nodes
         .iter()
-        .map(|node| logged(&lab, node, "certificate renewed"))
+        .map(|node| logged(&site, node, "certificate renewed"))
         .sum();
     eprintln!(
         "{size} nodes, {restarts} restarts, {renewals} renewals in {:?}",
         begun.elapsed()
     );
     for node in &nodes {
-        let saved = Identity::from_dir(lab.path(&node.name)).unwrap();
+        let saved = Identity::from_dir(site.path(&node.name)).unwrap();
         assert_eq!(saved.source(), CertificateSource::Issuer);
     }
 }
 
 #[test]
 fn without_issuers_nothing_stops_and_renewals_catch_up() {
-    let lab = Lab::new("no-issuer");
-    let mut nodes = with_issuers(&lab, 4, 2, "8s");
+    let site = Site::new(crate::PROGRAM, "no-issuer");
+    let mut nodes = with_issuers(&site, 4, 2, "8s");
     nodes[2].add_flags(&["--http", "127.0.0.1:0"]);
     start_all(&mut nodes);
     await_issued(&nodes);
@@ -563,7 +565,7 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
     });
     assert!(nodes[2].asks("n3") && nodes[3].asks("n2"));
     eventually("a warning", || {
-        logged(&lab, &nodes[2], "cannot renew the certificate") > 0
+        logged(&site, &nodes[2], "cannot renew the certificate") > 0
     });
     assert_eq!(
         metric(&nodes[2], "nodosum_certificate_renewal_failing"),
@@ -573,10 +575,10 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
     assert!(doctor.contains("cannot renew the certificate"), "{doctor}");
 
     // The issuer cannot verify the last record of its earlier process, and must still sign a newer one.
-    let expires = Identity::from_dir(lab.path("n1")).unwrap().not_after();
+    let expires = Identity::from_dir(site.path("n1")).unwrap().not_after();
     eventually("its certificate expires", || SystemTime::now() >= expires);
-    fs::remove_dir_all(lab.path("n1.state")).unwrap();
-    write(&lab, "n1.toml", "ca = 'ca'\n");
+    fs::remove_dir_all(site.path("n1.state")).unwrap();
+    write(&site, "n1.toml", "ca = 'ca'\n");
     nodes[1].start();
     for node in &nodes[2..] {
         soon("the renewal catches up", || {
@@ -592,12 +594,12 @@ fn without_issuers_nothing_stops_and_renewals_catch_up() {
 
 #[test]
 fn a_cluster_that_was_off_for_three_lifetimes_comes_back_by_itself() {
-    let lab = Lab::new("all-off");
-    let mut nodes = with_issuers(&lab, 3, 1, "5s");
+    let site = Site::new(crate::PROGRAM, "all-off");
+    let mut nodes = with_issuers(&site, 3, 1, "5s");
     start_all(&mut nodes);
     for node in &nodes {
         soon("the renewed certificate is saved", || {
-            Identity::from_dir(lab.path(&node.name)).unwrap().source() == CertificateSource::Issuer
+            Identity::from_dir(site.path(&node.name)).unwrap().source() == CertificateSource::Issuer
         });
     }
     for node in &mut nodes {
@@ -610,11 +612,11 @@ fn a_cluster_that_was_off_for_three_lifetimes_comes_back_by_itself() {
     for_a_while(Duration::from_secs(15));
 
     // The issuer comes last. A slow machine must not make the new certificates expire too.
-    write(&lab, "n0.toml", "ca = 'ca'\n");
+    write(&site, "n0.toml", "ca = 'ca'\n");
     nodes[2].spawn();
     nodes[1].spawn();
     eventually("a node says that it waits", || {
-        logged(&lab, &nodes[2], "waiting for a certificate") > 0
+        logged(&site, &nodes[2], "waiting for a certificate") > 0
     });
     drop(reserved);
     nodes[0].spawn();
@@ -624,9 +626,9 @@ fn a_cluster_that_was_off_for_three_lifetimes_comes_back_by_itself() {
 
 #[test]
 fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
-    let lab = Lab::new("final");
-    write(&lab, "denied", "");
-    let mut nodes = with_issuers(&lab, 2, 1, "1h");
+    let site = Site::new(crate::PROGRAM, "final");
+    write(&site, "denied", "");
+    let mut nodes = with_issuers(&site, 2, 1, "1h");
     for node in &mut nodes {
         node.add_flags(&["--denied-file", "denied"]);
     }
@@ -635,7 +637,7 @@ fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
         .iter()
         .map(|node| node.quic.parse().unwrap())
         .collect();
-    let ca = authority(&lab);
+    let ca = authority(&site);
 
     // Each thief has a hand-made certificate, and collects two renewed ones.
     let thieves = ["by-first", "by-last", "by-name"].map(|name| {
@@ -664,13 +666,13 @@ fn a_denied_node_neither_renews_nor_returns_with_an_earlier_certificate() {
     let first = identity_of(&ca, &thieves[0][0]).certificate_fingerprint();
     let last = last.certificate_fingerprint();
     write(
-        &lab,
+        &site,
         "denied",
         format!("{first}\n{last}\nnode by-name  # stolen\n"),
     );
     for node in &nodes {
         eventually("the list is in use", || {
-            logged(&lab, node, "deny-list changed") > 0
+            logged(&site, node, "deny-list changed") > 0
         });
         eventually("the thief is gone", || {
             node.status_of("by-last") == "unknown"
@@ -774,7 +776,7 @@ fn issuer(ca: &CertificateAuthority) -> nodosum::Builder {
 
 /// Returns a certificate that has expired this long ago.
 fn expired(ca: &CertificateAuthority, name: &str, ago: Duration) -> Certificate {
-    let (certificate_pem, key_pem) = crate::support::certificates::issue(ca, name, |params| {
+    let (certificate_pem, key_pem) = kit::certificates::issue(ca, name, |params| {
         params.not_before = (SystemTime::now() - ago - HOUR).into();
         params.not_after = (SystemTime::now() - ago).into();
     });
@@ -864,7 +866,7 @@ fn an_issuer_signs_only_what_the_proof_allows() {
 #[test]
 fn an_issuer_replaces_a_certificate_from_a_time_when_its_clock_was_ahead() {
     let ca = new_authority(1_000 * HOUR);
-    let (certificate_pem, key_pem) = crate::support::certificates::issue(&ca, "issuer", |params| {
+    let (certificate_pem, key_pem) = kit::certificates::issue(&ca, "issuer", |params| {
         params
             .distinguished_name
             .push(rcgen::DnType::OrganizationName, "nodosum issuer");
@@ -887,7 +889,7 @@ fn a_postdated_certificate_is_replaced_only_if_an_issuer_has_made_it() {
     let ca = new_authority(1_000 * HOUR);
     let issuer = issuer(&ca).start().unwrap();
     let postdated = |origin: Option<Fingerprint>| {
-        let (certificate_pem, key_pem) = crate::support::certificates::issue(&ca, "n1", |params| {
+        let (certificate_pem, key_pem) = kit::certificates::issue(&ca, "n1", |params| {
             params.not_before = (SystemTime::now() + HOUR).into();
             if let Some(origin) = origin {
                 params
@@ -917,14 +919,14 @@ fn a_postdated_certificate_is_replaced_only_if_an_issuer_has_made_it() {
 
 #[test]
 fn a_node_that_restarts_without_the_ca_no_longer_counts_as_an_issuer() {
-    let lab = Lab::new("retired");
+    let site = Site::new(crate::PROGRAM, "retired");
     let ca = new_authority(100_000 * HOUR);
     let remaining = issuer(&ca).start().unwrap();
     let identity = ca.identity(&id("n1"), HOUR).unwrap();
     let builder = || {
         nodosum::Node::builder(identity.clone())
             .seed(remaining.quic_addr().to_string())
-            .state_dir(lab.path("state"))
+            .state_dir(site.path("state"))
     };
     let issuers = |node: &nodosum::Node| node.status().certificate.issuers;
 
@@ -979,19 +981,19 @@ fn nothing_is_issued_beyond_the_end_of_the_ca() {
 
 #[test]
 fn a_program_renews_under_an_intermediate_ca_and_keeps_that_in_its_state_directory() {
-    let lab = Lab::new("linked");
+    let site = Site::new(crate::PROGRAM, "linked");
     let (root_pem, ca) = intermediate_authority();
     let issuer = issuer(&ca).start().unwrap();
 
     // Nodes do not write through links, with which Kubernetes mounts its read-only secrets.
     let own = expired(&ca, "n1", HOUR);
     let original = own.certificate_pem + &ca.certificate_pem();
-    write(&lab, "mounted.pem", &original);
-    symlink("mounted.pem", lab.path("node.pem")).unwrap();
-    write(&lab, "node.key", own.key_pem);
-    write(&lab, "ca.pem", root_pem);
-    let from_files = || Identity::from_dir(lab.path("")).unwrap();
-    let builder = || nodosum::Node::builder(from_files()).state_dir(lab.path("state"));
+    write(&site, "mounted.pem", &original);
+    symlink("mounted.pem", site.path("node.pem")).unwrap();
+    write(&site, "node.key", own.key_pem);
+    write(&site, "ca.pem", root_pem);
+    let from_files = || Identity::from_dir(site.path("")).unwrap();
+    let builder = || nodosum::Node::builder(from_files()).state_dir(site.path("state"));
 
     let alone = builder().start().unwrap_err();
     assert!(matches!(alone, StartError::Identity(_)), "{alone}");
@@ -1009,7 +1011,7 @@ fn a_program_renews_under_an_intermediate_ca_and_keeps_that_in_its_state_directo
     node.shutdown(TIMEOUT);
     issuer.shutdown(TIMEOUT);
 
-    assert_eq!(read(&lab, "node.pem"), original);
+    assert_eq!(read(&site, "node.pem"), original);
     // A process that another test is starting can hold the directory's lock for a moment.
     eventually("the node starts without an issuer", || {
         builder()
@@ -1048,14 +1050,14 @@ fn intermediate_authority() -> (String, CertificateAuthority) {
 
 #[test]
 fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
-    let lab = Lab::new("autoscaling");
+    let site = Site::new(crate::PROGRAM, "autoscaling");
     let size = if is_full() { 50 } else { 5 };
-    lab.done(&[
+    site.done(&[
         "token", "create", "--ca", "ca", "--prefix", "web", "--out", "token",
     ]);
-    let mut issuer = bare(&lab, "n0").flags(&["--ca", "ca", "--node", "n0"]);
+    let mut issuer = bare(&site, "n0").flags(&["--ca", "ca", "--node", "n0"]);
     issuer.start();
-    let mut seed = lab.node("n1").flags(&["--seed", &issuer.quic]);
+    let mut seed = site.node("n1").flags(&["--seed", &issuer.quic]);
     seed.start();
     seed.wait(2, 1, TIMEOUT);
 
@@ -1068,7 +1070,7 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
         "1",
     ];
     let mut nodes: Vec<Node<'_>> = (0..size)
-        .map(|index| bare(&lab, &format!("host{index}")).flags(&flags))
+        .map(|index| bare(&site, &format!("host{index}")).flags(&flags))
         .collect();
     let begun = Instant::now();
     for node in &mut nodes {
@@ -1091,7 +1093,7 @@ fn nodes_that_start_at_once_with_one_token_get_their_own_names_and_keep_them() {
     );
 
     let name = name_of(&nodes[0]);
-    fs::remove_file(lab.path("token")).unwrap();
+    fs::remove_file(site.path("token")).unwrap();
     issuer.kill();
     nodes[0].kill();
     nodes[0].spawn();
@@ -1165,8 +1167,8 @@ fn certificate_of(token: &JoinToken) -> Certificate {
 
 #[test]
 fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
-    let lab = Lab::new("token-holder");
-    write(&lab, "denied", "");
+    let site = Site::new(crate::PROGRAM, "token-holder");
+    write(&site, "denied", "");
     let flags = [
         "--ca",
         "ca",
@@ -1177,7 +1179,7 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
         "--denied-file",
         "denied",
     ];
-    let mut issuer = lab.node("n0").flags(&flags);
+    let mut issuer = site.node("n0").flags(&flags);
     issuer.start();
     let address = issuer.quic.parse().unwrap();
     let requests = |outcome: &str| {
@@ -1186,11 +1188,11 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
             &format!("nodosum_certificate_requests_total{{outcome=\"{outcome}\"}}"),
         )
     };
-    lab.done(&["token", "create", "--ca", "ca", "--out", "token"]);
-    let token: JoinToken = read(&lab, "token").parse().unwrap();
+    site.done(&["token", "create", "--ca", "ca", "--out", "token"]);
+    let token: JoinToken = read(&site, "token").parse().unwrap();
     let with_token = ["--token-file", "token", "--seed", &issuer.quic];
 
-    let error = refusal(&lab, &[&with_token[..], &["--node", "n0"]].concat());
+    let error = refusal(&site, &[&with_token[..], &["--node", "n0"]].concat());
     assert!(error.contains("does not allow this node name"), "{error}");
     // The program knows that without asking, so this asks the issuer.
     let as_voter = Enrollment::new(token.clone()).expect_node(id("n0"));
@@ -1251,14 +1253,18 @@ fn the_holder_of_a_token_gets_no_other_name_is_no_member_and_cannot_flood() {
     eventually("the node joins", || {
         issuer.status_of(member.id().as_str()) == "alive"
     });
-    let inspected = lab.done(&["token", "inspect", "token"]);
-    write(&lab, "denied", inspected.split_whitespace().last().unwrap());
+    let inspected = site.done(&["token", "inspect", "token"]);
+    write(
+        &site,
+        "denied",
+        inspected.split_whitespace().last().unwrap(),
+    );
     eventually("its token is denied", || {
         issuer.status_of(member.id().as_str()) == "unknown"
     });
-    assert!(refusal(&lab, &with_token).contains("on the deny-list"));
+    assert!(refusal(&site, &with_token).contains("on the deny-list"));
 
-    let of_name = authority(&lab)
+    let of_name = authority(&site)
         .join_token(&TokenScope::Node(id("n4")), HOUR)
         .unwrap();
     let named = Enrollment::new(of_name)

@@ -16,7 +16,11 @@ use std::{
 use nodosum::crossbeam_channel::{Receiver, bounded};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::process::{Lab, TIMEOUT, eventually, free_addr};
+use kit::{
+    ports::free_addr,
+    processes::Site,
+    wait::{TIMEOUT, eventually},
+};
 
 struct Program {
     child: Child,
@@ -27,12 +31,12 @@ struct Program {
 impl Program {
     /// Starts the example as the node `node`, and returns it with its address. The node uses a secret, unless the test
     /// has made a certificate for it.
-    fn start(lab: &Lab, example: &str, node: &str, seed: Option<&str>) -> (Self, String) {
-        let secret = lab.path("secret");
+    fn start(site: &Site, example: &str, node: &str, seed: Option<&str>) -> (Self, String) {
+        let secret = site.path("secret");
         if !secret.exists() {
             fs::write(
                 &secret,
-                lab.done(&["secret", "create", "--cluster", "demo"]),
+                site.done(&["secret", "create", "--cluster", "demo"]),
             )
             .unwrap();
         }
@@ -42,12 +46,12 @@ impl Program {
         assert!(binary.exists(), "run this first: cargo build --examples");
         let addr = free_addr().to_string();
         let mut command = Command::new(binary);
-        if lab.path(node).exists() {
-            command.env("TLS_DIR", lab.path(node));
+        if site.path(node).exists() {
+            command.env("TLS_DIR", site.path(node));
         }
         let mut child = command
             .env("NODOSUM_SECRET", fs::read_to_string(secret).unwrap().trim())
-            .env("TMPDIR", lab.path(""))
+            .env("TMPDIR", site.path(""))
             .arg(node)
             .arg(&addr)
             .args(seed)
@@ -72,10 +76,10 @@ impl Program {
         (program, addr)
     }
 
-    fn three(lab: &Lab, example: &str) -> [Self; 3] {
-        let (first, seed) = Self::start(lab, example, "n1", None);
+    fn three(site: &Site, example: &str) -> [Self; 3] {
+        let (first, seed) = Self::start(site, example, "n1", None);
         let [second, third] =
-            ["n2", "n3"].map(|node| Self::start(lab, example, node, Some(&seed)).0);
+            ["n2", "n3"].map(|node| Self::start(site, example, node, Some(&seed)).0);
         [first, second, third]
     }
 
@@ -129,14 +133,14 @@ impl Drop for Program {
 
 #[test]
 fn a_service_reloads_its_certificate_and_leaves_gracefully() {
-    let lab = Lab::new("service");
-    lab.certify("n1");
-    lab.certify("n2");
-    let (first, seed) = Program::start(&lab, "service", "n1", None);
-    let (second, _) = Program::start(&lab, "service", "n2", Some(&seed));
+    let site = Site::new(crate::PROGRAM, "service");
+    site.certify("n1");
+    site.certify("n2");
+    let (first, seed) = Program::start(&site, "service", "n1", None);
+    let (second, _) = Program::start(&site, "service", "n2", Some(&seed));
     first.await_line("n2: hello n1");
 
-    let certificate = lab.path("n1").join("node.pem");
+    let certificate = site.path("n1").join("node.pem");
     let valid = fs::read(&certificate).unwrap();
     fs::write(&certificate, "not a certificate").unwrap();
     first.signal(Signal::HUP);
@@ -155,7 +159,7 @@ fn a_service_reloads_its_certificate_and_leaves_gracefully() {
 
 #[test]
 fn the_other_examples_start_with_a_secret_and_meet() {
-    let lab = Lab::new("secret-examples");
+    let site = Site::new(crate::PROGRAM, "secret-examples");
     for (example, input, output) in [
         ("service", "", "n2: hello n1"),
         ("chat", "/me at lunch", "* n2 is at lunch"),
@@ -166,8 +170,8 @@ fn the_other_examples_start_with_a_secret_and_meet() {
         ),
         ("setting", "blue", "n2 has set \"blue\""),
     ] {
-        let (mut first, seed) = Program::start(&lab, example, "n1", None);
-        let (mut second, _) = Program::start(&lab, example, "n2", Some(&seed));
+        let (mut first, seed) = Program::start(&site, example, "n1", None);
+        let (mut second, _) = Program::start(&site, example, "n2", Some(&seed));
         second.write(input);
         first.await_line(output);
         first.kill();
@@ -193,8 +197,8 @@ fn the_manual_shows_the_code_of_the_service() {
 
 #[test]
 fn a_work_queue_loses_no_job_with_a_worker() {
-    let lab = Lab::new("work-queue");
-    let [mut first, second, mut third] = Program::three(&lab, "work_queue");
+    let site = Site::new(crate::PROGRAM, "work-queue");
+    let [mut first, second, mut third] = Program::three(&site, "work_queue");
     let is_by = |line: &str, node: &str| line.ends_with(node);
     // The first node has no other workers at the beginning.
     eventually("the third node works", || {
@@ -221,8 +225,8 @@ fn a_work_queue_loses_no_job_with_a_worker() {
 
 #[test]
 fn a_sharded_cache_keeps_every_value_when_a_node_dies() {
-    let lab = Lab::new("sharded-cache");
-    let [mut first, mut second, mut third] = Program::three(&lab, "sharded_cache");
+    let site = Site::new(crate::PROGRAM, "sharded-cache");
+    let [mut first, mut second, mut third] = Program::three(&site, "sharded_cache");
     let mut owners = BTreeSet::new();
     eventually("all three keep values", || {
         for key in 0..20 {
@@ -255,8 +259,8 @@ fn a_sharded_cache_keeps_every_value_when_a_node_dies() {
 
 #[test]
 fn a_timetable_goes_on_without_the_node_that_was_responsible() {
-    let lab = Lab::new("timetable");
-    let mut programs = Program::three(&lab, "timetable");
+    let site = Site::new(crate::PROGRAM, "timetable");
+    let mut programs = Program::three(&site, "timetable");
     let runs = |program: &Program| program.lines.try_iter().any(|line| line == "report");
     // The nodes first have to meet.
     let mut responsible = 3;
@@ -264,7 +268,7 @@ fn a_timetable_goes_on_without_the_node_that_was_responsible() {
         programs
             .iter()
             .for_each(|it| it.lines.try_iter().for_each(drop));
-        crate::support::process::for_a_while(Duration::from_secs(3));
+        kit::wait::for_a_while(Duration::from_secs(3));
         let all: Vec<usize> = (0..3).filter(|i| runs(&programs[*i])).collect();
         responsible = all.first().copied().unwrap_or(3);
         all.len() == 1
@@ -278,8 +282,8 @@ fn a_timetable_goes_on_without_the_node_that_was_responsible() {
 
 #[test]
 fn one_leader_at_a_time_counts_and_another_one_goes_on_when_it_stops() {
-    let lab = Lab::new("leader");
-    let mut programs = Vec::from(Program::three(&lab, "leader"));
+    let site = Site::new(crate::PROGRAM, "leader");
+    let mut programs = Vec::from(Program::three(&site, "leader"));
     let mut counts = BTreeSet::new();
     // Returns the program that leads next.
     let mut next_leader = |programs: &[Program]| {

@@ -11,15 +11,16 @@ use std::{
 use nodosum::{LeaseError, Node};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{
-    cluster::{TIMEOUT, full_mesh, id},
-    process::meshed,
+use kit::{
+    nodes::{full_mesh, id},
+    processes::meshed,
+    wait::TIMEOUT,
 };
 
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 /// Starts the voters and `n4`.
-fn four(lab: &crate::support::cluster::Lab) -> Vec<Node> {
+fn four(lab: &kit::nodes::Lab) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for name in ["n1", "n2", "n3", "n4"] {
         let seeds = nodes.first().map(|first| first.quic_addr().to_string());
@@ -32,7 +33,7 @@ fn four(lab: &crate::support::cluster::Lab) -> Vec<Node> {
 
 #[test]
 fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
-    let lab = crate::support::cluster::Lab::new("leases");
+    let lab = kit::nodes::Lab::new("leases");
     let mut nodes = four(&lab);
     let first = nodes[3].lease("job", TIMEOUT).unwrap();
     assert!(first.is_held());
@@ -78,7 +79,7 @@ fn a_lease_goes_from_holder_to_holder_and_ends_without_a_majority() {
 
 #[test]
 fn nodes_without_the_right_settings_say_what_is_missing() {
-    let lab = crate::support::cluster::Lab::new("no-leases");
+    let lab = kit::nodes::Lab::new("no-leases");
     let old = lab.builder("n1").start().unwrap();
     let missing = old.lease("job", TIMEOUT).err();
     assert_eq!(missing, Some(LeaseError::NoVoters));
@@ -100,7 +101,7 @@ fn nodes_without_the_right_settings_say_what_is_missing() {
 
 #[test]
 fn lock_runs_a_command_on_one_node_and_returns_its_exit_code() {
-    let lab = crate::support::process::Lab::new("lock");
+    let lab = kit::processes::Site::new(crate::PROGRAM, "lock");
     let [n1, n2, _n3] = lab.three("local");
     let script = "test $NODOSUM_FENCE -gt 1000000; exit $((7 + $?))";
     assert_eq!(n1.exit_code(&["lock", "job", "--", "sh", "-c", script]), 7);
@@ -119,7 +120,7 @@ fn lock_runs_a_command_on_one_node_and_returns_its_exit_code() {
 
 #[test]
 fn no_process_of_a_command_outlives_its_lease() {
-    let lab = crate::support::process::Lab::new("outlive");
+    let lab = kit::processes::Site::new(crate::PROGRAM, "outlive");
     let mut nodes = lab.three("local");
     // All processes ignore TERM. One has its own session, and one loses its parent.
     let script = "trap '' TERM; echo $PPID; echo $$; setsid sleep 1000 & echo $!; \

@@ -22,7 +22,10 @@ use rustix::{
 };
 use serde_json::{Value, json};
 
-use crate::support::process::{Lab, Node, TIMEOUT, eventually, for_a_while, meshed};
+use kit::{
+    processes::{Node, Site, meshed},
+    wait::{TIMEOUT, eventually, for_a_while},
+};
 
 /// Prints its process id, and runs until its standard input closes.
 const WAITS: &str = "echo $$; exec cat";
@@ -31,8 +34,8 @@ const WAITS: &str = "echo $$; exec cat";
 const STUBBORN: &str = "trap : TERM; echo $$; while :; do sleep 0.02; done";
 
 /// Prepares a node that is the only voter.
-fn lone_voter(lab: &Lab) -> Node<'_> {
-    lab.node("n1")
+fn lone_voter(site: &Site) -> Node<'_> {
+    site.node("n1")
         .flags(&["--profile", "local", "--voter", "n1"])
 }
 
@@ -167,20 +170,20 @@ fn skip(reason: &str) {
 
 #[test]
 fn the_command_runs_as_it_would_without_lock() {
-    let lab = Lab::new("lock-plain");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-plain");
+    let node = voting(lone_voter(&site));
 
     // The script has no `#!`, and leaves a process in the background.
     let script = "read line; echo \"$line $1\" >&7; (sleep 0.2; echo late >late) & exit 9\n";
-    fs::write(lab.path("script"), script).unwrap();
-    fs::set_permissions(lab.path("script"), fs::Permissions::from_mode(0o700)).unwrap();
+    fs::write(site.path("script"), script).unwrap();
+    fs::set_permissions(site.path("script"), fs::Permissions::from_mode(0o700)).unwrap();
 
     let shell = ["sh", "-c", "echo input | \"$@\" 7>&1", "sh"];
     let args = ["lock", "job", "--", "./script", "two words"];
     let mut job = Running::start(node.command_within(&shell, &args));
     assert_eq!(job.line(), "input two words");
     assert_eq!(job.exit_code(), Some(9));
-    assert!(lab.path("late").exists());
+    assert!(site.path("late").exists());
 
     assert_eq!(node.exit_code(&lock("kill -KILL $$")), 137);
     assert_eq!(node.exit_code(&["lock", "job", "--", "./missing"]), 127);
@@ -188,8 +191,8 @@ fn the_command_runs_as_it_would_without_lock() {
 
 #[test]
 fn a_node_without_voters_names_the_setting() {
-    let lab = Lab::new("lock-no-voters");
-    let mut node = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "lock-no-voters");
+    let mut node = site.node("n1");
     node.start();
 
     let output = node.client(&lock("true"));
@@ -202,8 +205,8 @@ fn a_node_without_voters_names_the_setting() {
 
 #[test]
 fn children_that_lock_inherits_from_a_shell_are_left_alone() {
-    let lab = Lab::new("lock-foreign");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-foreign");
+    let node = voting(lone_voter(&site));
     let script = "exec 7<&0; (read line <&7; echo survived) & exec \"$@\" </dev/null";
     let shell = ["sh", "-c", script, "sh"];
 
@@ -223,8 +226,8 @@ fn children_that_lock_inherits_from_a_shell_are_left_alone() {
 
 #[test]
 fn a_job_outside_the_process_group_dies_with_any_process_of_lock() {
-    let lab = Lab::new("lock-killed");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-killed");
+    let node = voting(lone_voter(&site));
 
     for victim in ["group", "lock", "keeper", "guard", "guard after Ctrl-Z"] {
         let args = ["lock", "job", "--", "setsid", "sh", "-c", STUBBORN];
@@ -252,8 +255,8 @@ fn a_job_outside_the_process_group_dies_with_any_process_of_lock() {
 
 #[test]
 fn ctrl_z_keeps_the_lease_and_the_job_still_ends_with_it() {
-    let lab = Lab::new("lock-ctrl-z");
-    let mut node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-ctrl-z");
+    let mut node = voting(lone_voter(&site));
     let args = ["lock", "job", "--", "setsid", "sh", "-c", STUBBORN];
     let mut running = Running::start(node.command(&args));
     let job = running.pid_in_line();
@@ -270,8 +273,8 @@ fn ctrl_z_keeps_the_lease_and_the_job_still_ends_with_it() {
 
 #[test]
 fn a_suspended_waiter_lets_others_pass_and_is_guarded_when_it_continues() {
-    let lab = Lab::new("lock-suspended");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-suspended");
+    let node = voting(lone_voter(&site));
     let mut first = Running::start(node.command(&lock(WAITS)));
     first.line();
     let mut suspended = Running::start(node.command(&lock(STUBBORN)));
@@ -293,8 +296,8 @@ fn a_suspended_waiter_lets_others_pass_and_is_guarded_when_it_continues() {
 
 #[test]
 fn nothing_that_a_job_writes_gives_its_lease_away() {
-    let lab = Lab::new("lock-writes");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-writes");
+    let node = voting(lone_voter(&site));
 
     // The shell closes both descriptors, so that the job can reach only what `lock` has opened.
     let shell = ["bash", "-c", "exec \"$@\" 3>&- 150>&-", "bash"];
@@ -308,8 +311,8 @@ fn nothing_that_a_job_writes_gives_its_lease_away() {
 
 #[test]
 fn a_job_keeps_its_lease_if_all_processes_of_lock_are_killed_at_once() {
-    let lab = Lab::new("lock-orphan");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-orphan");
+    let node = voting(lone_voter(&site));
     let args = ["lock", "job", "--", "setsid", "sh", "-c", WAITS];
     let mut running = Running::start(node.command(&args));
     let keeper = parent_of(running.pid_in_line());
@@ -332,8 +335,8 @@ fn a_job_keeps_its_lease_if_all_processes_of_lock_are_killed_at_once() {
 
 #[test]
 fn each_signal_reaches_the_job_once() {
-    let lab = Lab::new("lock-signals");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-signals");
+    let node = voting(lone_voter(&site));
     let script = "for s in HUP INT USR1 USR2 TERM WINCH; do trap \"echo $s\" $s; done; \
                   echo ready; while :; do sleep 0.02; done";
     let signals = [
@@ -366,8 +369,8 @@ fn each_signal_reaches_the_job_once() {
 
 #[test]
 fn sigterm_also_ends_what_a_shell_leaves_behind() {
-    let lab = Lab::new("lock-term");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-term");
+    let node = voting(lone_voter(&site));
     let mut running = Running::start(node.command(&lock("sleep 1000 & echo $!; wait")));
     let orphan = running.pid_in_line();
 
@@ -378,8 +381,8 @@ fn sigterm_also_ends_what_a_shell_leaves_behind() {
 
 #[test]
 fn a_job_that_a_signal_cuts_short_after_its_command_is_no_success() {
-    let lab = Lab::new("lock-late-signal");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-late-signal");
+    let node = voting(lone_voter(&site));
     for send in [Running::signal, Running::signal_group] {
         let mut running = Running::start(node.command(&lock("sleep 600 & echo $$")));
         let command = running.pid_in_line();
@@ -394,8 +397,8 @@ fn a_job_that_a_signal_cuts_short_after_its_command_is_no_success() {
 
 #[test]
 fn a_waiter_whose_node_stops_exits_with_3() {
-    let lab = Lab::new("lock-stopped");
-    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    let site = Site::new(crate::PROGRAM, "lock-stopped");
+    let mut node = lone_voter(&site).flags(&["--lease-time", "10m"]);
     node.start();
     let mut waiter = Running::start(node.command(&lock("true")));
     await_clients(&node, 1);
@@ -404,10 +407,10 @@ fn a_waiter_whose_node_stops_exits_with_3() {
 }
 
 /// Starts the only voter, and a second node with this leave timeout.
-fn voter_and_holder<'lab>(lab: &'lab Lab, leave_timeout: &str) -> [Node<'lab>; 2] {
-    let voter = voting(lone_voter(lab));
+fn voter_and_holder<'site>(site: &'site Site, leave_timeout: &str) -> [Node<'site>; 2] {
+    let voter = voting(lone_voter(site));
     let flags = ["--profile", "local", "--voter", "n1", "--seed", &voter.quic];
-    let mut holder = lab.node("n2").flags(&flags);
+    let mut holder = site.node("n2").flags(&flags);
     holder.add_flags(&["--leave-timeout", leave_timeout]);
     holder.start();
     let nodes = [voter, holder];
@@ -421,8 +424,8 @@ const DRAINS: &str = "trap 'echo TERM; t=1' TERM; trap 'echo WINCH; t=1' WINCH; 
 
 #[test]
 fn lock_exits_only_when_the_voters_know_of_the_release_or_the_node_has_given_up() {
-    let lab = Lab::new("lock-release");
-    let [voter, holder] = voter_and_holder(&lab, "5s");
+    let site = Site::new(crate::PROGRAM, "lock-release");
+    let [voter, holder] = voter_and_holder(&site, "5s");
     holder.text(&lock("true"));
     assert!(!is_held(&voter));
 
@@ -450,8 +453,8 @@ fn has_logged(node: &Node<'_>, text: &str) -> bool {
 
 #[test]
 fn a_node_that_stops_together_with_lock_waits_for_the_job_and_releases_its_lease() {
-    let lab = Lab::new("lock-together");
-    let [_voter, mut node] = voter_and_holder(&lab, "10m");
+    let site = Site::new(crate::PROGRAM, "lock-together");
+    let [_voter, mut node] = voter_and_holder(&site, "10m");
     let mut running = Running::start(node.command(&lock(DRAINS)));
     assert_eq!(running.line(), "ready");
 
@@ -471,8 +474,8 @@ fn a_node_that_stops_together_with_lock_waits_for_the_job_and_releases_its_lease
 
 #[test]
 fn a_node_that_stops_alone_terminates_its_job_and_starts_no_other() {
-    let lab = Lab::new("lock-node-stops");
-    let [_voter, mut node] = voter_and_holder(&lab, "10m");
+    let site = Site::new(crate::PROGRAM, "lock-node-stops");
+    let [_voter, mut node] = voter_and_holder(&site, "10m");
     let mut running = Running::start(node.command(&lock(DRAINS)));
     assert_eq!(running.line(), "ready");
     let mut waiter = Running::start(node.command(&lock("true")));
@@ -498,8 +501,8 @@ fn a_node_that_stops_alone_terminates_its_job_and_starts_no_other() {
 
 #[test]
 fn a_node_does_not_release_the_lease_of_a_job_that_outlasts_the_leave_timeout() {
-    let lab = Lab::new("lock-outlasts");
-    let [_voter, mut node] = voter_and_holder(&lab, "500ms");
+    let site = Site::new(crate::PROGRAM, "lock-outlasts");
+    let [_voter, mut node] = voter_and_holder(&site, "500ms");
     let mut running = Running::start(node.command(&lock(STUBBORN)));
     let job = running.pid_in_line();
 
@@ -513,8 +516,8 @@ fn a_node_does_not_release_the_lease_of_a_job_that_outlasts_the_leave_timeout() 
 
 #[test]
 fn a_signal_that_nohup_ignores_stays_ignored() {
-    let lab = Lab::new("lock-nohup");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-nohup");
+    let node = voting(lone_voter(&site));
     let mut running = Running::start(node.command_within(&["nohup"], &lock(WAITS)));
     running.line();
 
@@ -536,14 +539,14 @@ fn node_and_lock_need_no_common_clock() {
         skip("no time namespaces; see unshare(1)");
         return;
     }
-    let lab = Lab::new("lock-clocks");
+    let site = Site::new(crate::PROGRAM, "lock-clocks");
 
-    let node = voting(lone_voter(&lab));
+    let node = voting(lone_voter(&site));
     let mut running = Running::start(node.command_within(&ahead, &lock("sleep 0.3")));
     assert_eq!(running.exit_code(), Some(0));
     drop(node);
 
-    let node = voting(lone_voter(&lab).within(&ahead));
+    let node = voting(lone_voter(&site).within(&ahead));
     let mut running = Running::start(node.command(&lock(WAITS)));
     running.line();
     node.signal(Signal::STOP);
@@ -558,8 +561,8 @@ fn a_job_that_cannot_be_signalled_is_reported() {
         skip("only root can run a job as another user");
         return;
     }
-    let lab = Lab::new("lock-user");
-    let mut node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-user");
+    let mut node = voting(lone_voter(&site));
     let args = [&["lock", "job", "--"], &as_nobody[..], &["sh", "-c", WAITS]].concat();
     let mut running = Running::start(node.command_within(&without_kill, &args));
     let job = running.pid_in_line();
@@ -575,8 +578,8 @@ fn a_job_that_cannot_be_signalled_is_reported() {
 
 #[test]
 fn seventy_waiters_all_get_their_turn_and_shut_nobody_out() {
-    let lab = Lab::new("lock-many");
-    let node = voting(lone_voter(&lab).flags(&["--lease-time", "4s"]));
+    let site = Site::new(crate::PROGRAM, "lock-many");
+    let node = voting(lone_voter(&site).flags(&["--lease-time", "4s"]));
     let mut first = Running::start(node.command(&lock(WAITS)));
     first.line();
 
@@ -596,8 +599,8 @@ fn seventy_waiters_all_get_their_turn_and_shut_nobody_out() {
 
 #[test]
 fn a_waiter_keeps_its_place_however_long_it_waits() {
-    let lab = Lab::new("lock-queue");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-queue");
+    let node = voting(lone_voter(&site));
     let mut first = Running::start(node.command(&lock(WAITS)));
     first.line();
 
@@ -614,7 +617,7 @@ fn a_waiter_keeps_its_place_however_long_it_waits() {
     for mut waiter in waiters {
         assert_eq!(waiter.exit_code(), Some(0));
     }
-    let order = fs::read_to_string(lab.path("order")).unwrap();
+    let order = fs::read_to_string(site.path("order")).unwrap();
     assert_eq!(order, "second\nthird\n");
 }
 
@@ -628,15 +631,15 @@ fn on_a_terminal(node: &Node<'_>, script: &str) -> Running {
 
 #[test]
 fn a_terminal_is_told_what_lock_waits_for() {
-    let lab = Lab::new("lock-terminal");
-    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    let site = Site::new(crate::PROGRAM, "lock-terminal");
+    let mut node = lone_voter(&site).flags(&["--lease-time", "10m"]);
     node.start();
     let line = on_a_terminal(&node, "$NODOSUM lock job -- true").line();
     assert!(line.starts_with("waiting for job: "), "{line}");
     assert!(line.contains("n1: it has just started"), "{line}");
     drop(node);
 
-    let node = voting(lone_voter(&lab));
+    let node = voting(lone_voter(&site));
     let holder = Running::start(node.command(&lock(WAITS)));
     holder.line();
     let mut quiet = Running::start(node.command(&lock("true")));
@@ -650,8 +653,8 @@ fn a_terminal_is_told_what_lock_waits_for() {
 
 #[test]
 fn ctrl_c_ends_the_script_around_lock() {
-    let lab = Lab::new("lock-ctrl-c");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-ctrl-c");
+    let node = voting(lone_voter(&site));
     let script = "$NODOSUM lock job -- sh -c 'echo ready; exec sleep 1000'; exit 0";
     let mut terminal = on_a_terminal(&node, script);
     while terminal.line().trim_end() != "ready" {}
@@ -681,8 +684,8 @@ fn as_process_1_every_command_that_waits_exits_at_sigterm() {
     if !is_possible(&CONTAINER) {
         return skip("this host allows no PID namespace");
     }
-    let lab = Lab::new("init-term");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "init-term");
+    let node = voting(lone_voter(&site));
     let leader = Running::start(node.command(&lock(WAITS)));
     leader.line();
 
@@ -707,8 +710,8 @@ fn as_process_1_a_command_leaves_no_zombies() {
     if !is_possible(&CONTAINER) {
         return skip("this host allows no PID namespace");
     }
-    let lab = Lab::new("init-zombies");
-    let mut node = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "init-zombies");
+    let mut node = site.node("n1");
     node.start();
 
     // The inner shell exits at once, and leaves an orphan.
@@ -738,8 +741,8 @@ fn as_process_1_lock_passes_on_input_signals_and_the_exit_code() {
     if !is_possible(&CONTAINER) {
         return skip("this host allows no PID namespace");
     }
-    let lab = Lab::new("init-job");
-    let node = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "init-job");
+    let node = voting(lone_voter(&site));
     let mut container = Running::start(node.command_within(&CONTAINER, &lock(DRAINS)));
     assert_eq!(container.line(), "ready");
 
@@ -756,8 +759,8 @@ fn as_process_1_on_a_terminal_a_command_reads_it_and_gets_ctrl_c_once() {
     if !is_possible(&CONTAINER) {
         return skip("this host allows no PID namespace");
     }
-    let lab = Lab::new("init-terminal");
-    let mut node = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "init-terminal");
+    let mut node = site.node("n1");
     node.start();
 
     // A second signal would end the wait for this script, and terminate it.
@@ -779,14 +782,14 @@ fn as_process_1_on_a_terminal_a_command_reads_it_and_gets_ctrl_c_once() {
 
 #[test]
 fn skip_if_held_hides_nothing_but_a_lease_that_is_held() {
-    let lab = Lab::new("lock-skip");
+    let site = Site::new(crate::PROGRAM, "lock-skip");
     let skip = ["lock", "job", "--skip-if-held", "--", "sh", "-c", "exit 75"];
-    let mut node = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    let mut node = lone_voter(&site).flags(&["--lease-time", "10m"]);
     node.start();
     assert_eq!(node.exit_code(&skip), 69);
     drop(node);
 
-    let node = voting(lone_voter(&lab));
+    let node = voting(lone_voter(&site));
     assert_eq!(node.exit_code(&skip), 75);
     let holder = Running::start(node.command(&lock(WAITS)));
     holder.line();
@@ -822,9 +825,9 @@ fn accept(listener: &UnixListener) -> (UnixStream, Value) {
 
 #[test]
 fn lock_works_with_a_node_of_an_earlier_version() {
-    let lab = Lab::new("lock-old-node");
-    let listener = UnixListener::bind(lab.short_path("n1.sock")).unwrap();
-    let mut running = Running::start(lab.node("n1").command(&lock("echo $NODOSUM_FENCE; cat")));
+    let site = Site::new(crate::PROGRAM, "lock-old-node");
+    let listener = UnixListener::bind(site.short_path("n1.sock")).unwrap();
+    let mut running = Running::start(site.node("n1").command(&lock("echo $NODOSUM_FENCE; cat")));
     let (mut stream, request) = accept(&listener);
     assert_eq!(request["command"], "lock");
 
@@ -842,10 +845,10 @@ fn lock_works_with_a_node_of_an_earlier_version() {
 
 #[test]
 fn a_lock_of_an_earlier_version_works_with_the_node() {
-    let lab = Lab::new("lock-old-client");
-    let mut node = lone_voter(&lab);
+    let site = Site::new(crate::PROGRAM, "lock-old-client");
+    let mut node = lone_voter(&site);
     node.start();
-    let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+    let mut stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
     stream.write_all(format!("{request}\n").as_bytes()).unwrap();
@@ -867,8 +870,8 @@ fn a_lock_of_an_earlier_version_works_with_the_node() {
 
 #[test]
 fn leases_prints_the_holder_and_follows_it() {
-    let lab = Lab::new("lock-holder");
-    let [n1, mut n2, mut n3] = lab.three("local").map(|node| {
+    let site = Site::new(crate::PROGRAM, "lock-holder");
+    let [n1, mut n2, mut n3] = site.three("local").map(|node| {
         node.text(&["wait", "--voting"]);
         node
     });
@@ -900,11 +903,11 @@ fn leases_prints_the_holder_and_follows_it() {
 
 #[test]
 fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
-    let lab = Lab::new("lock-log");
-    let [n1, mut n2, mut n3] = lab.three("local");
+    let site = Site::new(crate::PROGRAM, "lock-log");
+    let [n1, mut n2, mut n3] = site.three("local");
 
     // `nodosum lock` would end its job and release the lease before that expires. This client keeps it.
-    let mut stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+    let mut stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = json!({ "version": 1, "command": "lock", "name": "job", "timeout_seconds": 60 });
     stream.write_all(format!("{request}\n").as_bytes()).unwrap();
@@ -923,8 +926,8 @@ fn the_log_has_the_gain_of_a_lease_and_the_reason_for_its_loss() {
 
 #[test]
 fn wait_voting_returns_when_a_voter_votes_and_at_once_on_other_nodes() {
-    let lab = Lab::new("lock-voting");
-    let mut starting = lone_voter(&lab).flags(&["--lease-time", "10m"]);
+    let site = Site::new(crate::PROGRAM, "lock-voting");
+    let mut starting = lone_voter(&site).flags(&["--lease-time", "10m"]);
     starting.start();
     let output = starting.client(&["wait", "--voting", "--timeout", "100ms"]);
     let error = String::from_utf8_lossy(&output.stderr);
@@ -933,18 +936,18 @@ fn wait_voting_returns_when_a_voter_votes_and_at_once_on_other_nodes() {
     drop(starting);
 
     voting(
-        lab.node("n2")
+        site.node("n2")
             .flags(&["--voter", "n1", "--lease-time", "10m"]),
     );
-    let node = voting(lone_voter(&lab));
+    let node = voting(lone_voter(&site));
     node.text(&["lock", "job", "--no-wait", "--", "true"]);
 }
 
 #[test]
 fn wait_voting_does_not_trust_a_node_that_ignores_the_condition() {
-    let lab = Lab::new("lock-old-wait");
-    let listener = UnixListener::bind(lab.short_path("n1.sock")).unwrap();
-    let mut running = Running::start(lab.node("n1").command(&["wait", "--voting"]));
+    let site = Site::new(crate::PROGRAM, "lock-old-wait");
+    let listener = UnixListener::bind(site.short_path("n1.sock")).unwrap();
+    let mut running = Running::start(site.node("n1").command(&["wait", "--voting"]));
 
     for problem in [json!("it has just started, and votes in 1 s"), Value::Null] {
         let voters = json!([{ "node": "n1", "problem": problem }]);
@@ -961,8 +964,8 @@ fn wait_voting_does_not_trust_a_node_that_ignores_the_condition() {
 
 #[test]
 fn doctor_warns_of_two_voters_and_of_lists_that_differ() {
-    let lab = Lab::new("lock-doctor");
-    let first = voting(lone_voter(&lab));
+    let site = Site::new(crate::PROGRAM, "lock-doctor");
+    let first = voting(lone_voter(&site));
     let flags = [
         "--profile",
         "local",
@@ -971,7 +974,7 @@ fn doctor_warns_of_two_voters_and_of_lists_that_differ() {
         "--seed",
         &first.quic,
     ];
-    let second = voting(lab.node("n2").flags(&flags));
+    let second = voting(site.node("n2").flags(&flags));
     let nodes = [first, second];
     meshed(&nodes, TIMEOUT);
 

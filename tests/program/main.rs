@@ -1,14 +1,12 @@
 //! Tests the program `nodosum`, the examples and the manual on real processes.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod actions;
 mod cli;
 mod commands;
 mod documents;
 mod enrollment;
 mod examples;
+mod http;
 mod identities;
 mod leases;
 mod lock;
@@ -16,3 +14,8 @@ mod netns;
 mod operating;
 mod page;
 mod processes;
+
+const PROGRAM: kit::processes::Program = kit::processes::Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};

@@ -19,12 +19,10 @@ use nodosum::unversioned::{record::Record, roster::Image};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{
+use kit::{
     namespaces::{has, ip, name_of, remove_stale, system},
-    process::{
-        Lab, Node, TIMEOUT, eventually, for_a_while, meshed, nothing_alarming,
-        one_connection_per_pair, since, time, within,
-    },
+    processes::{Node, Site, meshed, nothing_alarming, one_connection_per_pair, since, time},
+    wait::{TIMEOUT, eventually, for_a_while, within},
 };
 
 /// All nodes use this port for QUIC and the next one for gossip.
@@ -176,22 +174,22 @@ impl Network {
     }
 
     /// Prepares a node with these flags on the host with this number.
-    fn node<'lab>(&self, lab: &'lab Lab, number: u8, flags: &[&str]) -> Node<'lab> {
+    fn node<'site>(&self, site: &'site Site, number: u8, flags: &[&str]) -> Node<'site> {
         let name = format!("n{number}");
         let namespace = self.namespace(&name);
-        let mut node = lab.node(&name).flags(flags);
+        let mut node = site.node(&name).flags(flags);
         node.bind(&format!("{}:{PORT}", address(number)));
         node.within(&["ip", "netns", "exec", &namespace])
     }
 
     /// Starts `n1` to `n3`, with `n1` as the seed of the others, and waits until all are connected.
-    fn three<'lab>(&self, lab: &'lab Lab) -> [Node<'lab>; 3] {
+    fn three<'site>(&self, site: &'site Site) -> [Node<'site>; 3] {
         let seed = quic(1);
         let seeded = ["--profile", "local", "--seed", &seed];
         let mut nodes = [
-            self.node(lab, 1, &seeded[..2]),
-            self.node(lab, 2, &seeded),
-            self.node(lab, 3, &seeded),
+            self.node(site, 1, &seeded[..2]),
+            self.node(site, 2, &seeded),
+            self.node(site, 3, &seeded),
         ];
         for node in &mut nodes {
             node.start();
@@ -214,22 +212,22 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
     let Some(network) = Network::new("ways", 3) else {
         return;
     };
-    let lab = Lab::new("netns-ways");
+    let site = Site::new(crate::PROGRAM, "netns-ways");
     // The kernel would answer from the first address of the host.
     let second = "10.77.0.101";
     network.address("n1", second);
     let advertised = quic(1);
-    let mut n1 = network.node(&lab, 1, &["--advertise", &advertised]);
+    let mut n1 = network.node(&site, 1, &["--advertise", &advertised]);
     n1.bind(&format!("0.0.0.0:{PORT}"));
     n1.start();
     let seed = format!("{second}:{PORT}");
-    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    let mut n2 = network.node(&site, 2, &["--seed", &seed]);
     n2.start();
     n2.wait(2, 1, TIMEOUT);
     let seeds = &n2.json(&["status"])["seeds"];
     assert_eq!(seeds[0]["failures"], 0, "{seeds}");
 
-    let mut n3 = network.node(&lab, 3, &["--seed", &seed]);
+    let mut n3 = network.node(&site, 3, &["--seed", &seed]);
     n3.bind(&format!("127.0.0.1:{PORT}"));
     n3.start();
     let told = |node: &Node<'_>, mend: &str| {
@@ -246,7 +244,7 @@ fn every_address_of_a_host_is_a_way_in_and_one_that_leads_nowhere_is_named() {
         String::from_utf8_lossy(&doctor.stdout).contains("hint: add --bind")
     });
     // The doctor also finds that in the settings, before a node runs.
-    let file = lab.path("n3.toml");
+    let file = site.path("n3.toml");
     let settings = format!("bind = \"127.0.0.1:{PORT}\"\nseeds = [\"{seed}\"]\n");
     fs::write(&file, settings).unwrap();
     let (host, file) = (network.namespace("n3"), file.to_string_lossy());
@@ -266,11 +264,11 @@ fn a_node_tells_the_address_that_leads_to_the_others_also_after_a_change() {
     let Some(network) = Network::new("moves", 2) else {
         return;
     };
-    let lab = Lab::new("netns-moves");
-    let mut n1 = network.node(&lab, 1, &[]);
+    let site = Site::new(crate::PROGRAM, "netns-moves");
+    let mut n1 = network.node(&site, 1, &[]);
     n1.start();
     let seed = quic(1);
-    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    let mut n2 = network.node(&site, 2, &["--seed", &seed]);
     n2.bind(&format!("0.0.0.0:{PORT}"));
     n2.start();
     n2.wait(2, 1, TIMEOUT);
@@ -289,7 +287,7 @@ fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
     let Some(mut network) = Network::new("docker", 2) else {
         return;
     };
-    let lab = Lab::new("netns-docker");
+    let site = Site::new(crate::PROGRAM, "netns-docker");
     let (host, container) = (network.namespace("n1"), network.add("box"));
     ip(&[
         "-n", &host, "link", "add", "docker0", "type", "veth", "peer", "name", "eth0", "netns",
@@ -317,12 +315,12 @@ fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
         "172.17.0.1",
     ]);
 
-    let mut n1 = network.node(&lab, 1, &[]);
+    let mut n1 = network.node(&site, 1, &[]);
     n1.bind(&format!("0.0.0.0:{PORT}"));
     n1.start();
     assert_eq!(n1.quic, quic(1));
     let seed = quic(1);
-    let mut boxed = lab
+    let mut boxed = site
         .node("box")
         .flags(&["--seed", &seed])
         .within(&["ip", "netns", "exec", &container]);
@@ -330,7 +328,7 @@ fn a_container_that_connects_first_does_not_decide_the_advertised_address() {
     boxed.start();
     n1.wait(2, 1, TIMEOUT);
 
-    let mut n2 = network.node(&lab, 2, &["--seed", &seed]);
+    let mut n2 = network.node(&site, 2, &["--seed", &seed]);
     n2.start();
     eventually("the other host knows an address that it reaches", || {
         n2.member("n1")["quic_addr"] == quic(1)
@@ -342,7 +340,7 @@ fn a_stable_ipv6_address_is_advertised_instead_of_a_temporary_one() {
     let Some(network) = Network::new("privacy", 1) else {
         return;
     };
-    let lab = Lab::new("netns-privacy");
+    let site = Site::new(crate::PROGRAM, "netns-privacy");
     let host = network.namespace("n1");
     let settings =
         "cd /proc/sys/net/ipv6/conf/eth0 && echo 2 > use_tempaddr && echo 0 > accept_dad";
@@ -364,7 +362,7 @@ fn a_stable_ipv6_address_is_advertised_instead_of_a_temporary_one() {
         route.contains("src fd77:") && !route.contains("src fd77::1 ")
     });
 
-    let mut n1 = network.node(&lab, 1, &["--seed", &format!("[fd77::2]:{PORT}")]);
+    let mut n1 = network.node(&site, 1, &["--seed", &format!("[fd77::2]:{PORT}")]);
     n1.bind(&format!("[::]:{PORT}"));
     n1.start();
     assert_eq!(n1.quic, format!("[fd77::1]:{PORT}"));
@@ -375,8 +373,8 @@ fn the_doctor_tells_a_narrow_path_from_a_closed_port() {
     let Some(network) = Network::new("narrow", 2) else {
         return;
     };
-    let lab = Lab::new("netns-narrow");
-    let mut n1 = network.node(&lab, 1, &[]);
+    let site = Site::new(crate::PROGRAM, "netns-narrow");
+    let mut n1 = network.node(&site, 1, &[]);
     n1.start();
     ip(&[
         "-n",
@@ -391,7 +389,7 @@ fn the_doctor_tells_a_narrow_path_from_a_closed_port() {
     let host = network.namespace("n2");
     let examine = |seed: &str| {
         let program = env!("CARGO_BIN_EXE_nodosum");
-        let nobody = lab.path("nobody.sock");
+        let nobody = site.path("nobody.sock");
         let doctor = [
             "doctor",
             "--seed",
@@ -457,8 +455,8 @@ fn ten_seconds() {
     let Some(network) = Network::new("short", 3) else {
         return;
     };
-    let lab = Lab::new("netns-short");
-    let nodes = network.three(&lab);
+    let site = Site::new(crate::PROGRAM, "netns-short");
+    let nodes = network.three(&site);
     network.cut(&[1], &[2, 3]);
     let cut = SystemTime::now();
     // n2 and n3 must declare n1 dead in time. But n1 may take longer: all its pings fail, so it
@@ -488,8 +486,8 @@ fn a_minute() {
     let Some(network) = Network::new("long", 3) else {
         return;
     };
-    let lab = Lab::new("netns-long");
-    let nodes = network.three(&lab);
+    let site = Site::new(crate::PROGRAM, "netns-long");
+    let nodes = network.three(&site);
     network.cut(&[1], &[2, 3]);
     let cut = Instant::now();
     for (node, peer) in [(0, "n2"), (0, "n3"), (1, "n1"), (2, "n1")] {
@@ -516,7 +514,7 @@ fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
     let Some(network) = Network::new("roster", 3) else {
         return;
     };
-    let lab = Lab::new("netns-roster");
+    let site = Site::new(crate::PROGRAM, "netns-roster");
     let seed = quic(1);
     let states = ["n1.state", "n2.state", "n3.state"];
     let flags = |number: usize| {
@@ -524,16 +522,16 @@ fn a_restarted_node_finds_the_others_although_no_seed_is_left() {
         [&flags[..], &["--seed", &seed][..]].concat()
     };
     let mut nodes = [
-        network.node(&lab, 1, &flags(1)[..4]),
-        network.node(&lab, 2, &flags(2)),
-        network.node(&lab, 3, &flags(3)),
+        network.node(&site, 1, &flags(1)[..4]),
+        network.node(&site, 2, &flags(2)),
+        network.node(&site, 3, &flags(3)),
     ];
     for node in &mut nodes {
         node.start();
     }
     meshed(&nodes, TIMEOUT);
     let remembers = |node: &str, other: &str| {
-        let path = lab.path(&format!("{node}.state/roster"));
+        let path = site.path(&format!("{node}.state/roster"));
         let image = fs::read(path).ok().and_then(|b| Image::decode(&b).ok());
         image.is_some_and(|image| {
             image.entries.iter().any(|entry| {
@@ -579,13 +577,13 @@ fn a_seed_that_swallows_everything_delays_nobody_and_is_tried_again() {
     let Some(network) = Network::new("hole", 3) else {
         return;
     };
-    let lab = Lab::new("netns-hole");
+    let site = Site::new(crate::PROGRAM, "netns-hole");
     let (hole, other) = (quic(1), quic(2));
     let mut nodes = [
-        network.node(&lab, 1, &[]),
-        network.node(&lab, 2, &["--seed", &hole]),
+        network.node(&site, 1, &[]),
+        network.node(&site, 2, &["--seed", &hole]),
         network
-            .node(&lab, 3, &["--seed", &hole, "--seed", &other])
+            .node(&site, 3, &["--seed", &hole, "--seed", &other])
             .filter("debug,quiche=warn"),
     ];
     for node in &mut nodes[..2] {
@@ -652,11 +650,11 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
     let Some(network) = Network::new("alone", 2) else {
         return;
     };
-    let lab = Lab::new("netns-alone");
+    let site = Site::new(crate::PROGRAM, "netns-alone");
     network.cut(&[1], &[2]);
     let hole = quic(1);
     let mut node = network
-        .node(&lab, 2, &["--seed", &hole])
+        .node(&site, 2, &["--seed", &hole])
         .filter("debug,quiche=warn");
 
     // A node that dials the silent seed must still stop quickly.
@@ -702,7 +700,7 @@ fn the_only_seed_being_a_hole_makes_a_node_ready_after_one_dial() {
         assert!((4.5..=5.5).contains(&took), "{took}");
     }
     network.heal();
-    let mut seed = network.node(&lab, 1, &[]);
+    let mut seed = network.node(&site, 1, &[]);
     seed.start();
     // The time between two dials can have grown to 10 s, and one dial may already have begun.
     node.wait(2, 1, Duration::from_secs(10) + DIAL + REJOIN);
@@ -714,8 +712,8 @@ fn a_killed_node_comes_back_with_the_same_and_with_another_address() {
     let Some(network) = Network::new("rejoin", 3) else {
         return;
     };
-    let lab = Lab::new("netns-rejoin");
-    let mut nodes = network.three(&lab);
+    let site = Site::new(crate::PROGRAM, "netns-rejoin");
+    let mut nodes = network.three(&site);
 
     // Restarts n3 three times: immediately, after the others have declared it dead, and with a new
     // address.

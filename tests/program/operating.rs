@@ -20,7 +20,10 @@ use nodosum::ca::CertificateAuthority;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
-use crate::support::process::{Lab, Node, TIMEOUT, eventually};
+use kit::{
+    processes::{Node, Site},
+    wait::{TIMEOUT, eventually},
+};
 
 /// Returns the last line of the log with this message.
 fn line(node: &Node<'_>, msg: &str) -> Option<Value> {
@@ -40,16 +43,16 @@ fn tags_seen(by: &Node<'_>, of: &str) -> Value {
 
 #[test]
 fn a_file_configures_a_node_and_hup_takes_over_what_changed_in_it() {
-    let lab = Lab::new("reload");
-    let file = lab.path("n1.toml");
+    let site = Site::new(crate::PROGRAM, "reload");
+    let file = site.path("n1.toml");
     fs::write(
         &file,
         "log = \"info\"\nprofile = \"local\"\n[tags]\nzone = \"a\"\nrack = \"7\"\n",
     )
     .unwrap();
-    let mut n1 = lab.node("n1").flags(&["--config", "n1.toml"]);
+    let mut n1 = site.node("n1").flags(&["--config", "n1.toml"]);
     n1.start();
-    let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
+    let mut n2 = site.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
     n2.wait(2, 1, TIMEOUT);
     assert_eq!(tags_seen(&n2, "n1"), json!({"zone": "a", "rack": "7"}));
@@ -93,13 +96,13 @@ fn a_file_configures_a_node_and_hup_takes_over_what_changed_in_it() {
 
 #[test]
 fn a_reload_does_not_warn_of_an_address_that_only_a_restart_would_use() {
-    let lab = Lab::new("rebind");
+    let site = Site::new(crate::PROGRAM, "rebind");
     let configure = |bind: &str| {
         let text = format!("log = \"info\"\nbind = \"{bind}\"\n");
-        fs::write(lab.path("n1.toml"), text).unwrap();
+        fs::write(site.path("n1.toml"), text).unwrap();
     };
     configure("127.0.0.1:0");
-    let mut n1 = lab.node("n1").flags(&["--config", "n1.toml"]);
+    let mut n1 = site.node("n1").flags(&["--config", "n1.toml"]);
     n1.bind("");
     n1.start();
     // No host has this address (RFC 5737).
@@ -113,10 +116,10 @@ fn a_reload_does_not_warn_of_an_address_that_only_a_restart_would_use() {
 }
 
 /// Replaces the certificate of `node` with a new one.
-fn renew(lab: &Lab, node: &str, valid_for: &str) {
+fn renew(site: &Site, node: &str, valid_for: &str) {
     let fresh = format!("{node}.fresh");
-    let _ = fs::remove_dir_all(lab.path(&fresh));
-    lab.done(&[
+    let _ = fs::remove_dir_all(site.path(&fresh));
+    site.done(&[
         "tls",
         "cert",
         "create",
@@ -130,20 +133,20 @@ fn renew(lab: &Lab, node: &str, valid_for: &str) {
         valid_for,
     ]);
     for file in ["ca.pem", "node.pem", "node.key"] {
-        fs::rename(lab.path(&fresh).join(file), lab.path(node).join(file)).unwrap();
+        fs::rename(site.path(&fresh).join(file), site.path(node).join(file)).unwrap();
     }
 }
 
 #[test]
 fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
-    let lab = Lab::new("renewal");
-    lab.certify("n1");
+    let site = Site::new(crate::PROGRAM, "renewal");
+    site.certify("n1");
     // The certificate is valid for 20 s, so both nodes have time to start. Later, the test waits until this certificate
     // has expired.
-    renew(&lab, "n1", "20s");
-    let mut n1 = lab.node("n1");
+    renew(&site, "n1", "20s");
+    let mut n1 = site.node("n1");
     n1.start();
-    let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
+    let mut n2 = site.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
     n2.wait(2, 1, TIMEOUT);
     let before = n1.json(&["status"]);
@@ -151,7 +154,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     assert!(line(&n1, "the certificate expires soon").is_some());
 
     // The node watches the files, so nobody has to tell it.
-    renew(&lab, "n1", "1d");
+    renew(&site, "n1", "1d");
     eventually("the new certificate is taken over", || {
         line(&n1, "certificates reloaded").is_some()
     });
@@ -166,9 +169,9 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     // When the old certificate has expired, new connections need the new one.
     let over = before["certificate_ends"].clone();
     eventually("the old certificate has ended", || {
-        SystemTime::now() >= crate::support::process::time(&over)
+        SystemTime::now() >= kit::processes::time(&over)
     });
-    let mut n3 = lab.node("n3").flags(&["--seed", &n1.quic]);
+    let mut n3 = site.node("n3").flags(&["--seed", &n1.quic]);
     n3.start();
     n3.wait(3, 2, TIMEOUT);
     // A day is the whole life of the new certificate, so nobody has to renew it yet.
@@ -179,7 +182,7 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
     assert!(n2.events_about("disconnected", "n1").is_empty());
     assert!(n2.asks("n1") && n3.asks("n1"));
 
-    fs::write(lab.path("n1/node.pem"), "broken").unwrap();
+    fs::write(site.path("n1/node.pem"), "broken").unwrap();
     reloaded(&n1, "reloaded in part");
     let told = line(
         &n1,
@@ -203,18 +206,18 @@ fn new_certificates_serve_new_handshakes_and_broken_ones_change_nothing() {
 
 #[test]
 fn a_certificate_that_is_not_valid_yet_is_loaded_when_it_is() {
-    let lab = Lab::new("early");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "early");
+    let mut n1 = site.node("n1");
     n1.start();
 
-    let read = |name| fs::read_to_string(lab.path(name)).unwrap();
+    let read = |name| fs::read_to_string(site.path(name)).unwrap();
     let authority = CertificateAuthority::from_pem(&read("ca/ca.pem"), &read("ca/ca.key")).unwrap();
     let begins = SystemTime::now() + Duration::from_secs(5);
-    let (certificate, key) = crate::support::certificates::issue(&authority, "n1", |params| {
+    let (certificate, key) = kit::certificates::issue(&authority, "n1", |params| {
         params.not_before = begins.into();
     });
-    fs::write(lab.path("n1/node.key"), key).unwrap();
-    fs::write(lab.path("n1/node.pem"), certificate).unwrap();
+    fs::write(site.path("n1/node.key"), key).unwrap();
+    fs::write(site.path("n1/node.pem"), certificate).unwrap();
 
     eventually("the certificate is loaded", || {
         line(&n1, "certificates reloaded").is_some()
@@ -226,19 +229,19 @@ fn a_certificate_that_is_not_valid_yet_is_loaded_when_it_is() {
 
 #[test]
 fn a_changed_deny_list_applies_without_a_signal() {
-    let lab = Lab::new("watched-deny-list");
-    fs::write(lab.path("denied"), "").unwrap();
-    let mut n1 = lab.node("n1").flags(&["--denied-file", "denied"]);
+    let site = Site::new(crate::PROGRAM, "watched-deny-list");
+    fs::write(site.path("denied"), "").unwrap();
+    let mut n1 = site.node("n1").flags(&["--denied-file", "denied"]);
     n1.start();
-    let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]);
+    let mut n2 = site.node("n2").flags(&["--seed", &n1.quic]);
     n2.start();
     n1.wait(2, 1, TIMEOUT);
 
     let print = n1.member("n2")["fingerprint_sha256"].clone();
-    fs::write(lab.path("denied"), print.as_str().unwrap()).unwrap();
+    fs::write(site.path("denied"), print.as_str().unwrap()).unwrap();
     n1.await_event("member_left", "n2", 1);
 
-    fs::remove_file(lab.path("denied")).unwrap();
+    fs::remove_file(site.path("denied")).unwrap();
     eventually("a missing file lets nobody in", || {
         line(&n1, "deny-list not reloaded; the previous one stays in use").is_some()
     });
@@ -249,14 +252,17 @@ fn a_changed_deny_list_applies_without_a_signal() {
         findings.contains("previous deny-list stays")
     };
     eventually("doctor warns", doctor_warns);
-    fs::write(lab.path("denied"), "").unwrap();
+    fs::write(site.path("denied"), "").unwrap();
     eventually("doctor is content", || !doctor_warns());
 }
 
 #[test]
 fn the_files_of_a_foreign_ca_are_loaded_with_a_warning() {
-    let (lab, staging) = (Lab::new("foreign"), Lab::new("staging"));
-    let mut n1 = lab.node("n1");
+    let (site, staging) = (
+        Site::new(crate::PROGRAM, "foreign"),
+        Site::new(crate::PROGRAM, "staging"),
+    );
+    let mut n1 = site.node("n1");
     n1.start();
 
     staging.done(&[
@@ -272,7 +278,7 @@ fn the_files_of_a_foreign_ca_are_loaded_with_a_warning() {
         "tls", "cert", "create", "--ca", "other", "--node", "n1", "--out", "n1",
     ]);
     for file in ["n1/ca.pem", "n1/node.pem", "n1/node.key"] {
-        fs::copy(staging.path(file), lab.path(file)).unwrap();
+        fs::copy(staging.path(file), site.path(file)).unwrap();
     }
 
     eventually("the log warns", || {
@@ -288,9 +294,9 @@ fn the_files_of_a_foreign_ca_are_loaded_with_a_warning() {
 
 #[test]
 fn doctor_and_status_describe_the_process_of_the_node() {
-    let lab = Lab::new("limits");
+    let site = Site::new(crate::PROGRAM, "limits");
     let limited = ["sh", "-c", "ulimit -n 333 && exec \"$@\"", "sh"];
-    let mut n1 = lab.node("n1").within(&limited);
+    let mut n1 = site.node("n1").within(&limited);
     n1.start();
 
     let doctor = n1.json(&["doctor"]);
@@ -309,10 +315,10 @@ fn doctor_and_status_describe_the_process_of_the_node() {
 
 #[test]
 fn the_end_of_a_certificate_is_told_before_and_when_it_comes() {
-    let lab = Lab::new("expiry");
-    lab.certify("n1");
-    renew(&lab, "n1", "15s");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "expiry");
+    site.certify("n1");
+    renew(&site, "n1", "15s");
+    let mut n1 = site.node("n1");
     n1.start();
     eventually("the warning", || {
         line(&n1, "the certificate expires soon").is_some()
@@ -325,7 +331,7 @@ fn the_end_of_a_certificate_is_told_before_and_when_it_comes() {
     let doctor = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(level(&doctor, "certificate"), ["fail"]);
     // A good certificate in a file does not help a node that has not taken it over.
-    lab.certify("n2");
+    site.certify("n2");
     let doctor = n1.client(&["doctor", "--tls-dir", "n2", "-o", "json"]);
     let doctor = serde_json::from_slice(&doctor.stdout).unwrap();
     assert_eq!(level(&doctor, "certificate"), ["ok", "fail"]);
@@ -333,16 +339,16 @@ fn the_end_of_a_certificate_is_told_before_and_when_it_comes() {
 
 #[test]
 fn a_file_with_seeds_is_watched() {
-    let lab = Lab::new("watched");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "watched");
+    let mut n1 = site.node("n1");
     n1.start();
-    fs::write(lab.path("seeds"), "# nobody yet\n").unwrap();
-    let mut n2 = lab.node("n2").flags(&["--seeds-file", "seeds"]);
+    fs::write(site.path("seeds"), "# nobody yet\n").unwrap();
+    let mut n2 = site.node("n2").flags(&["--seeds-file", "seeds"]);
     n2.start();
     n2.text(&["wait", "--ready", "--timeout", "30s"]);
     assert_eq!(n2.json(&["status"])["members"]["alive"], 1);
-    fs::write(lab.path("seeds.new"), format!("{} # n1\n", n1.quic)).unwrap();
-    fs::rename(lab.path("seeds.new"), lab.path("seeds")).unwrap();
+    fs::write(site.path("seeds.new"), format!("{} # n1\n", n1.quic)).unwrap();
+    fs::rename(site.path("seeds.new"), site.path("seeds")).unwrap();
     n2.wait(2, 1, TIMEOUT);
     eventually("it is told", || line(&n2, "seeds changed").is_some());
     let told = line(&n2, "seeds changed").unwrap();
@@ -354,8 +360,8 @@ fn a_file_with_seeds_is_watched() {
 
 #[test]
 fn a_log_filter_holds_for_a_while_and_goes_back_by_itself() {
-    let lab = Lab::new("filter");
-    let mut n1 = lab.node("n1").flags(&["--log", "info"]);
+    let site = Site::new(crate::PROGRAM, "filter");
+    let mut n1 = site.node("n1").flags(&["--log", "info"]);
     n1.start();
     let view = n1.json(&["log", "set", "admin=trace,warn", "--for", "2s"]);
     assert_eq!(view["filter"], "admin=trace,warn");
@@ -394,9 +400,9 @@ fn level<'view>(view: &'view Value, subject: &str) -> Vec<&'view str> {
 
 #[test]
 fn the_doctor_tells_what_answers_and_what_does_not() {
-    let lab = Lab::new("doctor");
-    let gone = crate::support::process::free_addr().to_string();
-    let mut n1 = lab.node("n1").flags(&["--seed", &gone]);
+    let site = Site::new(crate::PROGRAM, "doctor");
+    let gone = kit::ports::free_addr().to_string();
+    let mut n1 = site.node("n1").flags(&["--seed", &gone]);
     n1.start();
     let examined = || -> Value {
         let output = n1.client(&["doctor", "-o", "json"]);
@@ -408,11 +414,11 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
     // n2 has two problems. It cannot save its state, because a directory has the name of its temporary file. This
     // simulates a full disk. It also gets no gossip, because it advertises the address of a socket that nobody reads.
     // This simulates a closed port.
-    fs::create_dir_all(lab.path("full/roster.tmp")).unwrap();
+    fs::create_dir_all(site.path("full/roster.tmp")).unwrap();
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = nobody.local_addr().unwrap().to_string();
     let flags = ["--state-dir", "full", "--gossip-advertise", &silent];
-    let mut n2 = lab.node("n2").flags(&["--seed", &n1.quic]).flags(&flags);
+    let mut n2 = site.node("n2").flags(&["--seed", &n1.quic]).flags(&flags);
     n2.start();
     n2.wait(2, 1, TIMEOUT);
     let view = examined();
@@ -465,15 +471,15 @@ fn the_doctor_tells_what_answers_and_what_does_not() {
 
 #[test]
 fn a_bundle_has_every_part_and_no_secret() {
-    let lab = Lab::new("bundle");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "bundle");
+    let mut n1 = site.node("n1");
     n1.start();
     n1.text(&["event", "deploy", "a-payload-of-ours"]);
     let told = n1.text(&["debug", "bundle", "--for", "100ms", "--out", "n1.tar"]);
     assert_eq!(told, "n1.tar\n");
     let Ok(listed) = Command::new("tar")
         .arg("-tf")
-        .arg(lab.path("n1.tar"))
+        .arg(site.path("n1.tar"))
         .output()
     else {
         eprintln!("SKIPPED: there is no tar to read the bundle with");
@@ -500,7 +506,7 @@ fn a_bundle_has_every_part_and_no_secret() {
             .any(|name| name.ends_with(&format!("/{part}")));
         assert!(is_there, "{part} is not in {listed}");
     }
-    let bytes = fs::read(lab.path("n1.tar")).unwrap();
+    let bytes = fs::read(site.path("n1.tar")).unwrap();
     let text = String::from_utf8_lossy(&bytes);
     for secret in ["PRIVATE KEY", "a-payload-of-ours"] {
         assert!(!text.contains(secret), "{secret} is in the bundle");
@@ -515,8 +521,8 @@ fn a_bundle_has_every_part_and_no_secret() {
 
 #[test]
 fn top_prints_one_look_after_the_other_where_there_is_no_terminal() {
-    let lab = Lab::new("top");
-    let nodes = lab.three("local");
+    let site = Site::new(crate::PROGRAM, "top");
+    let nodes = site.three("local");
     let text = nodes[0].text(&["top", "-n", "2", "-d", "1.5"]);
     let looks: Vec<&str> = text.trim_end().split("\n\n").collect();
     assert_eq!(looks.len(), 2, "{text}");
@@ -539,7 +545,7 @@ fn top_prints_one_look_after_the_other_where_there_is_no_terminal() {
         .args(["-qec", "\"$NODOSUM\" top -n 1 --admin n1.sock", "/dev/null"])
         .env("NODOSUM", env!("CARGO_BIN_EXE_nodosum"))
         .env("TERM", "dumb")
-        .current_dir(lab.path("."))
+        .current_dir(site.path("."))
         .output();
     let Ok(dumb) = dumb else {
         eprintln!("SKIPPED: there is no script(1) to make a terminal");
@@ -563,8 +569,8 @@ fn shown(terminal: &mut impl Read, seen: &mut String, wanted: &str) {
 
 #[test]
 fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
-    let lab = Lab::new("live");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "live");
+    let mut n1 = site.node("n1");
     n1.start();
     // The script prints the terminal's settings before and after the program. It also prints the program's process id.
     let script =
@@ -573,7 +579,7 @@ fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
         .args(["-qefc", script, "/dev/null"])
         .env("NODOSUM", env!("CARGO_BIN_EXE_nodosum"))
         .env("TERM", "xterm")
-        .current_dir(lab.path("."))
+        .current_dir(site.path("."))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn();
@@ -602,16 +608,16 @@ fn top_takes_keys_on_a_terminal_and_gives_it_back_when_it_is_ended() {
 
 #[test]
 fn a_node_ends_with_its_terminal_unless_nohup_protects_it() {
-    let lab = Lab::new("hangup");
+    let site = Site::new(crate::PROGRAM, "hangup");
     for (name, how) in [("n1", ""), ("n2", "nohup ")] {
-        lab.certify(name);
+        site.certify(name);
         let run = format!(
             "exec {how}\"$NODOSUM\" run --tls-dir {name} --bind 127.0.0.1:0 --admin {name}.sock"
         );
         let terminal = Command::new("script")
             .args(["-qefc", &run, "/dev/null"])
             .env("NODOSUM", env!("CARGO_BIN_EXE_nodosum"))
-            .current_dir(lab.path("."))
+            .current_dir(site.path("."))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
@@ -620,7 +626,7 @@ fn a_node_ends_with_its_terminal_unless_nohup_protects_it() {
             return;
         };
         let admin = ["--admin", &format!("{name}.sock")];
-        let status = || lab.run(&[&["status", "-o", "json"], &admin[..]].concat());
+        let status = || site.run(&[&["status", "-o", "json"], &admin[..]].concat());
         eventually("the node runs", || status().status.success());
         let found: Value = serde_json::from_slice(&status().stdout).unwrap();
         // Without this program, the terminal is gone.
@@ -640,8 +646,8 @@ fn a_node_ends_with_its_terminal_unless_nohup_protects_it() {
 
 #[test]
 fn nobody_can_read_the_memory_of_a_running_node_but_root() {
-    let lab = Lab::new("memory");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "memory");
+    let mut n1 = site.node("n1");
     if geteuid().is_root() {
         // With this group, the files of a usual process do not belong to root alone.
         n1 = n1.within(&["setpriv", "--regid=1", "--clear-groups"]);
@@ -653,10 +659,10 @@ fn nobody_can_read_the_memory_of_a_running_node_but_root() {
 
 #[test]
 fn connections_share_the_threads_that_the_configuration_says() {
-    let lab = Lab::new("workers");
-    let mut n1 = lab.node("n1").flags(&["--workers", "1"]);
+    let site = Site::new(crate::PROGRAM, "workers");
+    let mut n1 = site.node("n1").flags(&["--workers", "1"]);
     n1.start();
-    let mut others = ["n2", "n3", "n4"].map(|name| lab.node(name).flags(&["--seed", &n1.quic]));
+    let mut others = ["n2", "n3", "n4"].map(|name| site.node(name).flags(&["--seed", &n1.quic]));
     for node in &mut others {
         node.start();
     }
@@ -736,7 +742,7 @@ pub(crate) fn typed_under<'text>(manual: &'text str, heading: &str) -> Vec<&'tex
 /// Runs the manual's procedures in a row. Each must leave a cluster on which the next one works.
 #[test]
 fn the_procedures_of_the_manual_work_one_after_the_other() {
-    let lab = Lab::new("year");
+    let site = Site::new(crate::PROGRAM, "year");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let manual = fs::read_to_string(root.join("docs/OPERATING.md")).unwrap();
     // Uses loopback addresses that contain the process id, so that no other test has the same ones.
@@ -748,7 +754,7 @@ fn the_procedures_of_the_manual_work_one_after_the_other() {
     let settle = settle.replace("/etc/nodosum", ".");
     for host in 1..=3 {
         let own = settle.replace(".2:7946\"\nseeds", &format!(".{host}:7946\"\nseeds"));
-        fs::write(lab.path(&format!("n{host}.sh")), own).unwrap();
+        fs::write(site.path(&format!("n{host}.sh")), own).unwrap();
     }
     let identities = fs::read_to_string(root.join("docs/IDENTITIES.md")).unwrap();
     let renew = typed_under(&identities, "Renewing certificates")[0];
@@ -832,7 +838,7 @@ grep '"msg":"deny-list not reloaded; the previous one stays in use"' at/n1/log
     let path = std::env::var("PATH").unwrap_or_default();
     let output = Command::new("bash")
         .args(["-e", "-o", "pipefail", "-c", &format!("{HOSTS}{script}")])
-        .current_dir(lab.path("."))
+        .current_dir(site.path("."))
         .env_clear()
         .env("PATH", format!("{}:{path}", program.display()))
         .env("PACKAGED", root.join("docs/deployment/debian/nodosum.toml"))

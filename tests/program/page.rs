@@ -22,8 +22,9 @@ use std::{
 
 use nodosum::Node;
 
-use crate::support::{
-    cluster::{Lab, TIMEOUT, eventually, full_mesh},
+use kit::{
+    nodes::{Lab, full_mesh},
+    wait::{TIMEOUT, eventually},
     web::get,
 };
 

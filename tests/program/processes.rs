@@ -21,9 +21,9 @@ use nodosum::{App, Identity, NodeId, Ready, RequestError};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::process::{
-    Lab, Node, TIMEOUT, eventually, for_a_while, meshed, nothing_alarming, one_connection_per_pair,
-    since, within,
+use kit::{
+    processes::{Node, Site, meshed, nothing_alarming, one_connection_per_pair, since},
+    wait::{TIMEOUT, eventually, for_a_while, within},
 };
 
 /// If one of three members dies, the two others must know it within this time. A probe of the dead
@@ -64,8 +64,8 @@ fn all_ask_all(nodes: &[Node<'_>]) {
 
 #[test]
 fn three_processes_are_one_cluster_within_five_seconds_and_answer_each_other() {
-    let lab = Lab::new("formation");
-    let mut nodes = ["n1", "n2", "n3"].map(|name| lab.node(name));
+    let site = Site::new(crate::PROGRAM, "formation");
+    let mut nodes = ["n1", "n2", "n3"].map(|name| site.node(name));
     let started = Instant::now();
     nodes[0].start();
     let seed = nodes[0].quic.clone();
@@ -208,8 +208,8 @@ fn the_others_carry_out_what_was_asked(nodes: &[Node<'_>; 3]) {
 
 #[test]
 fn events_queries_and_tags_reach_every_process() {
-    let lab = Lab::new("events");
-    let mut nodes = ["n1", "n2", "n3"].map(|name| lab.node(name).flags(&["--profile", "local"]));
+    let site = Site::new(crate::PROGRAM, "events");
+    let mut nodes = ["n1", "n2", "n3"].map(|name| site.node(name).flags(&["--profile", "local"]));
     nodes[0].start();
     let seed = nodes[0].quic.clone();
     for node in &mut nodes[1..] {
@@ -290,9 +290,9 @@ fn events_queries_and_tags_reach_every_process() {
 
 #[test]
 fn a_node_joins_leaves_and_follows_events_on_command() {
-    let lab = Lab::new("commands");
+    let site = Site::new(crate::PROGRAM, "commands");
     let [n1, mut n2, n3] = ["n1", "n2", "n3"].map(|name| {
-        let mut node = lab.node(name).flags(&["--profile", "local"]);
+        let mut node = site.node(name).flags(&["--profile", "local"]);
         node.start();
         node
     });
@@ -362,10 +362,10 @@ fn a_node_joins_leaves_and_follows_events_on_command() {
 
 #[test]
 fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
-    let lab = Lab::new("following");
-    let mut n1 = lab.node("n1").flags(&["--profile", "local"]);
+    let site = Site::new(crate::PROGRAM, "following");
+    let mut n1 = site.node("n1").flags(&["--profile", "local"]);
     n1.start();
-    let mut n2 = lab
+    let mut n2 = site
         .node("n2")
         .flags(&["--profile", "local", "--seed", &n1.quic]);
     n2.start();
@@ -376,7 +376,7 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
     let mut following = follow();
     let (mut killed, mut unread) = (follow(), follow());
     for reader in [&mut killed, &mut unread] {
-        assert!(crate::support::process::first_line(reader).contains("\"seq\":1,"));
+        assert!(kit::processes::first_line(reader).contains("\"seq\":1,"));
     }
     killed.kill().unwrap();
     killed.wait().unwrap();
@@ -423,7 +423,7 @@ fn events_are_followed_without_a_gap_through_restarts_and_readers_may_die() {
 
     // Many terminals can follow events. At some point the node refuses more, so that other commands
     // still work.
-    let dir = fs::File::open(lab.path("")).unwrap();
+    let dir = fs::File::open(site.path("")).unwrap();
     let socket = format!("/proc/self/fd/{}/n1.sock", dir.as_raw_fd());
     let follow = || {
         let mut stream = BufReader::new(UnixStream::connect(&socket).unwrap());
@@ -471,8 +471,8 @@ fn a_command_from_another_container_is_answered() {
         let _ = std::io::stderr().write_all(line);
         return;
     }
-    let lab = Lab::new("container");
-    let mut n1 = lab.node("n1").within(&within);
+    let site = Site::new(crate::PROGRAM, "container");
+    let mut n1 = site.node("n1").within(&within);
     n1.spawn();
     n1.text(&["wait", "--ready", "--timeout", "60s"]);
 }
@@ -495,12 +495,12 @@ fn ask_until_it_fails(app: &App, to: &NodeId, begun: &AtomicUsize) -> (usize, Re
 #[test]
 fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outcome() {
     const ASKING: usize = 16;
-    let lab = Lab::new("load");
-    let [n1, mut n2, n3] = lab.three("lan");
-    lab.certify("n4");
+    let site = Site::new(crate::PROGRAM, "load");
+    let [n1, mut n2, n3] = site.three("lan");
+    site.certify("n4");
     // These requests use the library, because its errors have types. The command line only prints
     // text.
-    let n4 = nodosum::Node::builder(Identity::from_dir(lab.path("n4")).unwrap())
+    let n4 = nodosum::Node::builder(Identity::from_dir(site.path("n4")).unwrap())
         .seed(&n1.quic)
         .start()
         .unwrap();
@@ -513,7 +513,7 @@ fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outco
             .map(|_| scope.spawn(|| ask_until_it_fails(&app, &to, &begun)))
             .collect();
         // Meanwhile, a script sends requests through the node that is about to end.
-        let script = scope.spawn(|| while n2_asks(&lab) {});
+        let script = scope.spawn(|| while n2_asks(&site) {});
         eventually("all are at it", || begun.load(Relaxed) == ASKING);
         assert!(!script.is_finished());
         for_a_while(Duration::from_millis(300));
@@ -546,11 +546,11 @@ fn a_node_that_is_ended_under_load_leaves_in_time_and_every_request_has_an_outco
 
 /// Sends a request through `n2` and returns whether it succeeded. If `n2` has ended, the command
 /// must print an error.
-fn n2_asks(lab: &Lab) -> bool {
+fn n2_asks(site: &Site) -> bool {
     let args = [
         "request", "--to", "n3", "--app", "echo", "hi", "--admin", "n2.sock",
     ];
-    let output = lab.run(&args);
+    let output = site.run(&args);
     let told = String::from_utf8_lossy(&output.stderr);
     match output.status.code() {
         Some(0) => assert_eq!(output.stdout, b"hi"),
@@ -562,8 +562,8 @@ fn n2_asks(lab: &Lab) -> bool {
 
 #[test]
 fn a_leave_names_who_did_not_confirm_it() {
-    let lab = Lab::new("silent");
-    let [n1, n2, n3] = lab.three("lan");
+    let site = Site::new(crate::PROGRAM, "silent");
+    let [n1, n2, n3] = site.three("lan");
     n2.signal(Signal::STOP);
     let told = n1.text(&["leave", "--timeout", "3s"]);
     n2.signal(Signal::CONT);
@@ -576,10 +576,10 @@ fn a_leave_names_who_did_not_confirm_it() {
 
 #[test]
 fn a_node_that_cannot_serve_refuses_to_start_and_says_why() {
-    let lab = Lab::new("refusals");
-    lab.certify("n1");
+    let site = Site::new(crate::PROGRAM, "refusals");
+    site.certify("n1");
     let valid_for = Duration::from_secs(1);
-    lab.done(&[
+    site.done(&[
         "tls",
         "cert",
         "create",
@@ -595,27 +595,27 @@ fn a_node_that_cannot_serve_refuses_to_start_and_says_why() {
     let certified = SystemTime::now();
     let refused = |flags: &[&str], why: &str| {
         let bind = ["run", "--bind", "127.0.0.1:0", "--admin", "refused.sock"];
-        let output = lab.run(&[&bind, flags].concat());
+        let output = site.run(&[&bind, flags].concat());
         let told = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(5), "{flags:?}: {told}");
         assert!(told.contains(why), "{flags:?}: {told}");
-        assert!(!lab.path("refused.sock").exists());
+        assert!(!site.path("refused.sock").exists());
     };
     refused(&[], "a node needs a certificate");
     refused(&["--tls-dir", "nowhere"], "nowhere");
     refused(&["--tls-dir", "n1", "--cluster", "other"], "other");
     refused(&["--tls-dir", "n1", "--node", "n2"], "n2");
-    let key = lab.path("n1/node.key");
+    let key = site.path("n1/node.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     refused(&["--tls-dir", "n1"], "can be read by others");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::remove_file(lab.path("n1/node.pem")).unwrap();
+    fs::remove_file(site.path("n1/node.pem")).unwrap();
     refused(&["--tls-dir", "n1"], "node.pem");
 
     // This certificate is from another authority than `ca.pem`.
-    let other = Lab::new("refusals-other");
+    let other = Site::new(crate::PROGRAM, "refusals-other");
     other.certify("n1");
-    fs::copy(other.path("n1/node.pem"), lab.path("n1/node.pem")).unwrap();
+    fs::copy(other.path("n1/node.pem"), site.path("n1/node.pem")).unwrap();
     fs::copy(other.path("n1/node.key"), &key).unwrap();
     refused(&["--tls-dir", "n1"], "does not lead to the given CA");
 
@@ -628,8 +628,8 @@ fn a_node_that_cannot_serve_refuses_to_start_and_says_why() {
 
 #[test]
 fn a_signal_leaves_gracefully_and_a_second_one_ends_at_once() {
-    let lab = Lab::new("signals");
-    let [n1, mut n2, mut n3] = lab.three("lan");
+    let site = Site::new(crate::PROGRAM, "signals");
+    let [n1, mut n2, mut n3] = site.three("lan");
     for (node, signal) in [(&mut n3, Signal::TERM), (&mut n2, Signal::INT)] {
         let asked = Instant::now();
         node.signal(signal);
@@ -716,8 +716,8 @@ fn explains_a_death(node: &Node<'_>, dead: &str) {
 
 #[test]
 fn a_killed_node_is_dead_within_the_bound_and_comes_back_on_other_ports() {
-    let lab = Lab::new("death");
-    let mut nodes = lab.three("local");
+    let site = Site::new(crate::PROGRAM, "death");
+    let mut nodes = site.three("local");
     nodes[2].kill();
     let killed = SystemTime::now();
     for node in &nodes[..2] {
@@ -759,8 +759,8 @@ fn logged_one_death(node: &Node<'_>, dead: &str) {
 #[test]
 fn twenty_kills_and_restarts_in_a_row_leave_one_connection_per_pair_and_a_quiet_log() {
     const ROUNDS: usize = 20;
-    let lab = Lab::new("restarts");
-    let mut nodes = lab.three("lan");
+    let site = Site::new(crate::PROGRAM, "restarts");
+    let mut nodes = site.three("lan");
     for node in &mut nodes {
         node.keep_ports();
     }
@@ -801,8 +801,8 @@ fn twenty_kills_and_restarts_in_a_row_leave_one_connection_per_pair_and_a_quiet_
 
 #[test]
 fn a_node_that_stands_still_is_spared_for_a_while_and_recovers_by_itself() {
-    let lab = Lab::new("standstill");
-    let nodes = lab.three("lan");
+    let site = Site::new(crate::PROGRAM, "standstill");
+    let nodes = site.three("lan");
     // n2 stops for only 2 s. It stays a member, because a suspect has at least 4 s to answer.
     nodes[1].signal(Signal::STOP);
     for_a_while(Duration::from_secs(2));
@@ -850,8 +850,8 @@ fn rotate(node: &Node<'_>) -> String {
 
 #[test]
 fn keys_rotate_while_the_nodes_talk_and_a_node_that_stood_still_meanwhile_recovers() {
-    let lab = Lab::new("keys");
-    let nodes = lab.three("local");
+    let site = Site::new(crate::PROGRAM, "keys");
+    let nodes = site.three("local");
     let list = nodes[0].json(&["keys", "list"]);
     assert_eq!(
         keys(&list),

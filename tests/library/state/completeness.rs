@@ -7,9 +7,10 @@ use nodosum::{
     testing::{Cluster, TIMEOUT, eventually},
 };
 
-use crate::support::{
-    cluster::{Lab, SMALLEST_LIMIT, free_addr, id},
+use kit::{
+    nodes::{Lab, SMALLEST_LIMIT, id},
     path::Path,
+    ports::free_addr,
 };
 
 fn named(count: usize) -> Cluster {

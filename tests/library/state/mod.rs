@@ -1,10 +1,9 @@
-//! Tests shared state, the test kit `nodosum::testing`, and the examples that use both.
+//! Tests shared state, and `nodosum::testing`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
 
 mod completeness;
-mod examples;
-mod kit;
 mod replication;
+mod testing;
 mod writing;

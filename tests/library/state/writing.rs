@@ -8,7 +8,7 @@ use nodosum::{
     testing::{Cluster, TIMEOUT, eventually},
 };
 
-use crate::support::cluster::{SMALLEST_LIMIT, id};
+use kit::nodes::{SMALLEST_LIMIT, id};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

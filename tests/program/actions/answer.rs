@@ -11,15 +11,15 @@ use std::{
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{
-    actions::running::{
-        GATE, LONG, Running, await_exit_of, await_file, cluster, error_of, open_gate, program,
-        restart, with_input,
-    },
-    support::{
-        path::Path,
-        process::{Lab, Node, TIMEOUT, eventually, for_a_while, free_addr},
-    },
+use crate::actions::running::{
+    GATE, LONG, Running, await_exit_of, await_file, cluster, error_of, open_gate, program, restart,
+    with_input,
+};
+use kit::{
+    path::Path,
+    ports::free_addr,
+    processes::{Node, Site},
+    wait::{TIMEOUT, eventually, for_a_while},
 };
 
 fn request<'a>(to: &'a str, payload: &'a str) -> Vec<&'a str> {
@@ -36,8 +36,8 @@ fn answer(node: &Node<'_>, flags: &[&str], script: &str) -> Running {
 
 #[test]
 fn requests_and_queries_get_the_output_of_the_command() {
-    let lab = Lab::new("answer-output");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "answer-output");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     let _answer = answer(
         &n2,
         &[],
@@ -49,7 +49,7 @@ fn requests_and_queries_get_the_output_of_the_command() {
         n1.text(&request("n2", hostile)),
         format!("request job n1 0\n{hostile}")
     );
-    assert!(!lab.path("owned").exists());
+    assert!(!site.path("owned").exists());
 
     // This is more than the pipes hold, so the command writes before it has read everything.
     let large: Vec<u8> = (0..=255).cycle().take(900_000).collect();
@@ -68,8 +68,8 @@ fn requests_and_queries_get_the_output_of_the_command() {
 
 #[test]
 fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
-    let lab = Lab::new("answer-failure");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-failure");
+    let [n1] = cluster(&site, ["n1"]);
     let script = r"seq 100000 >&2; printf 'hint: unknown variant\n\033[31mbroken\n' >&2; exit 3";
     let answer = answer(&n1, &[], script);
 
@@ -96,8 +96,8 @@ fn a_failure_reaches_the_sender_with_the_end_of_standard_error() {
 
 #[test]
 fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
-    let lab = Lab::new("answer-strict");
-    let [ci, mut web1, web2] = cluster(&lab, ["ci", "web1", "web2"]);
+    let site = Site::new(crate::PROGRAM, "answer-strict");
+    let [ci, mut web1, web2] = cluster(&site, ["ci", "web1", "web2"]);
     let _good = answer(&web1, &[], "cat");
     let _picky = answer(&web2, &[], "grep good");
     for node in [&web1, &web2] {
@@ -144,8 +144,8 @@ fn a_query_fails_with_a_node_that_is_named_or_that_strict_demands() {
 
 #[test]
 fn a_script_reaches_a_relative_socket_from_another_directory() {
-    let lab = Lab::new("cd");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "cd");
+    let mut n1 = site.node("n1");
     n1.add_flags(&["--profile", "local", "--voter", "n1"]);
     n1.start();
     let program = env!("CARGO_BIN_EXE_nodosum");
@@ -161,8 +161,8 @@ fn a_script_reaches_a_relative_socket_from_another_directory() {
 
 #[test]
 fn a_command_that_hangs_is_killed_with_its_children() {
-    let lab = Lab::new("answer-hangs");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-hangs");
+    let [n1] = cluster(&site, ["n1"]);
     let script = "trap '' TERM; sleep 600 & echo $! > child; wait";
     let _answer = answer(&n1, &["--timeout", "5s"], script);
 
@@ -171,13 +171,13 @@ fn a_command_that_hangs_is_killed_with_its_children() {
         error.contains("the command timed out after 5.0 s"),
         "{error}"
     );
-    await_exit_of(&await_file(&lab, "child"));
+    await_exit_of(&await_file(&site, "child"));
 }
 
 #[test]
 fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
-    let lab = Lab::new("answer-harm");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-harm");
+    let [n1] = cluster(&site, ["n1"]);
     let script = format!(
         "read -r what; case $what in
             flood) exec yes ;;
@@ -187,7 +187,7 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     );
     let _answer = answer(&n1, &["--max-output", "1024"], &script);
     let waiter = Running::start(n1.command(&request("n1", "wait")));
-    await_file(&lab, "waiting");
+    await_file(&site, "waiting");
 
     let error = error_of(&ask(&n1, "n1", "flood"), 1);
     assert!(error.contains("the command wrote more than 1"), "{error}");
@@ -199,15 +199,15 @@ fn a_command_that_floods_ignores_its_input_or_waits_harms_no_other() {
     // The server keeps the pipes open, but neither delays the reply nor is ended by it.
     assert_eq!(n1.text(&request("n1", "server")), "server\n");
 
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(waiter.line(), "wait");
-    await_file(&lab, "served");
+    await_file(&site, "served");
 }
 
 #[test]
 fn only_the_allowed_nodes_make_the_command_run() {
-    let lab = Lab::new("answer-from");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "answer-from");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     let flags = ["--from", "n2", "--from-tag", "role=ci"];
     let answer = answer(&n1, &flags, "echo $NODOSUM_FROM >> runs");
     n1.text(&["tags", "--set", "role=ci"]);
@@ -224,17 +224,17 @@ fn only_the_allowed_nodes_make_the_command_run() {
         n1.member("n2")["tags"]["role"] == "ci"
     });
     n2.text(&request("n1", ""));
-    assert_eq!(await_file(&lab, "runs"), "n2");
+    assert_eq!(await_file(&site, "runs"), "n2");
 }
 
 #[test]
 fn a_request_that_expires_in_the_queue_is_never_run() {
-    let lab = Lab::new("answer-expires");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-expires");
+    let [n1] = cluster(&site, ["n1"]);
     let script = format!("echo $(cat) >> runs; {GATE}");
     let _answer = answer(&n1, &["--parallel", "1"], &script);
     let mut first = Running::start(n1.command(&request("n1", "first")));
-    await_file(&lab, "runs");
+    await_file(&site, "runs");
 
     let impatient = [
         "request",
@@ -250,17 +250,17 @@ fn a_request_that_expires_in_the_queue_is_never_run() {
     // Nothing shows that the command has learned of the expiry, so this leaves it ample time.
     for_a_while(Duration::from_secs(5));
 
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(first.exit_code(), Some(0));
     n1.text(&request("n1", "third"));
-    assert_eq!(await_file(&lab, "runs"), "first\nthird");
+    assert_eq!(await_file(&site, "runs"), "first\nthird");
 }
 
 #[test]
 fn an_expired_request_is_not_run_even_before_the_node_cancels_it() {
-    let lab = Lab::new("answer-late");
-    let mock = lab.node("mock");
-    let listener = UnixListener::bind(lab.short_path("mock.sock")).unwrap();
+    let site = Site::new(crate::PROGRAM, "answer-late");
+    let mock = site.node("mock");
+    let listener = UnixListener::bind(site.short_path("mock.sock")).unwrap();
     let _answer = Running::script(&mock, &["answer", "job", "--parallel", "1"], "true");
     let (mut stream, _) = listener.accept().unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -278,9 +278,9 @@ fn an_expired_request_is_not_run_even_before_the_node_cancels_it() {
 
 #[test]
 fn a_callback_can_answer_a_query_of_its_own_node() {
-    let lab = Lab::new("answer-own");
-    let [n1] = cluster(&lab, ["n1"]);
-    let node = program(&lab, "rust", &n1);
+    let site = Site::new(crate::PROGRAM, "answer-own");
+    let [n1] = cluster(&site, ["n1"]);
+    let node = program(&site, "rust", &n1);
     let echo = node.register("echo").unwrap();
     let peer = "n1".parse().unwrap();
     let _handler = node
@@ -299,12 +299,12 @@ fn a_callback_can_answer_a_query_of_its_own_node() {
 
 #[test]
 fn sigterm_frees_the_name_and_lets_a_running_command_finish() {
-    let lab = Lab::new("answer-term");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-term");
+    let [n1] = cluster(&site, ["n1"]);
     let script = format!("echo > started; {GATE}; echo old");
     let mut old = answer(&n1, &["--stop-timeout", "60s"], &script);
     let caller = Running::start(n1.command(&request("n1", "")));
-    await_file(&lab, "started");
+    await_file(&site, "started");
 
     let taken = n1.client(&["answer", "job", "--", "true"]);
     assert!(error_of(&taken, 5).contains("already registered"));
@@ -316,22 +316,22 @@ fn sigterm_frees_the_name_and_lets_a_running_command_finish() {
     let _new = answer(&n1, &[], "echo new");
     assert_eq!(n1.text(&request("n1", "")), "new\n");
 
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(caller.line(), "old");
     assert_eq!(old.exit_code(), Some(0));
 }
 
 #[test]
 fn the_stop_timeout_ends_a_running_command_and_tells_its_sender() {
-    let lab = Lab::new("answer-overdue");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-overdue");
+    let [n1] = cluster(&site, ["n1"]);
     let mut answer = answer(
         &n1,
         &["--stop-timeout", "100ms"],
         "echo $$ > pid; exec sleep 600",
     );
     let caller = Running::start(n1.command(&request("n1", "")));
-    let pid = await_file(&lab, "pid");
+    let pid = await_file(&site, "pid");
 
     assert_eq!(answer.stop(), Some(0));
     caller.await_note("the command was terminated, because nodosum is stopping");
@@ -340,15 +340,15 @@ fn the_stop_timeout_ends_a_running_command_and_tells_its_sender() {
 
 #[test]
 fn a_killed_client_leaves_nothing_registered() {
-    let lab = Lab::new("answer-killed");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-killed");
+    let [n1] = cluster(&site, ["n1"]);
     let answer = answer(&n1, &[], &format!("echo $$ > pid; {GATE}"));
     let caller = Running::start(n1.command(&request("n1", "")));
-    let pid = await_file(&lab, "pid");
+    let pid = await_file(&site, "pid");
 
     answer.signal(Signal::KILL);
     caller.await_note("the application gave no reply");
-    open_gate(&lab);
+    open_gate(&site);
     await_exit_of(&pid);
     eventually("the application and the query are gone", || {
         let query = n1.client(&["query", "job"]).stdout;
@@ -359,8 +359,8 @@ fn a_killed_client_leaves_nothing_registered() {
 
 #[test]
 fn it_waits_for_the_node_and_outlives_its_restarts() {
-    let lab = Lab::new("answer-restart");
-    let mut n1 = lab.node("n1");
+    let site = Site::new(crate::PROGRAM, "answer-restart");
+    let mut n1 = site.node("n1");
     let answer = Running::script(&n1, &["answer", "job"], "cat");
     answer.await_note("warning: cannot reach a node at n1.sock: not found; trying again");
 
@@ -380,10 +380,10 @@ fn it_waits_for_the_node_and_outlives_its_restarts() {
 
 #[test]
 fn each_request_runs_once_on_a_path_with_loss_and_delay() {
-    let lab = Lab::new("answer-loss");
+    let site = Site::new(crate::PROGRAM, "answer-loss");
     let addr = free_addr();
     let path = Path::to(addr);
-    let mut n1 = lab
+    let mut n1 = site
         .node("n1")
         .flags(&["--advertise", &path.addr.to_string()]);
     n1.add_flags(&[
@@ -394,7 +394,7 @@ fn each_request_runs_once_on_a_path_with_loss_and_delay() {
     n1.start();
     n1.quic = path.addr.to_string();
     let _answer = answer(&n1, &[], "echo >> runs; cat");
-    let caller = program(&lab, "caller", &n1);
+    let caller = program(&site, "caller", &n1);
     let app = caller.register("job").unwrap();
 
     path.set_delay(Duration::from_millis(20));
@@ -408,13 +408,13 @@ fn each_request_runs_once_on_a_path_with_loss_and_delay() {
         assert!(reply.wait().unwrap() == [byte; 10_000]);
     }
     assert!(path.take_largest() > 1_000, "the requests took the path");
-    assert_eq!(fs::read(lab.path("runs")).unwrap().len(), 20);
+    assert_eq!(fs::read(site.path("runs")).unwrap().len(), 20);
 }
 
 #[test]
 fn no_child_gets_the_secrets_of_the_cluster() {
-    let lab = Lab::new("secrets");
-    let mut n1 = lab
+    let site = Site::new(crate::PROGRAM, "secrets");
+    let mut n1 = site
         .node("n1")
         .flags(&["--voter", "n1", "--lease-time", "5s"]);
     n1.start();
@@ -451,7 +451,7 @@ fn no_child_gets_the_secrets_of_the_cluster() {
     n1.text(&["event", "anything"]);
 
     for args in commands {
-        let environment = await_file(&lab, &format!("{}.env", args[0]));
+        let environment = await_file(&site, &format!("{}.env", args[0]));
         assert!(environment.contains("NODOSUM_OTHER=kept"), "{args:?}");
         assert!(!environment.contains("=hush"), "{args:?}");
     }
@@ -459,8 +459,8 @@ fn no_child_gets_the_secrets_of_the_cluster() {
 
 #[test]
 fn what_can_never_work_fails_at_once() {
-    let lab = Lab::new("answer-refused");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "answer-refused");
+    let [n1] = cluster(&site, ["n1"]);
     let cases: [(&[&str], i32, &str); 9] = [
         (
             &["watch", "--timeout", "0s", "--", "true"],
@@ -497,9 +497,9 @@ fn what_can_never_work_fails_at_once() {
 
 #[test]
 fn a_node_that_is_too_old_is_named_as_the_cause() {
-    let lab = Lab::new("answer-old");
-    let old = lab.node("old");
-    let listener = UnixListener::bind(lab.short_path("old.sock")).unwrap();
+    let site = Site::new(crate::PROGRAM, "answer-old");
+    let old = site.node("old");
+    let listener = UnixListener::bind(site.short_path("old.sock")).unwrap();
     let commands: [&[&str]; 7] = [
         &["watch"],
         &["answer", "job", "--", "true"],

@@ -6,9 +6,12 @@ use nodosum::SendErrorKind;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{
-    actions::running::{GATE, LONG, Running, cluster, open_gate, program, restart, with_input},
-    support::process::{Lab, Node, TIMEOUT, for_a_while},
+use crate::actions::running::{
+    GATE, LONG, Running, cluster, open_gate, program, restart, with_input,
+};
+use kit::{
+    processes::{Node, Site},
+    wait::{TIMEOUT, for_a_while},
 };
 
 fn send(from: &Node<'_>, payload: &[u8]) {
@@ -19,8 +22,8 @@ fn send(from: &Node<'_>, payload: &[u8]) {
 
 #[test]
 fn messages_are_printed_as_a_table_or_as_json() {
-    let lab = Lab::new("receive-print");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "receive-print");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
 
     let mut table = Running::start(n1.command(&["receive", "mail", "--from", "n2"])).ready();
     send(&n1, b"not allowed");
@@ -40,11 +43,11 @@ fn messages_are_printed_as_a_table_or_as_json() {
 
 #[test]
 fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
-    let lab = Lab::new("receive-slow");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "receive-slow");
+    let [n1] = cluster(&site, ["n1"]);
     let script = format!("{GATE}; head -n 1");
     let receive = Running::script(&n1, &["receive", "mail", "--timeout", "10m"], &script).ready();
-    let sender = program(&lab, "sender", &n1);
+    let sender = program(&site, "sender", &n1);
     let mail = sender.register("mail").unwrap();
     let to = "n1".parse().unwrap();
 
@@ -61,7 +64,7 @@ fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
     let echo = sender.register("echo").unwrap();
     assert_eq!(echo.request(&to, "hello", TIMEOUT).unwrap(), b"hello");
 
-    open_gate(&lab);
+    open_gate(&site);
     for number in 0..sent {
         assert_eq!(receive.line(), number.to_string());
     }
@@ -69,8 +72,8 @@ fn a_slow_command_makes_its_own_senders_wait_and_loses_nothing() {
 
 #[test]
 fn sigterm_waits_for_the_messages_that_the_node_has_acknowledged() {
-    let lab = Lab::new("receive-drain");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "receive-drain");
+    let [n1] = cluster(&site, ["n1"]);
     let args = ["receive", "mail", "--stop-timeout", "60s"];
     let mut receive = Running::script(&n1, &args, &format!("cat; {GATE}; false")).ready();
     let numbers: Vec<String> = (0..10).map(|number| number.to_string()).collect();
@@ -81,7 +84,7 @@ fn sigterm_waits_for_the_messages_that_the_node_has_acknowledged() {
 
     receive.signal(Signal::TERM);
     receive.await_note("stopping: waiting up to 1m 00s for 1 command");
-    open_gate(&lab);
+    open_gate(&site);
     receive.await_note("warning: message mail from n1: the command exited with 1");
     assert_eq!(receive.exit_code(), Some(0));
     assert_eq!(receive.rest(), numbers[1..]);
@@ -89,8 +92,8 @@ fn sigterm_waits_for_the_messages_that_the_node_has_acknowledged() {
 
 #[test]
 fn it_reconnects_during_a_run_and_drains_the_new_connection() {
-    let lab = Lab::new("receive-reconnect");
-    let [mut n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "receive-reconnect");
+    let [mut n1] = cluster(&site, ["n1"]);
     let args = [
         "receive",
         "mail",
@@ -113,15 +116,15 @@ fn it_reconnects_during_a_run_and_drains_the_new_connection() {
 
     receive.signal(Signal::TERM);
     receive.await_note("stopping: waiting");
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(receive.exit_code(), Some(0));
     assert_eq!(receive.rest(), ["after"]);
 }
 
 #[test]
 fn an_earlier_refusal_does_not_fail_the_next_message() {
-    let lab = Lab::new("receive-returns");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "receive-returns");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     let early = [&["send", "--to", "n1", "--app", "mail", "early"][..], &LONG].concat();
     assert_ne!(n2.exit_code(&early), 0);
 
@@ -132,8 +135,8 @@ fn an_earlier_refusal_does_not_fail_the_next_message() {
 
 #[test]
 fn messages_that_are_left_at_the_stop_timeout_are_a_failure() {
-    let lab = Lab::new("receive-abandon");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "receive-abandon");
+    let [n1] = cluster(&site, ["n1"]);
     let args = ["receive", "mail", "--stop-timeout", "100ms"];
     let mut receive = Running::script(&n1, &args, "cat; exec sleep 600").ready();
     send(&n1, b"first\n");
@@ -146,8 +149,8 @@ fn messages_that_are_left_at_the_stop_timeout_are_a_failure() {
 
 #[test]
 fn a_command_runs_once_for_each_new_user_event_and_never_for_an_old_one() {
-    let lab = Lab::new("events-run");
-    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "events-run");
+    let [n1, mut n2] = cluster(&site, ["n1", "n2"]);
     n1.text(&["event", "deploy", "old"]);
     n2.await_event("user_event", "n1", 1);
 
@@ -172,8 +175,8 @@ fn a_command_runs_once_for_each_new_user_event_and_never_for_an_old_one() {
 
 #[test]
 fn events_of_other_names_take_no_room_from_a_slow_command() {
-    let lab = Lab::new("events-filter");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "events-filter");
+    let [n1] = cluster(&site, ["n1"]);
     let args = ["events", "--event", "deploy", "--timeout", "10m"];
     let events = Running::script(&n1, &args, &format!("cat; echo; {GATE}")).ready();
     let witness = Running::start(n1.command(&["events", "--follow", "--event", "last"]));
@@ -182,7 +185,7 @@ fn events_of_other_names_take_no_room_from_a_slow_command() {
 
     // More than the node and the socket can hold together. One sender alone may not send so many at once.
     for name in ["s1", "s2", "s3"] {
-        let sender = program(&lab, name, &n1);
+        let sender = program(&site, name, &n1);
         for _ in 0..600 {
             sender.emit_event("noise", [b'x'; 400]).unwrap();
         }
@@ -192,6 +195,6 @@ fn events_of_other_names_take_no_room_from_a_slow_command() {
     }
     n1.text(&["event", "deploy", "second"]);
 
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(events.line(), "second");
 }

@@ -23,22 +23,24 @@ use crossbeam_channel::RecvTimeoutError;
 use nodosum::RequestError;
 use rustix::process::Signal;
 
-use crate::{
-    actions::running::{GATE, Running, await_file, cluster, error_of, open_gate, program, restart},
-    support::{
-        process::{Lab, Node, TIMEOUT, eventually, for_a_while, free_addr},
-        web,
-    },
+use crate::actions::running::{
+    GATE, Running, await_file, cluster, error_of, open_gate, program, restart,
+};
+use kit::{
+    ports::free_addr,
+    processes::{Node, Site},
+    wait::{TIMEOUT, eventually, for_a_while},
+    web,
 };
 
 const MANUAL: &str = include_str!("../../../docs/ACTIONS.md");
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Returns the blocks of code under a heading of the manual. The lab's directory stands for `/`.
-fn blocks<const N: usize>(lab: &Lab, heading: &str) -> [String; N] {
+/// Returns the blocks of code under a heading of the manual. The site's directory stands for `/`.
+fn blocks<const N: usize>(site: &Site, heading: &str) -> [String; N] {
     let (_, rest) = MANUAL.split_once(&format!("# {heading}\n")).unwrap();
     let section = rest.split("\n##").next().unwrap();
-    let etc = format!("{}/", lab.path("etc").display());
+    let etc = format!("{}/", site.path("etc").display());
     let blocks: Vec<String> = section
         .split("```")
         .skip(1)
@@ -65,15 +67,15 @@ fn write_program(path: &Path, text: &str) {
 }
 
 /// Prepares a command line as it would be typed on the host of `node`.
-fn typed(lab: &Lab, node: &Node<'_>, line: &str) -> Command {
+fn typed(site: &Site, node: &Node<'_>, line: &str) -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_nodosum")).parent().unwrap();
-    let mut path = vec![lab.path("bin"), program.to_owned()];
+    let mut path = vec![site.path("bin"), program.to_owned()];
     path.extend(env::split_paths(&env::var_os("PATH").unwrap()));
 
     let mut command = Command::new("sh");
     command
         .args(["-c", &format!("exec {line}")])
-        .current_dir(lab.path(""))
+        .current_dir(site.path(""))
         .env("PATH", env::join_paths(path).unwrap())
         .env("NODOSUM_ADMIN", format!("{}.sock", node.name))
         .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -115,7 +117,7 @@ struct Backend {
 }
 
 impl Backend {
-    fn start(lab: &Lab, node: &Node<'_>, hold: &str) -> Self {
+    fn start(site: &Site, node: &Node<'_>, hold: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
         let is_healthy = Arc::new(AtomicBool::new(true));
@@ -131,7 +133,7 @@ impl Backend {
         Self {
             addr,
             is_healthy,
-            hold: Running::start(typed(lab, node, &line)),
+            hold: Running::start(typed(site, node, &line)),
         }
     }
 }
@@ -152,8 +154,8 @@ fn serve(mut stream: &TcpStream, name: &str, is_healthy: bool) -> io::Result<()>
 }
 
 /// Starts nginx with the configuration of Debian in small, and puts a `nginx` for that configuration into the path.
-fn start_nginx(lab: &Lab, node: &Node<'_>, nginx: &Path) -> Running {
-    let dir = lab.path("etc/nginx");
+fn start_nginx(site: &Site, node: &Node<'_>, nginx: &Path) -> Running {
+    let dir = site.path("etc/nginx");
     fs::create_dir_all(dir.join("conf.d")).unwrap();
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {kind};"))
@@ -167,10 +169,10 @@ fn start_nginx(lab: &Lab, node: &Node<'_>, nginx: &Path) -> Running {
         nginx.display(),
         dir.display()
     );
-    write_program(&lab.path("bin/nginx"), &wrapper);
+    write_program(&site.path("bin/nginx"), &wrapper);
 
-    let server = Running::start(typed(lab, node, "nginx -g 'daemon off;'"));
-    await_file(lab, "etc/nginx/nginx.pid");
+    let server = Running::start(typed(site, node, "nginx -g 'daemon off;'"));
+    await_file(site, "etc/nginx/nginx.pid");
     server
 }
 
@@ -239,23 +241,23 @@ fn a_load_balancer_fails_no_request_while_nodes_restart_or_its_own_is_cut_off() 
     let [Some(nginx), Some(_), Some(_)] = ["nginx", "jq", "curl"].map(find) else {
         return;
     };
-    let lab = Lab::new("recipe-steady");
-    let [hold, site, upstream, script, watch] = blocks(&lab, LOAD_BALANCER);
-    let mut lb = lab.node("lb").flags(&["--state-dir", "lb-state"]);
+    let site = Site::new(crate::PROGRAM, "recipe-steady");
+    let [hold, server, upstream, script, watch] = blocks(&site, LOAD_BALANCER);
+    let mut lb = site.node("lb").flags(&["--state-dir", "lb-state"]);
     lb.start();
     lb.keep_ports();
     let [mut web, mut other] = ["web", "other"].map(|name| {
-        let mut node = lab.node(name).flags(&["--seed", &lb.quic]);
+        let mut node = site.node(name).flags(&["--seed", &lb.quic]);
         node.start();
         node.keep_ports();
         node
     });
-    let backend = Backend::start(&lab, &web, &hold);
+    let backend = Backend::start(&site, &web, &hold);
 
-    let proxy = install_site(&site, &upstream);
-    let _nginx = start_nginx(&lab, &lb, &nginx);
+    let proxy = install_site(&server, &upstream);
+    let _nginx = start_nginx(&site, &lb, &nginx);
     install(&script);
-    let watch = Running::start(typed(&lab, &lb, &watch));
+    let watch = Running::start(typed(&site, &lb, &watch));
     follow(
         &lb,
         proxy,
@@ -312,16 +314,16 @@ fn a_load_balancer_follows_the_cluster() {
     let [Some(nginx), Some(_), Some(_)] = ["nginx", "jq", "curl"].map(find) else {
         return;
     };
-    let lab = Lab::new("recipe-proxy");
-    let [hold, site, upstream, script, watch] = blocks(&lab, LOAD_BALANCER);
-    let [lb, mut web1, web2] = cluster(&lab, ["lb", "web1", "web2"]);
-    let one = Backend::start(&lab, &web1, &hold);
-    let two = Backend::start(&lab, &web2, &hold);
+    let site = Site::new(crate::PROGRAM, "recipe-proxy");
+    let [hold, server, upstream, script, watch] = blocks(&site, LOAD_BALANCER);
+    let [lb, mut web1, web2] = cluster(&site, ["lb", "web1", "web2"]);
+    let one = Backend::start(&site, &web1, &hold);
+    let two = Backend::start(&site, &web2, &hold);
     let first = ("web1", one.addr);
     let second = ("web2", two.addr);
 
-    let proxy = install_site(&site, &upstream);
-    let _nginx = start_nginx(&lab, &lb, &nginx);
+    let proxy = install_site(&server, &upstream);
+    let _nginx = start_nginx(&site, &lb, &nginx);
     install(&script);
     let invalid = [
         "127.0.0.1:2;\n} include /evil;",
@@ -333,11 +335,11 @@ fn a_load_balancer_follows_the_cluster() {
     for (number, value) in invalid.into_iter().enumerate() {
         lb.text(&["state", "set", &format!("services/web/bad{number}"), value]);
     }
-    let _watch = Running::start(typed(&lab, &lb, &watch));
+    let _watch = Running::start(typed(&site, &lb, &watch));
     follow(&lb, proxy, "two have started", &[first, second], || {});
 
-    let mut web3 = lab.node("web3").flags(&["--seed", &lb.quic]);
-    let three = Backend::start(&lab, &web3, &hold);
+    let mut web3 = site.node("web3").flags(&["--seed", &lb.quic]);
+    let three = Backend::start(&site, &web3, &hold);
     let third = ("web3", three.addr);
     follow(&lb, proxy, "one is added", &[first, second, third], || {
         web3.start()
@@ -366,17 +368,17 @@ fn five_hosts_tell_their_uptime() {
     if find("uptime").is_none() {
         return;
     }
-    let lab = Lab::new("recipe-fleet");
-    let [answer, query, shown] = blocks(&lab, "Ask the fleet");
-    let nodes = cluster(&lab, ["n1", "n2", "n3", "n4", "n5"]);
+    let site = Site::new(crate::PROGRAM, "recipe-fleet");
+    let [answer, query, shown] = blocks(&site, "Ask the fleet");
+    let nodes = cluster(&site, ["n1", "n2", "n3", "n4", "n5"]);
     let _answers = nodes
         .each_ref()
-        .map(|node| Running::start(typed(&lab, node, &answer)).ready());
+        .map(|node| Running::start(typed(&site, node, &answer)).ready());
 
     // The printed command waits 5 s, which a busy machine can exceed.
     let mut table = String::new();
     eventually("all hosts answer in time", || {
-        let output = typed(&lab, &nodes[2], &query).output().unwrap();
+        let output = typed(&site, &nodes[2], &query).output().unwrap();
         table = String::from_utf8(output.stdout).unwrap();
         output.status.success()
     });
@@ -398,30 +400,30 @@ fn five_hosts_tell_their_uptime() {
 
 #[test]
 fn a_second_deployment_waits_or_is_refused() {
-    let lab = Lab::new("recipe-deploy");
-    let [script, answer, request, query] = blocks(&lab, "Deploy");
-    let [ci, web1] = cluster(&lab, ["ci", "web1"]);
+    let site = Site::new(crate::PROGRAM, "recipe-deploy");
+    let [script, answer, request, query] = blocks(&site, "Deploy");
+    let [ci, web1] = cluster(&site, ["ci", "web1"]);
     install(&script);
     let steps = format!("#!/bin/sh\necho begin $1 >> log; {GATE}; echo end $1 >> log\n");
-    write_program(&lab.path("bin/install-release"), &steps);
-    let deploy = |version| typed(&lab, &ci, &request.replace("1.4.2", version));
+    write_program(&site.path("bin/install-release"), &steps);
+    let deploy = |version| typed(&site, &ci, &request.replace("1.4.2", version));
 
-    let mut waiting = Running::start(typed(&lab, &web1, &answer)).ready();
+    let mut waiting = Running::start(typed(&site, &web1, &answer)).ready();
     let error = error_of(&deploy("'1; reboot'").output().unwrap(), 1);
     assert!(error.contains("exited with 2: not a version"), "{error}");
-    let error = error_of(&typed(&lab, &web1, &request).output().unwrap(), 1);
+    let error = error_of(&typed(&site, &web1, &request).output().unwrap(), 1);
     assert!(error.contains("web1 is not allowed"), "{error}");
 
     let first = Running::start(deploy("1.4.2"));
-    await_file(&lab, "log");
+    await_file(&site, "log");
     let second = Running::start(deploy("1.4.3"));
     // Gives the second request the time to overtake, if it could.
     for_a_while(Duration::from_secs(1));
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(first.line(), "deployed 1.4.2 for ci");
     assert_eq!(second.line(), "deployed 1.4.3 for ci");
     assert_eq!(
-        await_file(&lab, "log"),
+        await_file(&site, "log"),
         "begin 1.4.2\nend 1.4.2\nbegin 1.4.3\nend 1.4.3"
     );
 
@@ -429,30 +431,30 @@ fn a_second_deployment_waits_or_is_refused() {
     eventually("ci knows the tag", || {
         ci.exit_code(&["members", "--tag", "role=web"]) == 0
     });
-    assert!(output_of(typed(&lab, &ci, &query)).contains("deployed 1.4.2 for ci"));
+    assert!(output_of(typed(&site, &ci, &query)).contains("deployed 1.4.2 for ci"));
     // This host has no `answer`.
     ci.text(&["tags", "--set", "role=web"]);
-    error_of(&typed(&lab, &ci, &query).output().unwrap(), 1);
+    error_of(&typed(&site, &ci, &query).output().unwrap(), 1);
     assert_eq!(waiting.stop(), Some(0));
 
     for file in ["gate", "log"] {
-        fs::remove_file(lab.path(file)).unwrap();
+        fs::remove_file(site.path(file)).unwrap();
     }
     let answer = answer.replace(" -- ", " --when-busy refuse -- ");
-    let _refusing = Running::start(typed(&lab, &web1, &answer)).ready();
+    let _refusing = Running::start(typed(&site, &web1, &answer)).ready();
     let first = Running::start(deploy("2"));
-    await_file(&lab, "log");
+    await_file(&site, "log");
     let error = error_of(&deploy("3").output().unwrap(), 1);
     assert!(error.contains("busy: the command was not run"), "{error}");
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(first.line(), "deployed 2 for ci");
 }
 
 #[test]
 fn a_script_that_was_saved_with_crlf_is_explained() {
-    let lab = Lab::new("recipe-crlf");
-    let [n1] = cluster(&lab, ["n1"]);
-    write_program(&lab.path("script"), "#!/bin/sh\r\ntrue\r\n");
+    let site = Site::new(crate::PROGRAM, "recipe-crlf");
+    let [n1] = cluster(&site, ["n1"]);
+    write_program(&site.path("script"), "#!/bin/sh\r\ntrue\r\n");
 
     let watch = Running::start(n1.command(&["watch", "--", "./script"]));
     let warning = watch.await_note("cannot be run");
@@ -464,22 +466,22 @@ fn a_python_worker_answers_and_watches_across_a_restart() {
     if find("python3").is_none() {
         return;
     }
-    let lab = Lab::new("recipe-python");
-    let [worker, request] = blocks(&lab, "A worker in Python");
-    let [n2, mut web1] = cluster(&lab, ["n2", "web1"]);
-    std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), lab.path("examples")).unwrap();
-    let worker = Running::start(typed(&lab, &web1, &worker)).ready();
+    let site = Site::new(crate::PROGRAM, "recipe-python");
+    let [worker, request] = blocks(&site, "A worker in Python");
+    let [n2, mut web1] = cluster(&site, ["n2", "web1"]);
+    std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), site.path("examples")).unwrap();
+    let worker = Running::start(typed(&site, &web1, &worker)).ready();
     assert_eq!(worker.line(), "members: n2 web1");
     assert_eq!(
         output_of(typed(
-            &lab,
+            &site,
             &n2,
             &request.replace("hello", "hello --timeout 60s")
         )),
         "HELLO"
     );
 
-    let rust = program(&lab, "rust", &web1);
+    let rust = program(&site, "rust", &web1);
     while worker.line() != "members: n2 rust web1" {}
     let app = rust.register("upper").unwrap();
     let to = "web1".parse().unwrap();
@@ -513,8 +515,8 @@ fn the_python_example_of_the_socket_works() {
     if find("python3").is_none() {
         return;
     }
-    let lab = Lab::new("recipe-snippet");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "recipe-snippet");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     let (_, rest) = include_str!("../../../docs/ADMIN.md")
         .split_once("```python\n")
         .unwrap();
@@ -524,8 +526,8 @@ fn the_python_example_of_the_socket_works() {
         .next()
         .unwrap()
         .replace("b\"hello\"", "b\"hello\", timeout=60");
-    fs::write(lab.path("snippet.py"), snippet).unwrap();
-    let mut command = typed(&lab, &n1, "python3 -u snippet.py");
+    fs::write(site.path("snippet.py"), snippet).unwrap();
+    let mut command = typed(&site, &n1, "python3 -u snippet.py");
     command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
 
     let snippet = Running::start(command);
@@ -541,8 +543,8 @@ fn a_python_worker_outlives_the_mistakes_of_its_handler() {
     if find("python3").is_none() {
         return;
     }
-    let lab = Lab::new("recipe-mistakes");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "recipe-mistakes");
+    let [n1] = cluster(&site, ["n1"]);
     let script = r#"
 import logging, nodosum_admin
 def handle(sender, payload):
@@ -552,8 +554,8 @@ def handle(sender, payload):
 logging.basicConfig(level=logging.INFO)
 nodosum_admin.Node().answer("job", handle)
 "#;
-    fs::write(lab.path("mistakes.py"), script).unwrap();
-    let mut command = typed(&lab, &n1, "python3 mistakes.py");
+    fs::write(site.path("mistakes.py"), script).unwrap();
+    let mut command = typed(&site, &n1, "python3 mistakes.py");
     command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
     let _worker = Running::start(command).ready();
 
@@ -575,8 +577,8 @@ fn a_python_worker_skips_the_jobs_of_senders_that_have_given_up() {
     if find("python3").is_none() {
         return;
     }
-    let lab = Lab::new("recipe-given-up");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "recipe-given-up");
+    let [n1] = cluster(&site, ["n1"]);
     let script = r#"
 import logging, os, time, nodosum_admin
 def handle(sender, payload):
@@ -587,8 +589,8 @@ def handle(sender, payload):
 logging.basicConfig(level=logging.INFO)
 nodosum_admin.Node().answer("job", handle)
 "#;
-    fs::write(lab.path("busy.py"), script).unwrap();
-    let mut command = typed(&lab, &n1, "python3 busy.py");
+    fs::write(site.path("busy.py"), script).unwrap();
+    let mut command = typed(&site, &n1, "python3 busy.py");
     command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
     let worker = Running::start(command).ready();
 
@@ -603,7 +605,7 @@ nodosum_admin.Node().answer("job", handle)
     }
     // The worker counts a timeout from the arrival of the call, so it gives up a moment after the sender.
     for_a_while(Duration::from_secs(1));
-    open_gate(&lab);
+    open_gate(&site);
     n1.text(&[&request[..], &["60s", "last"]].concat());
     assert_eq!(worker.line(), "last");
 }
@@ -613,8 +615,8 @@ fn the_python_client_looks_for_the_socket_where_the_program_does() {
     if find("python3").is_none() {
         return;
     }
-    let lab = Lab::new("recipe-find");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "recipe-find");
+    let [n1] = cluster(&site, ["n1"]);
     // Root has no directory of its own, so the script poses as the owner of the directories that it makes.
     let script = r#"
 import os, socket, nodosum_admin
@@ -649,8 +651,8 @@ ask()
 os.chmod("runtime/nodosum", 0o777)
 ask()
 "#;
-    fs::write(lab.path("find.py"), script).unwrap();
-    let mut command = typed(&lab, &n1, "python3 find.py");
+    fs::write(site.path("find.py"), script).unwrap();
+    let mut command = typed(&site, &n1, "python3 find.py");
     command.env("PYTHONPATH", Path::new(ROOT).join("examples"));
     assert_eq!(
         output_of(command),
@@ -664,7 +666,7 @@ ask()
 
 /// Runs the command line of a template unit, with the instance and the settings that systemd would fill in.
 fn unit(
-    lab: &Lab,
+    site: &Site,
     node: &Node<'_>,
     template: &str,
     instance: &str,
@@ -678,24 +680,24 @@ fn unit(
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
-    let etc = format!("{}/", lab.path("etc").display());
+    let etc = format!("{}/", site.path("etc").display());
     let line = line.unwrap().replace("/etc/", &etc).replace("%i", instance);
 
     write_program(
-        &lab.path(&format!("etc/nodosum/{template}/{instance}")),
+        &site.path(&format!("etc/nodosum/{template}/{instance}")),
         "#!/bin/sh\ncat\n",
     );
-    let mut command = typed(lab, node, &line);
+    let mut command = typed(site, node, &line);
     command.envs(settings.iter().copied());
     Running::start(command)
 }
 
 #[test]
 fn the_template_units_run_the_script_of_their_instance() {
-    let lab = Lab::new("recipe-units");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "recipe-units");
+    let [n1] = cluster(&site, ["n1"]);
     let watch = unit(
-        &lab,
+        &site,
         &n1,
         "watch",
         "web",
@@ -704,10 +706,10 @@ fn the_template_units_run_the_script_of_their_instance() {
     assert!(watch.json()["entries"].is_array());
 
     let entry = [("KEY", "services/web/80"), ("VALUE", "10.0.0.5:80")];
-    let _hold = unit(&lab, &n1, "hold", "web", &entry);
+    let _hold = unit(&site, &n1, "hold", "web", &entry);
     watch.await_json(|view| view["entries"][0]["value"] == "10.0.0.5:80");
 
-    let _answer = unit(&lab, &n1, "answer", "copy", &[]).ready();
+    let _answer = unit(&site, &n1, "answer", "copy", &[]).ready();
     let request = [
         "request",
         "--to",

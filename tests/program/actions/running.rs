@@ -13,7 +13,11 @@ use nodosum::Identity;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
-use crate::support::process::{Lab, Node, TIMEOUT, eventually, free_addr, meshed};
+use kit::{
+    ports::free_addr,
+    processes::{Node, Site, meshed},
+    wait::{TIMEOUT, eventually},
+};
 
 /// The timeout of commands that must succeed.
 pub(crate) const LONG: [&str; 2] = ["--timeout", "60s"];
@@ -23,15 +27,18 @@ pub(crate) const LONG: [&str; 2] = ["--timeout", "60s"];
 pub(crate) const GATE: &str =
     "n=0; until [ -e gate ] || [ $((n += 1)) -gt 6000 ]; do sleep 0.05; done";
 
-pub(crate) fn open_gate(lab: &Lab) {
-    fs::write(lab.path("gate"), "").unwrap();
+pub(crate) fn open_gate(site: &Site) {
+    fs::write(site.path("gate"), "").unwrap();
 }
 
 /// Starts connected nodes. Each keeps its ports when it restarts, and all but the first have the first as their seed.
-pub(crate) fn cluster<'lab, const N: usize>(lab: &'lab Lab, names: [&str; N]) -> [Node<'lab>; N] {
+pub(crate) fn cluster<'site, const N: usize>(
+    site: &'site Site,
+    names: [&str; N],
+) -> [Node<'site>; N] {
     let mut seed: Option<String> = None;
     let nodes = names.map(|name| {
-        let mut node = lab.node(name);
+        let mut node = site.node(name);
         if let Some(seed) = &seed {
             node.add_flags(&["--seed", seed]);
         }
@@ -45,9 +52,9 @@ pub(crate) fn cluster<'lab, const N: usize>(lab: &'lab Lab, names: [&str; N]) ->
 }
 
 /// Starts a node in this process, as a Rust program would.
-pub(crate) fn program(lab: &Lab, name: &str, seed: &Node<'_>) -> nodosum::Node {
-    lab.certify(name);
-    let node = nodosum::Node::builder(Identity::from_dir(lab.path(name)).unwrap())
+pub(crate) fn program(site: &Site, name: &str, seed: &Node<'_>) -> nodosum::Node {
+    site.certify(name);
+    let node = nodosum::Node::builder(Identity::from_dir(site.path(name)).unwrap())
         .bind(free_addr())
         .seeds([&seed.quic])
         .start()
@@ -87,10 +94,10 @@ pub(crate) fn await_exit_of(pid: &str) {
 }
 
 /// Waits until a script has written a whole line into a file, and returns it.
-pub(crate) fn await_file(lab: &Lab, name: &str) -> String {
+pub(crate) fn await_file(site: &Site, name: &str) -> String {
     let mut text = String::new();
     eventually(name, || {
-        text = fs::read_to_string(lab.path(name)).unwrap_or_default();
+        text = fs::read_to_string(site.path(name)).unwrap_or_default();
         text.ends_with('\n')
     });
     text.trim_end().to_owned()

@@ -7,9 +7,10 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{
-    actions::running::{LONG, Running, cluster},
-    support::process::{Lab, TIMEOUT, eventually},
+use crate::actions::running::{LONG, Running, cluster};
+use kit::{
+    processes::Site,
+    wait::{TIMEOUT, eventually},
 };
 
 const MANUAL: &str = include_str!("../../../docs/ADMIN.md");
@@ -17,16 +18,16 @@ const MANUAL: &str = include_str!("../../../docs/ADMIN.md");
 struct Socket(BufReader<UnixStream>);
 
 impl Socket {
-    fn connect(lab: &Lab) -> Self {
-        let stream = UnixStream::connect(lab.short_path("n1.sock")).unwrap();
+    fn connect(site: &Site) -> Self {
+        let stream = UnixStream::connect(site.short_path("n1.sock")).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(BufReader::new(stream))
     }
 
-    fn ask(lab: &Lab, mut request: Value, payload: &str) -> Self {
+    fn ask(site: &Site, mut request: Value, payload: &str) -> Self {
         request["version"] = json!(1);
         request["payload_bytes"] = json!(payload.len());
-        let mut socket = Self::connect(lab);
+        let mut socket = Self::connect(site);
         socket.send(&format!("{request}\n{payload}"));
         socket
     }
@@ -85,22 +86,22 @@ fn example(command: &str) -> Vec<&'static str> {
 
 #[test]
 fn the_examples_of_the_manual_are_what_the_node_says() {
-    let lab = Lab::new("socket-examples");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
-    Socket::connect(&lab).play(&example("request"));
+    let site = Site::new(crate::PROGRAM, "socket-examples");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
+    Socket::connect(&site).play(&example("request"));
 
     let lines = example("state");
     n2.text(&["state", "set", "services/web", "10.0.0.5:8080"]);
     eventually("n1 has the entry", || {
         n1.exit_code(&["state", "list", "services/"]) == 0
     });
-    let mut socket = Socket::connect(&lab);
+    let mut socket = Socket::connect(&site);
     socket.play(&lines[..3]);
     n2.text(&["state", "delete", "services/web"]);
     socket.play(&lines[3..]);
 
     let lines = example("register");
-    let mut socket = Socket::connect(&lab);
+    let mut socket = Socket::connect(&site);
     socket.play(&lines[..2]);
     let request = [
         &["request", "--to", "n1", "--app", "upper", "hello"][..],
@@ -112,7 +113,7 @@ fn the_examples_of_the_manual_are_what_the_node_says() {
     assert_eq!(caller.line(), "HELLO");
 
     let lines = example("hold_state");
-    let mut socket = Socket::connect(&lab);
+    let mut socket = Socket::connect(&site);
     socket.play(&lines[..4]);
     eventually("the entry is set", || {
         n1.exit_code(&["state", "get", "services/web"]) == 0
@@ -125,8 +126,8 @@ fn the_examples_of_the_manual_are_what_the_node_says() {
 
 #[test]
 fn each_command_of_the_manual_takes_its_keys() {
-    let lab = Lab::new("socket-commands");
-    let [_n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "socket-commands");
+    let [_n1] = cluster(&site, ["n1"]);
     let requests = [
         (json!({"command": "members", "unknown": 1}), "members"),
         (json!({"command": "conns"}), "conns"),
@@ -171,17 +172,17 @@ fn each_command_of_the_manual_takes_its_keys() {
     for (mut request, kind) in requests {
         assert!(MANUAL.contains(&format!("`{}`", request["command"].as_str().unwrap())));
         request["timeout_seconds"] = json!(60);
-        let reply = Socket::ask(&lab, request.clone(), "hi").reply();
+        let reply = Socket::ask(&site, request.clone(), "hi").reply();
         assert_eq!(reply["reply"], kind, "{request}: {reply}");
     }
 }
 
 #[test]
 fn an_application_is_told_of_cancelled_calls_and_may_reply_in_any_order() {
-    let lab = Lab::new("socket-order");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "socket-order");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     let register = json!({"command": "register", "app": "job", "accept": ["requests"]});
-    let mut app = Socket::ask(&lab, register, "");
+    let mut app = Socket::ask(&site, register, "");
     assert_eq!(app.reply(), json!({"reply": "done"}));
 
     let request = ["request", "--to", "n1", "--app", "job", "--timeout", "10m"];
@@ -210,8 +211,8 @@ fn an_application_is_told_of_cancelled_calls_and_may_reply_in_any_order() {
 
 #[test]
 fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
-    let lab = Lab::new("socket-nonsense");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "socket-nonsense");
+    let [n1] = cluster(&site, ["n1"]);
     let register = json!({"command": "register", "app": "job", "accept": ["messages", "queries"]});
     let hold = json!({"command": "hold_state", "key": "key"});
     let nonsense = [
@@ -228,7 +229,7 @@ fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
         ),
     ];
     for (request, text) in nonsense {
-        let mut socket = Socket::ask(&lab, request.clone(), "");
+        let mut socket = Socket::ask(&site, request.clone(), "");
         assert_eq!(socket.reply()["reply"], "done");
         socket.send(text);
         assert_eq!(socket.reply()["exit"], "usage", "{text}");
@@ -242,7 +243,7 @@ fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
         json!({"command": "update_state", "set": [{"key": "k", "value_bytes": 1}]}),
         json!({"command": "dance"}),
     ] {
-        let reply = Socket::ask(&lab, request.clone(), "hi").reply();
+        let reply = Socket::ask(&site, request.clone(), "hi").reply();
         assert_eq!(reply["exit"], "usage", "{request}");
     }
 }

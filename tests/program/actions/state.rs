@@ -5,9 +5,11 @@ use std::fs;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{
-    actions::running::{Running, cluster, error_of, open_gate, restart, with_input},
-    support::process::{Lab, Node, eventually, free_addr},
+use crate::actions::running::{Running, cluster, error_of, open_gate, restart, with_input};
+use kit::{
+    ports::free_addr,
+    processes::{Node, Site},
+    wait::eventually,
 };
 
 fn await_values(node: &Node<'_>, key: &str, values: &str) {
@@ -20,9 +22,9 @@ fn await_values(node: &Node<'_>, key: &str, values: &str) {
 
 #[test]
 fn entries_are_set_read_listed_and_deleted() {
-    let lab = Lab::new("state-entries");
+    let site = Site::new(crate::PROGRAM, "state-entries");
     // One of two nodes could not tell the other's death from being cut off.
-    let [n1, mut n2, _n3] = cluster(&lab, ["n1", "n2", "n3"]);
+    let [n1, mut n2, _n3] = cluster(&site, ["n1", "n2", "n3"]);
     assert_eq!(n1.text(&["state", "list"]), "KEY  NODE  VALUE\n");
     assert_eq!(n1.exit_code(&["state", "list", "colour"]), 4);
 
@@ -70,8 +72,8 @@ fn entries_are_set_read_listed_and_deleted() {
 
 #[test]
 fn a_refused_update_changes_nothing() {
-    let lab = Lab::new("state-refused");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "state-refused");
+    let [n1] = cluster(&site, ["n1"]);
     let large = vec![0; nodosum::MAX_STATE_BYTES];
     error_of(
         &with_input(n1.command(&["state", "set", "a", "1", "b", "-"]), &large),
@@ -86,8 +88,8 @@ fn a_refused_update_changes_nothing() {
 
 #[test]
 fn watching_prints_each_change_whole_until_the_node_stops() {
-    let lab = Lab::new("state-watch");
-    let [mut n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "state-watch");
+    let [mut n1] = cluster(&site, ["n1"]);
     let mut list = Running::start(n1.command(&["state", "list", "--watch", "-o", "json"]));
     let get = Running::start(n1.command(&["state", "get", "a", "--watch"]));
     assert_eq!(list.json()["entries"], json!([]));
@@ -106,14 +108,14 @@ fn watching_prints_each_change_whole_until_the_node_stops() {
 
 #[test]
 fn a_held_entry_follows_its_check_and_returns_after_a_restart() {
-    let lab = Lab::new("hold-check");
-    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "hold-check");
+    let [n1, mut n2] = cluster(&site, ["n1", "n2"]);
     let args = ["state", "hold", "web", "up", "--interval", "100ms"];
     let mut hold = Running::script(&n2, &args, "test -e gate || { echo closed >&2; exit 7; }");
     hold.await_note("warning: web is unhealthy: the command exited with 7: closed");
     await_values(&n2, "web", "");
 
-    open_gate(&lab);
+    open_gate(&site);
     await_values(&n1, "web", "up\n");
     for args in [
         &["set", "web", "x"][..],
@@ -124,9 +126,9 @@ fn a_held_entry_follows_its_check_and_returns_after_a_restart() {
         assert!(error.contains("another client holds the key"), "{error}");
     }
 
-    fs::remove_file(lab.path("gate")).unwrap();
+    fs::remove_file(site.path("gate")).unwrap();
     await_values(&n1, "web", "");
-    open_gate(&lab);
+    open_gate(&site);
     restart(&mut n2);
     await_values(&n2, "web", "up\n");
     await_values(&n1, "web", "up\n");
@@ -137,8 +139,8 @@ fn a_held_entry_follows_its_check_and_returns_after_a_restart() {
 
 #[test]
 fn rise_and_fall_count_checks_in_a_row() {
-    let lab = Lab::new("hold-streak");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "hold-streak");
+    let [n1] = cluster(&site, ["n1"]);
     // Each check waits for its own verdict. So when check N + 1 has begun, the result of check N is known.
     let script = "echo >> checks; n=$(($(wc -l < checks))); until [ -s verdict$n ]; do sleep 0.02; done; exit $(cat verdict$n)";
     let args = [
@@ -168,9 +170,9 @@ fn rise_and_fall_count_checks_in_a_row() {
         ("1", ""),
     ];
     for (number, (verdict, values)) in (1..).zip(steps) {
-        fs::write(lab.path(&format!("verdict{number}")), verdict).unwrap();
+        fs::write(site.path(&format!("verdict{number}")), verdict).unwrap();
         eventually("the next check begins", || {
-            fs::read(lab.path("checks")).unwrap_or_default().len() > number
+            fs::read(site.path("checks")).unwrap_or_default().len() > number
         });
         await_values(&n1, "web", values);
     }
@@ -178,8 +180,8 @@ fn rise_and_fall_count_checks_in_a_row() {
 
 #[test]
 fn a_held_entry_vanishes_if_its_holder_hangs_or_is_killed() {
-    let lab = Lab::new("hold-hangs");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "hold-hangs");
+    let [n1] = cluster(&site, ["n1"]);
     let args = [
         "state",
         "hold",
@@ -207,10 +209,10 @@ fn a_held_entry_vanishes_if_its_holder_hangs_or_is_killed() {
 
 #[test]
 fn a_view_says_while_entries_are_missing_for_lack_of_room() {
-    let lab = Lab::new("state-room");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "state-room");
+    let [n1] = cluster(&site, ["n1"]);
     n1.text(&["state", "set", "web", "up"]);
-    let mut n2 = lab
+    let mut n2 = site
         .node("n2")
         .flags(&["--seed", &n1.quic, "--state-capacity", "1"]);
     n2.start();
@@ -233,8 +235,8 @@ fn a_view_says_while_entries_are_missing_for_lack_of_room() {
 
 #[test]
 fn a_node_that_has_reached_no_seed_does_not_call_a_key_missing() {
-    let lab = Lab::new("state-alone");
-    let mut n1 = lab.node("n1").flags(&["--seed", &free_addr().to_string()]);
+    let site = Site::new(crate::PROGRAM, "state-alone");
+    let mut n1 = site.node("n1").flags(&["--seed", &free_addr().to_string()]);
     n1.start();
 
     let error = error_of(&n1.client(&["state", "get", "web"]), 1);
@@ -244,15 +246,15 @@ fn a_node_that_has_reached_no_seed_does_not_call_a_key_missing() {
 
 #[test]
 fn shared_state_has_a_log_target() {
-    let lab = Lab::new("state-log");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "state-log");
+    let [n1] = cluster(&site, ["n1"]);
     assert_eq!(n1.exit_code(&["log", "set", "state=debug"]), 0);
 }
 
 #[test]
 fn a_node_that_is_cut_off_says_so_in_status_waits_and_views() {
-    let lab = Lab::new("state-cut-off");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "state-cut-off");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     n1.text(&["wait", "--in-contact", "--timeout", "60s"]);
     n1.text(&["state", "set", "web", "up", "--wait", "60s"]);
     assert_eq!(n2.text(&["state", "get", "web"]), "up\n");

@@ -8,9 +8,12 @@ use std::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::{
-    actions::running::{GATE, LONG, Running, await_file, cluster, open_gate, program, restart},
-    support::process::{Lab, eventually, for_a_while},
+use crate::actions::running::{
+    GATE, LONG, Running, await_file, cluster, open_gate, program, restart,
+};
+use kit::{
+    processes::Site,
+    wait::{eventually, for_a_while},
 };
 
 fn names(view: &Value) -> Vec<&str> {
@@ -23,12 +26,12 @@ fn names(view: &Value) -> Vec<&str> {
 
 #[test]
 fn the_command_gets_the_matching_members_at_the_start_and_after_each_change() {
-    let lab = Lab::new("watch-members");
-    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "watch-members");
+    let [n1, mut n2] = cluster(&site, ["n1", "n2"]);
     let mut watch = Running::script(&n1, &["watch", "--tag", "role=web"], "cat");
     assert_eq!(
         watch.json(),
-        json!({"schema": 1, "node": "n1", "cluster": lab.cluster, "incomplete": null, "members": []})
+        json!({"schema": 1, "node": "n1", "cluster": site.cluster, "incomplete": null, "members": []})
     );
 
     n1.text(&["tags", "--set", "role=web"]);
@@ -55,9 +58,9 @@ fn the_command_gets_the_matching_members_at_the_start_and_after_each_change() {
 
 #[test]
 fn a_burst_of_200_changes_ends_with_the_right_view_after_a_few_runs() {
-    let lab = Lab::new("watch-burst");
-    let [n1] = cluster(&lab, ["n1"]);
-    let writer = program(&lab, "writer", &n1);
+    let site = Site::new(crate::PROGRAM, "watch-burst");
+    let [n1] = cluster(&site, ["n1"]);
+    let writer = program(&site, "writer", &n1);
     let script = format!("mkdir running || echo overlap; cat; {GATE}; rmdir running");
     let watch = Running::script(&n1, &["watch", "--state", "burst/"], &script);
     assert_eq!(watch.json()["entries"], json!([]));
@@ -69,7 +72,7 @@ fn a_burst_of_200_changes_ends_with_the_right_view_after_a_few_runs() {
         let keys = n1.client(&["state", "list", "-o", "name"]).stdout;
         keys.lines().count() == 200
     });
-    open_gate(&lab);
+    open_gate(&site);
 
     let mut runs = 2;
     while watch.json()["entries"].as_array().unwrap().len() < 200 {
@@ -80,8 +83,8 @@ fn a_burst_of_200_changes_ends_with_the_right_view_after_a_few_runs() {
 
 #[test]
 fn runs_are_at_least_the_debounce_time_apart() {
-    let lab = Lab::new("watch-debounce");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "watch-debounce");
+    let [n1] = cluster(&site, ["n1"]);
     let watch = Running::script(&n1, &["watch", "--state", "", "--debounce", "2s"], "cat");
     assert_eq!(watch.json()["entries"], json!([]));
 
@@ -99,20 +102,20 @@ fn runs_are_at_least_the_debounce_time_apart() {
 
 #[test]
 fn a_failed_run_is_repeated_with_backoff_until_it_succeeds() {
-    let lab = Lab::new("watch-retry");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "watch-retry");
+    let [n1] = cluster(&site, ["n1"]);
     let watch = Running::script(&n1, &["watch"], "test -e gate && cat");
     watch.await_note("warning: the command exited with 1; running it again in 250 ms");
     watch.await_note("again in 500 ms");
 
-    open_gate(&lab);
+    open_gate(&site);
     assert_eq!(names(&watch.json()), ["n1"]);
 }
 
 #[test]
 fn a_restart_of_the_node_never_shows_a_view_without_the_others() {
-    let lab = Lab::new("watch-restart");
-    let [n1, mut n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "watch-restart");
+    let [n1, mut n2] = cluster(&site, ["n1", "n2"]);
     n1.text(&["state", "set", "key", "old"]);
     eventually("n2 has the entry", || {
         n2.exit_code(&["state", "get", "key"]) == 0
@@ -137,8 +140,8 @@ fn a_restart_of_the_node_never_shows_a_view_without_the_others() {
 
 #[test]
 fn a_node_that_has_left_gives_no_further_view() {
-    let lab = Lab::new("watch-left");
-    let [n1, n2] = cluster(&lab, ["n1", "n2"]);
+    let site = Site::new(crate::PROGRAM, "watch-left");
+    let [n1, n2] = cluster(&site, ["n1", "n2"]);
     n1.text(&["state", "set", "key", "value"]);
     eventually("n2 has the entry", || {
         n2.exit_code(&["state", "get", "key"]) == 0
@@ -158,8 +161,8 @@ fn a_node_that_has_left_gives_no_further_view() {
 
 #[test]
 fn a_lease_is_unknown_while_its_node_hangs_or_is_gone() {
-    let lab = Lab::new("watch-lease");
-    let mut n1 = lab
+    let site = Site::new(crate::PROGRAM, "watch-lease");
+    let mut n1 = site
         .node("n1")
         .flags(&["--voter", "n1", "--lease-time", "5s"]);
     n1.start();
@@ -168,9 +171,9 @@ fn a_lease_is_unknown_while_its_node_hangs_or_is_gone() {
     watch.await_json(|view| view["state"] == "free");
 
     let _holder = Running::script(&n1, &["lock", "job"], &format!("echo > held; {GATE}"));
-    await_file(&lab, "held");
+    await_file(&site, "held");
     watch.await_json(|view| view["holder"] == "n1");
-    open_gate(&lab);
+    open_gate(&site);
     watch.await_json(|view| view["state"] == "free");
 
     n1.signal(Signal::STOP);
@@ -183,8 +186,8 @@ fn a_lease_is_unknown_while_its_node_hangs_or_is_gone() {
 
 #[test]
 fn printing_ends_when_nobody_reads() {
-    let lab = Lab::new("watch-head");
-    let [n1] = cluster(&lab, ["n1"]);
+    let site = Site::new(crate::PROGRAM, "watch-head");
+    let [n1] = cluster(&site, ["n1"]);
     let mut watch = n1.follow(&["watch"]);
     let mut reader = BufReader::new(watch.stdout.take().unwrap());
     reader.read_line(&mut String::new()).unwrap();

@@ -6,70 +6,67 @@ use nodosum::{Enrollment, Ready};
 use rcgen::{BasicConstraints, CertifiedIssuer, DnType, GeneralSubtree, IsCa, NameConstraints};
 
 use super::*;
-use crate::support::{
-    process::{TIMEOUT, free_addr},
-    web,
-};
+use kit::{ports::free_addr, wait::TIMEOUT, web};
 
 #[test]
 fn an_issuer_that_does_not_trust_its_ca_says_so_issues_nothing_and_still_starts() {
-    let lab = Lab::new("idle");
-    done(&lab, "tls ca create --cluster idle --out new");
-    write(&lab, "n1.toml", "tls_dir = 'n1'\nca = 'ca'\n");
-    let mut node = started(lab.node("n1").flags(&["--config", "n1.toml"]));
+    let site = Site::new(crate::PROGRAM, "idle");
+    done(&site, "tls ca create --cluster idle --out new");
+    write(&site, "n1.toml", "tls_dir = 'n1'\nca = 'ca'\n");
+    let mut node = started(site.node("n1").flags(&["--config", "n1.toml"]));
     node.kill();
 
-    let both = read(&lab, "new/ca.pem") + &read(&lab, "ca/ca.pem");
-    write(&lab, "ca/ca.pem", &both);
-    write(&lab, "ca/ca.key", read(&lab, "new/ca.key"));
-    assert!(exited(5, &run(&lab, "config check n1.toml")).contains("does not trust its CA"));
+    let both = read(&site, "new/ca.pem") + &read(&site, "ca/ca.pem");
+    write(&site, "ca/ca.pem", &both);
+    write(&site, "ca/ca.key", read(&site, "new/ca.key"));
+    assert!(exited(5, &run(&site, "config check n1.toml")).contains("does not trust its CA"));
     node.start();
-    await_logged(&lab, &node, "this issuer cannot use its CA");
+    await_logged(&site, &node, "this issuer cannot use its CA");
     assert!(exited(1, &node.client(&words("doctor --config n1.toml"))).contains("[fail] issuer"));
     assert_eq!(node.json(&["status"])["issuers"], serde_json::json!([]));
 
-    write(&lab, "n1/ca.pem", &both);
-    let new = field(&done(&lab, "tls inspect new"), "CA id");
+    write(&site, "n1/ca.pem", &both);
+    let new = field(&done(&site, "tls inspect new"), "CA id");
     eventually("it certifies itself with the new CA", || {
         node.json(&["status"])["ca"] == new
     });
-    done(&lab, "config check n1.toml");
+    done(&site, "config check n1.toml");
 }
 
 #[test]
 fn an_issuer_that_was_forgotten_with_a_stolen_ca_keeps_its_new_certificate() {
-    let lab = Lab::new("forgotten");
-    done(&lab, "tls ca create --cluster forgotten --out new");
-    done(&lab, "tls cert create --ca new --node n1 --out n1");
-    let certificate = read(&lab, "n1/node.pem");
-    let both = read(&lab, "new/ca.pem") + &read(&lab, "ca/ca.pem");
+    let site = Site::new(crate::PROGRAM, "forgotten");
+    done(&site, "tls ca create --cluster forgotten --out new");
+    done(&site, "tls cert create --ca new --node n1 --out n1");
+    let certificate = read(&site, "n1/node.pem");
+    let both = read(&site, "new/ca.pem") + &read(&site, "ca/ca.pem");
 
-    for trusted in [both, read(&lab, "new/ca.pem")] {
-        write(&lab, "n1/ca.pem", trusted);
-        let node = started(lab.node("n1").flags(&["--ca", "ca"]));
+    for trusted in [both, read(&site, "new/ca.pem")] {
+        write(&site, "n1/ca.pem", trusted);
+        let node = started(site.node("n1").flags(&["--ca", "ca"]));
         let line = "tls status --round 2 --to new --timeout 1s";
         assert!(exited(4, &node.client(&words(line))).contains("n1: the node issues nothing"));
-        assert_eq!(read(&lab, "n1/node.pem"), certificate);
+        assert_eq!(read(&site, "n1/node.pem"), certificate);
     }
 }
 
 #[test]
 fn a_host_that_trusts_both_cas_joins_with_a_token_of_the_old_one() {
-    let lab = Lab::new("changing");
-    done(&lab, "token create --ca ca --node web --out token");
-    done(&lab, "tls ca create --cluster changing --out new");
-    let both = read(&lab, "new/ca.pem") + &read(&lab, "ca/ca.pem");
-    write(&lab, "new/ca.pem", &both);
-    let issuer = started(bare(&lab, "n1", "--node n1 --ca new"));
+    let site = Site::new(crate::PROGRAM, "changing");
+    done(&site, "token create --ca ca --node web --out token");
+    done(&site, "tls ca create --cluster changing --out new");
+    let both = read(&site, "new/ca.pem") + &read(&site, "ca/ca.pem");
+    write(&site, "new/ca.pem", &both);
+    let issuer = started(bare(&site, "n1", "--node n1 --ca new"));
 
-    write(&lab, "web/ca.pem", &both);
+    write(&site, "web/ca.pem", &both);
     let web = started(bare(
-        &lab,
+        &site,
         "web",
         &format!("--token-file token --seed {}", issuer.quic),
     ));
     web.wait(2, 1, TIMEOUT);
-    assert_eq!(read(&lab, "web/ca.pem"), both);
+    assert_eq!(read(&site, "web/ca.pem"), both);
 }
 
 /// Returns the certificate of a company's root CA that expires at `not_after`, and two intermediate CAs below it.
@@ -99,20 +96,20 @@ fn company(not_after: SystemTime) -> (String, [CertificateAuthority; 2]) {
 }
 
 /// Writes the files of a node that trusts only `root`.
-fn certify_below(lab: &Lab, name: &str, root: &str, ca: &CertificateAuthority) {
+fn certify_below(site: &Site, name: &str, root: &str, ca: &CertificateAuthority) {
     let issued = ca.issue(&id(name), 90 * DAY).unwrap();
     let chain = issued.certificate_pem + &ca.certificate_pem();
-    write(lab, &format!("{name}/node.pem"), chain);
-    write(lab, &format!("{name}/node.key"), issued.key_pem);
-    write(lab, &format!("{name}/ca.pem"), root);
+    write(site, &format!("{name}/node.pem"), chain);
+    write(site, &format!("{name}/node.key"), issued.key_pem);
+    write(site, &format!("{name}/ca.pem"), root);
 }
 
 #[test]
 fn a_token_of_an_intermediate_ca_works_where_members_trust_only_the_root() {
-    let lab = Lab::new("intermediate");
+    let site = Site::new(crate::PROGRAM, "intermediate");
     let (root, [ca, _]) = company(SystemTime::now() + 1_000 * DAY);
-    certify_below(&lab, "n1", &root, &ca);
-    let own = Identity::from_dir(lab.path("n1")).unwrap();
+    certify_below(&site, "n1", &root, &ca);
+    let own = Identity::from_dir(site.path("n1")).unwrap();
     let issuer = nodosum::Node::builder(own).issuer(&ca).start().unwrap();
 
     let seed = issuer.quic_addr().to_string();
@@ -128,11 +125,11 @@ fn a_token_of_an_intermediate_ca_works_where_members_trust_only_the_root() {
 
 #[test]
 fn another_ca_below_the_same_root_does_not_count_as_the_new_one() {
-    let lab = Lab::new("siblings");
+    let site = Site::new(crate::PROGRAM, "siblings");
     let (root, [old, new]) = company(SystemTime::now() + 1_000 * DAY);
     let target = new.certificate_pem() + &root;
-    certify_below(&lab, "n1", &target, &old);
-    let node = started(lab.node("n1"));
+    certify_below(&site, "n1", &target, &old);
+    let node = started(site.node("n1"));
 
     let shown = exited(
         4,
@@ -147,17 +144,17 @@ fn another_ca_below_the_same_root_does_not_count_as_the_new_one() {
 
 #[test]
 fn a_root_that_expires_before_the_certificate_gets_a_warning_and_a_metric() {
-    let lab = Lab::new("root");
+    let site = Site::new(crate::PROGRAM, "root");
     let expires = SystemTime::now() + 30 * DAY;
     let (root, [ca, _]) = company(expires);
-    certify_below(&lab, "n1", &root, &ca);
-    write(&lab, "n1.toml", "tls_dir = 'n1'\nhttp = '127.0.0.1:0'\n");
+    certify_below(&site, "n1", &root, &ca);
+    write(&site, "n1.toml", "tls_dir = 'n1'\nhttp = '127.0.0.1:0'\n");
 
     const WARNING: &str = "a CA above the certificate expires on";
-    assert!(exited(0, &run(&lab, "config check n1.toml")).contains(WARNING));
-    assert!(printed(&run(&lab, "doctor --tls-dir n1")).contains(WARNING));
-    let node = started(lab.node("n1").flags(&["--config", "n1.toml"]));
-    await_logged(&lab, &node, WARNING);
+    assert!(exited(0, &run(&site, "config check n1.toml")).contains(WARNING));
+    assert!(printed(&run(&site, "doctor --tls-dir n1")).contains(WARNING));
+    let node = started(site.node("n1").flags(&["--config", "n1.toml"]));
+    await_logged(&site, &node, WARNING);
 
     let seconds = expires
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -182,20 +179,20 @@ fn metric(node: &Node<'_>, name: &str) -> f64 {
 
 #[test]
 fn a_renewal_that_is_saved_nowhere_gets_a_warning_and_holds_up_a_round() {
-    let lab = Lab::new("unsaved");
-    let issuer = started(lab.node("n1").flags(&["--ca", "ca"]));
-    lab.certify("pod");
-    fs::rename(lab.path("pod/node.pem"), lab.path("pod/mounted.pem")).unwrap();
-    symlink("mounted.pem", lab.path("pod/node.pem")).unwrap();
+    let site = Site::new(crate::PROGRAM, "unsaved");
+    let issuer = started(site.node("n1").flags(&["--ca", "ca"]));
+    site.certify("pod");
+    fs::rename(site.path("pod/node.pem"), site.path("pod/mounted.pem")).unwrap();
+    symlink("mounted.pem", site.path("pod/node.pem")).unwrap();
     let pod = started(
-        lab.node("pod")
+        site.node("pod")
             .flags(&["--seed", &issuer.quic, "--http", "127.0.0.1:0"]),
     );
     pod.wait(2, 1, TIMEOUT);
     assert_eq!(metric(&pod, "nodosum_certificate_unsaved "), 0.0);
 
     pod.text(&["tls", "renew"]);
-    await_logged(&lab, &pod, "certificate renewed, but not saved");
+    await_logged(&site, &pod, "certificate renewed, but not saved");
     assert!(printed(&pod.client(&["doctor"])).contains("[warn] renewal"));
     assert_eq!(metric(&pod, "nodosum_certificate_unsaved "), 1.0);
     let round = pod.client(&words("tls status --round 2 --to ca --timeout 1s"));
@@ -204,63 +201,63 @@ fn a_renewal_that_is_saved_nowhere_gets_a_warning_and_holds_up_a_round() {
 
 #[test]
 fn a_refused_start_with_a_token_leaves_no_identity() {
-    let lab = Lab::new("refused");
-    let issuer = started(lab.node("n1").flags(&["--ca", "ca"]));
-    done(&lab, "token create --ca ca --out token");
-    done(&lab, "secret create --cluster refused --out secret");
+    let site = Site::new(crate::PROGRAM, "refused");
+    let issuer = started(site.node("n1").flags(&["--ca", "ca"]));
+    done(&site, "token create --ca ca --out token");
+    done(&site, "secret create --cluster refused --out secret");
     let mut owner = started(bare(
-        &lab,
+        &site,
         "n2",
         "--node n2 --secret-file secret --state-dir state",
     ));
-    eventually("the roster is saved", || lab.path("state/roster").exists());
+    eventually("the roster is saved", || site.path("state/roster").exists());
 
     let with_token = format!(
         "--token-file token --state-dir state --seed {}",
         issuer.quic
     );
-    assert!(refusal(&lab, &with_token).contains("belongs to node n2"));
+    assert!(refusal(&site, &with_token).contains("belongs to node n2"));
     owner.kill();
-    assert!(refusal(&lab, &with_token).contains("belongs to node n2"));
-    assert!(!lab.path("state/tls").exists());
+    assert!(refusal(&site, &with_token).contains("belongs to node n2"));
+    assert!(!site.path("state/tls").exists());
     owner.start();
 }
 
 #[test]
 fn a_waiting_node_answers_keeps_a_second_start_out_and_notices_a_certificate() {
-    let lab = Lab::new("waiting");
-    done(&lab, "token create --ca ca --node n2 --out token");
+    let site = Site::new(crate::PROGRAM, "waiting");
+    done(&site, "token create --ca ca --node n2 --out token");
     let flags = format!(
         "--token-file token --state-dir state --seed {}",
         free_addr()
     );
-    let mut node = bare(&lab, "n2", &flags);
+    let mut node = bare(&site, "n2", &flags);
     node.spawn();
     eventually("the node says what it waits for", || {
         exited(3, &node.client(&["status"])).contains("waits for a certificate")
     });
-    assert!(refusal(&lab, &flags).contains("another process uses it"));
+    assert!(refusal(&site, &flags).contains("another process uses it"));
 
-    lab.certify("n2");
+    site.certify("n2");
     node.wait(1, 0, TIMEOUT);
     assert_eq!(node.json(&["status"])["certificate_source"], "manual");
 }
 
 #[test]
 fn a_token_that_a_stored_identity_beats_is_named() {
-    let lab = Lab::new("beaten");
-    done(&lab, "tls ca create --cluster beaten --out second");
-    done(&lab, "token create --ca second --out token");
-    write(&lab, "n1.toml", "tls_dir = 'n1'\ntoken_file = 'token'\n");
-    let mut node = started(lab.node("n1").flags(&["--config", "n1.toml"]));
-    await_logged(&lab, &node, "the token is not used");
-    assert!(exited(0, &run(&lab, "config check n1.toml")).contains("the token is not used"));
+    let site = Site::new(crate::PROGRAM, "beaten");
+    done(&site, "tls ca create --cluster beaten --out second");
+    done(&site, "token create --ca second --out token");
+    write(&site, "n1.toml", "tls_dir = 'n1'\ntoken_file = 'token'\n");
+    let mut node = started(site.node("n1").flags(&["--config", "n1.toml"]));
+    await_logged(&site, &node, "the token is not used");
+    assert!(exited(0, &run(&site, "config check n1.toml")).contains("the token is not used"));
     node.kill();
 
-    done(&lab, "tls ca create --cluster staging --out staging");
-    write(&lab, "token", done(&lab, "token create --ca staging"));
-    assert!(refusal(&lab, "--config n1.toml").contains("the token is of another cluster"));
-    exited(5, &run(&lab, "config check n1.toml"));
+    done(&site, "tls ca create --cluster staging --out staging");
+    write(&site, "token", done(&site, "token create --ca staging"));
+    assert!(refusal(&site, "--config n1.toml").contains("the token is of another cluster"));
+    exited(5, &run(&site, "config check n1.toml"));
 }
 
 /// An issuer with a wrong clock refuses what others accept, or signs what nobody can use. Here, its grace period and

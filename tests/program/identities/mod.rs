@@ -24,7 +24,10 @@ use std::{
 use nodosum::{Builder, Identity, JoinToken, NodeId, TokenScope, ca::CertificateAuthority};
 use rcgen::{CertificateParams, KeyPair};
 
-use crate::support::process::{Lab, Node, eventually};
+use kit::{
+    processes::{Node, Site},
+    wait::eventually,
+};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -34,26 +37,26 @@ fn id(name: &str) -> NodeId {
 }
 
 /// Replaces a file atomically, for this user alone.
-fn write(lab: &Lab, name: &str, content: impl AsRef<[u8]>) {
-    let temporary = lab.path(&format!("{name}.new"));
+fn write(site: &Site, name: &str, content: impl AsRef<[u8]>) {
+    let temporary = site.path(&format!("{name}.new"));
     fs::create_dir_all(temporary.parent().unwrap()).unwrap();
     fs::write(&temporary, content).unwrap();
     fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::rename(temporary, lab.path(name)).unwrap();
+    fs::rename(temporary, site.path(name)).unwrap();
 }
 
-fn read(lab: &Lab, name: &str) -> String {
-    fs::read_to_string(lab.path(name)).unwrap()
+fn read(site: &Site, name: &str) -> String {
+    fs::read_to_string(site.path(name)).unwrap()
 }
 
 /// Runs the program with the words of `line`.
-fn run(lab: &Lab, line: &str) -> Output {
-    lab.run(&words(line))
+fn run(site: &Site, line: &str) -> Output {
+    site.run(&words(line))
 }
 
 /// Does the same for a command that must succeed, and returns its output.
-fn done(lab: &Lab, line: &str) -> String {
-    lab.done(&words(line))
+fn done(site: &Site, line: &str) -> String {
+    site.done(&words(line))
 }
 
 fn words(line: &str) -> Vec<&str> {
@@ -74,15 +77,15 @@ fn exited(code: i32, output: &Output) -> String {
 
 /// Runs a node that must refuse to start, and returns its error.
 #[track_caller]
-fn refusal(lab: &Lab, flags: &str) -> String {
+fn refusal(site: &Site, flags: &str) -> String {
     let line = format!("run --bind 127.0.0.1:0 --admin refused.sock {flags}");
-    exited(5, &run(lab, &line))
+    exited(5, &run(site, &line))
 }
 
 /// Prepares a node whose directory has no certificate.
-fn bare<'lab>(lab: &'lab Lab, name: &str, flags: &str) -> Node<'lab> {
-    fs::create_dir_all(lab.path(name)).unwrap();
-    lab.node(name).flags(&words(flags))
+fn bare<'site>(site: &'site Site, name: &str, flags: &str) -> Node<'site> {
+    fs::create_dir_all(site.path(name)).unwrap();
+    site.node(name).flags(&words(flags))
 }
 
 fn started(mut node: Node<'_>) -> Node<'_> {
@@ -90,13 +93,13 @@ fn started(mut node: Node<'_>) -> Node<'_> {
     node
 }
 
-fn has_logged(lab: &Lab, node: &Node<'_>, text: &str) -> bool {
-    read(lab, &format!("{}.log", node.name)).contains(text)
+fn has_logged(site: &Site, node: &Node<'_>, text: &str) -> bool {
+    read(site, &format!("{}.log", node.name)).contains(text)
 }
 
-fn await_logged(lab: &Lab, node: &Node<'_>, text: &str) {
+fn await_logged(site: &Site, node: &Node<'_>, text: &str) {
     eventually(&format!("{} logs {text:?}", node.name), || {
-        has_logged(lab, node, text)
+        has_logged(site, node, text)
     });
 }
 
@@ -110,8 +113,8 @@ fn new_ca() -> CertificateAuthority {
     CertificateAuthority::new(&"shop".parse().unwrap(), 1_000 * DAY).unwrap()
 }
 
-fn ca_in(lab: &Lab, dir: &str) -> CertificateAuthority {
-    let [certificate, key] = ["pem", "key"].map(|kind| read(lab, &format!("{dir}/ca.{kind}")));
+fn ca_in(site: &Site, dir: &str) -> CertificateAuthority {
+    let [certificate, key] = ["pem", "key"].map(|kind| read(site, &format!("{dir}/ca.{kind}")));
     CertificateAuthority::from_pem(&certificate, &key).unwrap()
 }
 

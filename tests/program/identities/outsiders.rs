@@ -6,7 +6,7 @@ use nodosum::{EnrollError, Enrollment, IssuerRefusal, Ready, StartError};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::*;
-use crate::support::process::TIMEOUT;
+use kit::wait::TIMEOUT;
 
 #[test]
 fn a_removed_ca_counts_neither_at_an_issuer_nor_in_its_tokens() {
@@ -38,20 +38,20 @@ fn a_removed_ca_counts_neither_at_an_issuer_nor_in_its_tokens() {
 
 #[test]
 fn round_three_is_not_complete_while_an_issuer_keeps_the_old_ca_in_its_directory() {
-    let lab = Lab::new("leftover");
-    done(&lab, "tls ca create --cluster leftover --out old");
-    let node = lab.node("n1").flags(&["--ca", "ca"]);
-    let new = read(&lab, "ca/ca.pem");
-    write(&lab, "ca/ca.pem", new.clone() + &read(&lab, "old/ca.pem"));
+    let site = Site::new(crate::PROGRAM, "leftover");
+    done(&site, "tls ca create --cluster leftover --out old");
+    let node = site.node("n1").flags(&["--ca", "ca"]);
+    let new = read(&site, "ca/ca.pem");
+    write(&site, "ca/ca.pem", new.clone() + &read(&site, "old/ca.pem"));
     let node = started(node);
-    await_logged(&lab, &node, "the issuer's directory still has the CA");
+    await_logged(&site, &node, "the issuer's directory still has the CA");
 
     let round = |timeout| {
         let line = format!("tls status --round 3 --to n1/ca.pem --timeout {timeout}");
         node.client(&words(&line))
     };
     assert!(exited(4, &round("1s")).contains("n1: the issuer's directory still has"));
-    write(&lab, "ca/ca.pem", new);
+    write(&site, "ca/ca.pem", new);
     exited(0, &round("60s"));
 }
 
@@ -74,7 +74,7 @@ fn is_denied(identity: &Identity, issuer: &str) -> bool {
 
 #[test]
 fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start() {
-    let lab = Lab::new("late-list");
+    let site = Site::new(crate::PROGRAM, "late-list");
     let ca = new_ca();
     let key = KeyPair::generate().unwrap();
     let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
@@ -83,7 +83,7 @@ fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start()
     let start = || {
         member(&ca, "n1")
             .issuer(&ca)
-            .state_dir(lab.path("state"))
+            .state_dir(site.path("state"))
             .start()
     };
 
@@ -110,31 +110,31 @@ fn a_denied_certificate_denies_its_key_also_if_the_list_is_set_after_the_start()
 
 #[test]
 fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_commands_print() {
-    let lab = Lab::new("new-issuer");
-    let ca = ca_in(&lab, "ca");
+    let site = Site::new(crate::PROGRAM, "new-issuer");
+    let ca = ca_in(&site, "ca");
     let key = KeyPair::generate().unwrap();
     write(
-        &lab,
+        &site,
         "n3.pem",
         certify(&ca, "n3", &key, SystemTime::now() + DAY),
     );
-    let inspected = done(&lab, "tls inspect n3.pem");
+    let inspected = done(&site, "tls inspect n3.pem");
 
-    write(&lab, "denied", field(&inspected, "sha-256"));
+    write(&site, "denied", field(&inspected, "sha-256"));
     write(
-        &lab,
+        &site,
         "n1.toml",
         "node = 'n1'\nca = 'ca'\ndenied_file = 'denied'\n",
     );
-    let checked = exited(0, &run(&lab, "config check n1.toml"));
+    let checked = exited(0, &run(&site, "config check n1.toml"));
     assert!(checked.contains("warning: the deny-list"), "{checked}");
-    let issuer = started(bare(&lab, "n1", "--config n1.toml"));
-    await_logged(&lab, &issuer, "bare fingerprints");
+    let issuer = started(bare(&site, "n1", "--config n1.toml"));
+    await_logged(&site, &issuer, "bare fingerprints");
     let doctor = || printed(&issuer.client(&["doctor"]));
     eventually("the doctor warns", || doctor().contains("[warn] deny-list"));
 
-    write(&lab, "denied", field(&inspected, "to deny it"));
-    await_logged(&lab, &issuer, "deny-list changed");
+    write(&site, "denied", field(&inspected, "to deny it"));
+    await_logged(&site, &issuer, "deny-list changed");
     eventually("the warning is gone", || !doctor().contains("deny-list"));
     let earlier = identity(&ca, "n3", &key, SystemTime::now() - HOUR);
     assert!(is_denied(&earlier, &issuer.quic));
@@ -142,29 +142,32 @@ fn a_new_issuer_warns_of_a_bare_fingerprint_and_obeys_the_entry_that_the_command
 
 #[test]
 fn a_closed_token_admits_nobody_and_its_nodes_stay_and_renew() {
-    let lab = Lab::new("closed");
-    write(&lab, "denied", "");
-    let issuer = started(lab.node("n1").flags(&words("--ca ca --denied-file denied")));
-    done(&lab, "token create --ca ca --prefix web --out token");
+    let site = Site::new(crate::PROGRAM, "closed");
+    write(&site, "denied", "");
+    let issuer = started(
+        site.node("n1")
+            .flags(&words("--ca ca --denied-file denied")),
+    );
+    done(&site, "token create --ca ca --prefix web --out token");
     let with_token = format!("--token-file token --seed {}", issuer.quic);
-    let mut web = bare(&lab, "web", &with_token);
+    let mut web = bare(&site, "web", &with_token);
     web.spawn();
     web.wait(2, 1, TIMEOUT);
 
-    let inspected = done(&lab, "token inspect token");
+    let inspected = done(&site, "token inspect token");
     let entry = field(&inspected, "to close it");
-    assert!(has_logged(&lab, &issuer, words(&entry)[1]));
-    write(&lab, "denied", entry);
-    await_logged(&lab, &issuer, "deny-list changed");
-    assert!(refusal(&lab, &with_token).contains("on the deny-list"));
+    assert!(has_logged(&site, &issuer, words(&entry)[1]));
+    write(&site, "denied", entry);
+    await_logged(&site, &issuer, "deny-list changed");
+    assert!(refusal(&site, &with_token).contains("on the deny-list"));
     assert_eq!(web.text(&["tls", "renew"]), "1 certificate renewed\n");
     assert!(web.asks("n1"));
 
-    write(&lab, "denied", field(&inspected, "to expel all"));
+    write(&site, "denied", field(&inspected, "to expel all"));
     eventually("its node is expelled", || {
         issuer.text(&["members", "-o", "name"]) == "n1\n"
     });
-    assert!(!has_logged(&lab, &issuer, "bare fingerprints"));
+    assert!(!has_logged(&site, &issuer, "bare fingerprints"));
 }
 
 #[test]
@@ -177,9 +180,9 @@ fn a_secret_that_the_users_of_the_socket_can_read_gets_a_warning() {
         );
         return;
     }
-    let lab = Lab::new("shared-group");
-    done(&lab, "secret create --cluster shop --out secret");
-    write(&lab, "n1.toml", "node = 'n1'\nsecret_file = 'secret'\n");
+    let site = Site::new(crate::PROGRAM, "shared-group");
+    done(&site, "secret create --cluster shop --out secret");
+    write(&site, "n1.toml", "node = 'n1'\nsecret_file = 'secret'\n");
 
     let check = |mode: &str| {
         let script = format!(
@@ -188,7 +191,7 @@ fn a_secret_that_the_users_of_the_socket_can_read_gets_a_warning() {
         );
         let within = ["unshare", "--mount", "sh", "-c", &script];
         let mut command =
-            bare(&lab, "n1", "").command_within(&within, &words("config check n1.toml"));
+            bare(&site, "n1", "").command_within(&within, &words("config check n1.toml"));
         exited(0, &command.env_remove("NODOSUM_ADMIN").output().unwrap())
     };
     assert!(check("640").contains("every user of the admin socket can read secret"));
@@ -197,13 +200,13 @@ fn a_secret_that_the_users_of_the_socket_can_read_gets_a_warning() {
 
 #[test]
 fn the_log_names_the_user_and_the_process_behind_a_change() {
-    let lab = Lab::new("who");
-    let node = started(lab.node("n1"));
+    let site = Site::new(crate::PROGRAM, "who");
+    let node = started(site.node("n1"));
     node.text(&["tags"]);
     let mut client = node.follow(&words("tags --set zone=a"));
     assert!(client.wait().unwrap().success());
 
-    await_logged(&lab, &node, "change requested");
+    await_logged(&site, &node, "change requested");
     let mut changes = node.log();
     changes.retain(|line| line["msg"] == "change requested");
     let [change] = &changes[..] else {
@@ -228,13 +231,13 @@ impl Drop for Running {
 
 #[test]
 fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
-    let lab = Lab::new("no-directory");
-    let issuer = started(lab.node("n1").flags(&["--ca", "ca"]));
-    done(&lab, "token create --ca ca --out token");
-    done(&lab, "secret create --cluster no-directory --out secret");
-    write(&lab, "web.toml", "secret_file = 'secret'\n");
+    let site = Site::new(crate::PROGRAM, "no-directory");
+    let issuer = started(site.node("n1").flags(&["--ca", "ca"]));
+    done(&site, "token create --ca ca --out token");
+    done(&site, "secret create --cluster no-directory --out secret");
+    write(&site, "web.toml", "secret_file = 'secret'\n");
 
-    let web = bare(&lab, "web", "");
+    let web = bare(&site, "web", "");
     let line = format!(
         "run --config web.toml --token-file token --bind 127.0.0.1:0 --log off --seed {}",
         issuer.quic
@@ -243,7 +246,7 @@ fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
     web.wait(2, 1, TIMEOUT);
     assert_eq!(web.json(&["status"])["trusts_secret"], true);
 
-    write(&lab, "web.toml", "");
+    write(&site, "web.toml", "");
     kill_process(Pid::from_child(&process.0), Signal::HUP).unwrap();
     eventually("the secret is no longer trusted", || {
         web.json(&["status"])["trusts_secret"] == false
@@ -253,15 +256,15 @@ fn a_node_without_a_directory_stops_trusting_a_removed_secret() {
 
 #[test]
 fn a_key_a_secret_or_a_token_in_the_wrong_setting_is_never_printed() {
-    let lab = Lab::new("misplaced");
-    let node = lab.node("n1");
-    let key = read(&lab, "ca/ca.key");
+    let site = Site::new(crate::PROGRAM, "misplaced");
+    let node = site.node("n1");
+    let key = read(&site, "ca/ca.key");
     let texts = [
         key.clone(),
         key.replace('\n', "\\n"),
         boring::base64::encode_block(key.as_bytes()),
-        done(&lab, "secret create --cluster misplaced"),
-        done(&lab, "token create --ca ca"),
+        done(&site, "secret create --cluster misplaced"),
+        done(&site, "token create --ca ca"),
     ];
 
     for text in texts {
@@ -290,20 +293,20 @@ fn a_key_a_secret_or_a_token_in_the_wrong_setting_is_never_printed() {
                 );
             }
         }
-        check(lab.run(&["run", &format!("--ca={text}")]));
-        check(lab.run(&["doctor", &format!("--tls-dir={text}")]));
+        check(site.run(&["run", &format!("--ca={text}")]));
+        check(site.run(&["doctor", &format!("--tls-dir={text}")]));
 
-        write(&lab, "text", &text);
+        write(&site, "text", &text);
         for setting in ["seeds_file", "denied_file"] {
             write(
-                &lab,
+                &site,
                 "n1.toml",
                 format!("tls_dir = 'n1'\n{setting} = 'text'\n"),
             );
             for line in ["run --config", "config check", "doctor --config"] {
-                check(run(&lab, &format!("{line} n1.toml")));
+                check(run(&site, &format!("{line} n1.toml")));
             }
         }
-        check(run(&lab, "config check text"));
+        check(run(&site, "config check text"));
     }
 }

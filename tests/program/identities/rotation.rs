@@ -3,17 +3,15 @@
 use std::{path::Path, process::Command};
 
 use super::*;
-use crate::{
-    operating::{HOSTS, typed_under},
-    support::process::{TIMEOUT, free_addr, meshed},
-};
+use crate::operating::{HOSTS, typed_under};
+use kit::{ports::free_addr, processes::meshed, wait::TIMEOUT};
 
 #[test]
 fn the_commands_show_the_same_ids_of_keys_and_cas() {
-    let lab = Lab::new("ids");
-    let node = started(lab.node("n1"));
-    let ca = field(&done(&lab, "tls inspect ca"), "CA id");
-    let inspected = done(&lab, "tls inspect n1");
+    let site = Site::new(crate::PROGRAM, "ids");
+    let node = started(site.node("n1"));
+    let ca = field(&done(&site, "tls inspect ca"), "CA id");
+    let inspected = done(&site, "tls inspect n1");
     assert_eq!(field(&inspected, "signed by CA"), ca);
 
     let key = field(&inspected, "to deny it").replace("key ", "");
@@ -21,10 +19,10 @@ fn the_commands_show_the_same_ids_of_keys_and_cas() {
     assert!(table.ends_with(&format!("{ca}  {key}\n")), "{table}");
     assert_eq!(node.json(&["tls", "status"])["members"][0]["ca"], ca);
 
-    done(&lab, "token create --ca ca --valid-for 1s --out token");
-    let mut output = run(&lab, "token inspect token");
+    done(&site, "token create --ca ca --valid-for 1s --out token");
+    let mut output = run(&site, "token inspect token");
     eventually("the token expires", || {
-        output = run(&lab, "token inspect token");
+        output = run(&site, "token inspect token");
         !output.status.success()
     });
     let inspected = exited(5, &output);
@@ -34,14 +32,14 @@ fn the_commands_show_the_same_ids_of_keys_and_cas() {
 
 #[test]
 fn each_round_of_a_new_secret_names_who_lags_until_it_is_complete() {
-    let lab = Lab::new("rounds");
-    let [old, new] = [(); 2].map(|()| done(&lab, "secret create --cluster rounds"));
-    write(&lab, "new", &new);
+    let site = Site::new(crate::PROGRAM, "rounds");
+    let [old, new] = [(); 2].map(|()| done(&site, "secret create --cluster rounds"));
+    write(&site, "new", &new);
     let seed = free_addr().to_string();
     let mut nodes = ["n1", "n2"].map(|name| {
-        write(&lab, &format!("{name}.secret"), &old);
+        write(&site, &format!("{name}.secret"), &old);
         bare(
-            &lab,
+            &site,
             name,
             &format!("--node {name} --secret-file {name}.secret --seed {seed}"),
         )
@@ -65,16 +63,16 @@ fn each_round_of_a_new_secret_names_who_lags_until_it_is_complete() {
         ),
         (3, new, "n2: it still trusts"),
     ] {
-        write(&lab, "n1.secret", &secrets);
+        write(&site, "n1.secret", &secrets);
         eventually("n2 alone lags", || {
             let shown = exited(4, &status(round, "100ms"));
             shown.contains(lag) && !shown.contains("n1: ")
         });
-        write(&lab, "n2.secret", &secrets);
+        write(&site, "n2.secret", &secrets);
         exited(0, &status(round, "60s"));
     }
 
-    write(&lab, "n2.secret", "damaged");
+    write(&site, "n2.secret", "damaged");
     eventually("a file that the next start would refuse counts too", || {
         printed(&status(3, "100ms")).contains("n2: the previous certificates stay in use")
     });
@@ -82,11 +80,11 @@ fn each_round_of_a_new_secret_names_who_lags_until_it_is_complete() {
 
 #[test]
 fn renewing_now_names_the_members_that_get_nothing() {
-    let lab = Lab::new("renew-now");
-    let mut issuer = started(lab.node("n1").flags(&["--ca", "ca"]));
-    let member = started(lab.node("n2").flags(&["--seed", &issuer.quic]));
+    let site = Site::new(crate::PROGRAM, "renew-now");
+    let mut issuer = started(site.node("n1").flags(&["--ca", "ca"]));
+    let member = started(site.node("n2").flags(&["--seed", &issuer.quic]));
     member.wait(2, 1, TIMEOUT);
-    let files = || ["n1/node.pem", "n2/node.pem"].map(|name| read(&lab, name));
+    let files = || ["n1/node.pem", "n2/node.pem"].map(|name| read(&site, name));
 
     let before = files();
     assert_eq!(
@@ -112,7 +110,7 @@ fn renewing_now_names_the_members_that_get_nothing() {
 /// `replace-ca.sh` is the cluster and its operator. The blocks of the manual are files there, which it runs unchanged.
 #[test]
 fn the_manual_replaces_the_ca_of_two_issuers_under_requests_while_token_nodes_come_and_go() {
-    let lab = Lab::new("replacement");
+    let site = Site::new(crate::PROGRAM, "replacement");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let manual = fs::read_to_string(root.join("docs/IDENTITIES.md")).unwrap();
     let blocks = typed_under(&manual, "Replacing the CA");
@@ -121,7 +119,7 @@ fn the_manual_replaces_the_ca_of_two_issuers_under_requests_while_token_nodes_co
     ];
     assert_eq!(blocks.len(), names.len());
     for (name, block) in names.iter().zip(blocks) {
-        write(&lab, &format!("manual/{name}"), block);
+        write(&site, &format!("manual/{name}"), block);
     }
 
     let program = Path::new(env!("CARGO_BIN_EXE_nodosum")).parent().unwrap();
@@ -129,7 +127,7 @@ fn the_manual_replaces_the_ca_of_two_issuers_under_requests_while_token_nodes_co
     let script = format!("{HOSTS}{}", include_str!("replace-ca.sh"));
     let output = Command::new("bash")
         .args(["-e", "-o", "pipefail", "-c", &script])
-        .current_dir(lab.path("."))
+        .current_dir(site.path("."))
         .env_clear()
         .env("PATH", format!("{}:{path}", program.display()))
         .env("PACKAGED", root.join("docs/deployment/debian/nodosum.toml"))

@@ -1,0 +1,22 @@
+//! Tests that count the threads, descriptors, memory, CPU time or log lines of their process.
+
+mod closing;
+mod cluster;
+mod endurance;
+mod formation;
+mod forwarding;
+mod garbage;
+mod heap;
+mod soak;
+
+use std::alloc::System;
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const PROGRAM: kit::processes::Program = kit::processes::Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};

@@ -1,0 +1,8 @@
+//! The experiments of docs/MEMBERSHIP.md.
+
+pub mod experiments;
+pub mod many;
+pub mod promises;
+pub mod report;
+
+use crate::{report::plot, worlds::arena};

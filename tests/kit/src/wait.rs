@@ -1,0 +1,40 @@
+//! Waits for conditions that no event announces.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+pub use nodosum::testing::{TIMEOUT, eventually};
+
+/// The pause between two attempts is at least this long.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+
+/// Repeats `attempt` until it succeeds. After `timeout`, returns its last error.
+///
+/// Each pause lasts at least as long as the attempt before it. So an attempt that starts a process leaves CPU time to
+/// what it waits for.
+pub fn retry<T, E>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let began = Instant::now();
+        let result = attempt();
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if result.is_ok() || remaining.is_zero() {
+            return result;
+        }
+        thread::sleep(began.elapsed().max(MIN_PAUSE).min(remaining));
+    }
+}
+
+/// Like [`eventually`], where the time limit is what the test checks.
+#[track_caller]
+pub fn within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    let waited = retry(limit, || if holds() { Ok(()) } else { Err(()) });
+    assert!(waited.is_ok(), "not within {limit:?}: {what}");
+}
+
+/// Lets a fault last, such as a cut network. This is the only reason to wait for a time.
+pub fn for_a_while(length: Duration) {
+    thread::sleep(length);
+}

@@ -1,0 +1,8 @@
+//! The simulated worlds. Each runs real cores of nodosum on the clock and the network of [`crate::sim`].
+
+pub mod arena;
+pub mod cluster;
+pub mod credentials;
+pub mod leases;
+pub mod state;
+pub mod transcript;

@@ -1,0 +1,5 @@
+//! Tests the project itself: the structure of its source, its dependencies, `./run`, and the kit.
+
+mod architecture;
+mod dependencies;
+mod run_script;
