@@ -37,9 +37,9 @@ setup_cross() {
     export BINDGEN_EXTRA_CLANG_ARGS_aarch64_unknown_linux_gnu=--sysroot=/usr/aarch64-linux-gnu
 }
 
-# For builds that only show that something works. The ciphers and quiche stay optimised.
-skip_optimisation() {
-    export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false
+# For builds that only show that something works.
+skip_debug_information() {
+    export CARGO_PROFILE_DEV_DEBUG=false
 }
 
 boringssl_dir() {

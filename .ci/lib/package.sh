@@ -142,7 +142,7 @@ beside_libcurl() (
 
 try_the_crate() {
     from_crate="path = \"$scratch/nodosum-$version\""
-    skip_optimisation
+    skip_debug_information
     # All files in a crate have the same old date, so cargo would take the build of an earlier commit for this one.
     cargo clean --quiet --locked --package nodosum
 

@@ -68,10 +68,11 @@ visit() (
     exit 1
 )
 
-# emulate NAME OPTION...: runs the tests through the runner of a target.
+# emulate NAME OPTION...: runs the tests through the runner of a target. Optimising them would take longer than they run.
 emulate() {
     system=$1
     shift
+    set -- --profile dev "$@"
     step "$system: applications" cargo test --locked "$@" --test library applications::
     step "$system: README" readme "$@"
     step "$system: joins Linux" visit "$@"
@@ -97,7 +98,7 @@ ports() {
     [ -n "${NODOSUM_PEER:-}" ] || cargo build --locked --bin nodosum </dev/null || exit 1
     setup_cross $arm $windows $msvc $macos
     setup_wine
-    skip_optimisation
+    skip_debug_information
 
     begin_steps
     step "aarch64: BoringSSL" use_boringssl_for_arm

@@ -8,6 +8,7 @@ use std::{
 };
 
 use kit::sim::planted::{self, Planted};
+use serde_json::{Value, json};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -44,8 +45,10 @@ pub(crate) fn run(only: Option<&str>, seeds: Option<u64>, json: bool) -> Result<
 
     let of = plants.len();
     if json {
+        let planted = json!({"caught": caught, "of": of});
         println!(
-            "{{\"schema\":1,\"bench\":\"sim\",\"planted\":{{\"caught\":{caught},\"of\":{of}}}}}"
+            "{}",
+            json!({"schema": 1, "bench": "sim", "planted": planted})
         );
     } else {
         println!("{caught} of {of} planted faults were caught from all three beginnings");
@@ -58,23 +61,26 @@ pub(crate) fn run(only: Option<&str>, seeds: Option<u64>, json: bool) -> Result<
 
 fn print_searches(plant: &Planted, mut needed: Vec<Option<u64>>, json: bool) {
     needed.sort_by_key(|seeds| seeds.unwrap_or(u64::MAX));
-    let missed = if json { "null" } else { "none" };
-    let all: Vec<String> = needed
-        .iter()
-        .map(|seeds| seeds.map_or_else(|| missed.to_owned(), |n| n.to_string()))
-        .collect();
-    let median = &all[all.len() / 2];
+    let median = needed[needed.len() / 2];
 
     if json {
-        println!(
-            "{{\"schema\":1,\"bench\":\"sim\",\"planted\":\"{}\",\"median_seeds\":{median},\"seeds\":[{}]}}",
-            plant.name,
-            all.join(",")
-        );
-    } else {
-        println!("{:<32} median {median:>6}   {}", plant.name, all.join(" "));
-        println!("    {}", plant.why);
+        let line = json!({"schema": 1, "bench": "sim", "planted": plant.name, "median_seeds": median, "seeds": needed});
+        println!("{line}");
+        return;
     }
+
+    let all: Vec<String> = needed.into_iter().map(seeds_in_words).collect();
+    println!(
+        "{:<32} median {:>6}   {}",
+        plant.name,
+        seeds_in_words(median),
+        all.join(" ")
+    );
+    println!("    {}", plant.why);
+}
+
+fn seeds_in_words(seeds: Option<u64>) -> String {
+    seeds.map_or_else(|| "none".to_owned(), |seeds| seeds.to_string())
 }
 
 /// Returns how many seeds, counted from `from`, were needed to find the bug. Returns `None` if no seed found it.
@@ -97,7 +103,7 @@ fn simulation(plant: &Planted, from: u64, seeds: u64) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command
         // The profile of the tests has assertions.
-        .args(["bench", "--quiet", "--profile", "dev", "--bench", "sim"])
+        .args(["bench", "--quiet", "--profile", "test", "--bench", "sim"])
         // Otherwise cargo would replace the program in target/debug with a faulty one.
         .arg("--no-default-features")
         .args(["--", "--stop-at-first", "-o", "json"])
@@ -115,21 +121,11 @@ fn first_broken_seed(mut simulation: Command) -> Result<Option<u64>, String> {
     let output = simulation
         .output()
         .map_err(|error| format!("cargo: {error}"))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let first = text
-        .split_once("\"first_seed\":")
-        .and_then(|(_, rest)| rest.split(',').next());
-    match first {
-        Some("null") => Ok(None),
-        Some(seed) => seed
-            .parse()
-            .map(Some)
-            .map_err(|_| format!("{seed:?} is no seed")),
-        None => Err(format!(
-            "{simulation:?} has failed:\n{}",
-            String::from_utf8_lossy(&output.stderr)
-        )),
-    }
+    let Ok(report) = serde_json::from_slice::<Value>(&output.stdout) else {
+        let error = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{simulation:?} has failed:\n{error}"));
+    };
+    Ok(report["first_seed"].as_u64())
 }
 
 fn copy() -> PathBuf {
@@ -170,15 +166,9 @@ fn copy_source(folder: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Result
 /// Changes the package's version in a manifest or lock file. Otherwise cargo could confuse the
 /// builds of the copy and the original.
 fn renamed(content: &[u8]) -> Vec<u8> {
-    let own = format!(
-        "name = \"nodosum\"\nversion = \"{}\"",
-        env!("CARGO_PKG_VERSION")
-    );
-    let planted = own.replacen(
-        &format!("{}\"", env!("CARGO_PKG_VERSION")),
-        &format!("{}-planted\"", env!("CARGO_PKG_VERSION")),
-        1,
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    let own = format!("name = \"nodosum\"\nversion = \"{version}\"");
+    let planted = format!("name = \"nodosum\"\nversion = \"{version}-planted\"");
     String::from_utf8_lossy(content)
         .replacen(&own, &planted, 1)
         .into_bytes()
