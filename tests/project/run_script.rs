@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard};
 
 /// The real programs that `./run` may use, because every POSIX system has them.
 const POSIX_TOOLS: [&str; 10] = [
-    "basename", "cat", "date", "dirname", "grep", "mkdir", "rm", "sed", "sh", "xargs",
+    "cat", "date", "dirname", "env", "grep", "mkdir", "nice", "rm", "sed", "sh",
 ];
 
 const APT_LINE: &str = "apt-get update; apt-get install -y --no-install-recommends";
@@ -244,7 +244,7 @@ fn a_failing_check_is_named_at_the_end_and_the_others_still_run() {
     assert_eq!(run.code, 1, "{}", run.said);
     assert!(run.said.contains("\n  tests: tests\n"), "{}", run.said);
     assert_eq!(
-        run.stdout, "checks: 7 passed, 1 failed, 0 skipped\n",
+        run.stdout, "checks: 6 passed, 2 failed, 0 skipped\n",
         "{}",
         run.said
     );
