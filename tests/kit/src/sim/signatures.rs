@@ -12,7 +12,10 @@ use nodosum::unversioned::{
 };
 
 /// The usual size of a signature (ECDSA P-256 in DER format).
-const SIGNATURE_BYTES: usize = 71;
+pub(crate) const SIGNATURE_BYTES: usize = 71;
+
+/// The size of one node's certificate.
+const CERTIFICATE_BYTES: usize = 520;
 
 /// Everything that was signed in a run. A `HashMap` has no fixed order, so no result may depend on
 /// the order of `records`.
@@ -21,39 +24,25 @@ pub(crate) struct Registry {
     records: HashMap<Vec<u8>, Arc<VerifiedRecord>>,
     forced: BTreeSet<Vec<u8>>,
     /// The bytes of all events that applications have sent.
-    is_event: BTreeSet<Vec<u8>>,
+    event_payloads: BTreeSet<Vec<u8>>,
     /// The same events in the order in which they were sent.
     events: Vec<SignedEvent>,
 }
-
-fn signature(bytes: &[u8]) -> Vec<u8> {
-    let mut word = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
-    let mut out = Vec::with_capacity(SIGNATURE_BYTES);
-    while out.len() < SIGNATURE_BYTES {
-        word = word.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
-        out.push(word as u8);
-    }
-    out
-}
-
-/// The size of one node's certificate.
-const CERTIFICATE_BYTES: usize = 520;
 
 impl Registry {
     pub(crate) fn sign(&mut self, record: Record) -> Arc<VerifiedRecord> {
         let payload = record.encode();
         let signature = signature(&payload);
         let signed = SignedRecord { payload, signature };
+
         // A certificate begins with its simulated hash, and has the size of a real one.
         let mut certificate = vec![0; CERTIFICATE_BYTES];
         certificate[..32].copy_from_slice(&record.certificate);
-        let certificate = certificate.into();
+
         let verified = Arc::new(VerifiedRecord {
             record,
             signed,
-            certificate,
+            certificate: certificate.into(),
         });
         let key = verified.signed.payload.clone();
         self.records.insert(key, Arc::clone(&verified));
@@ -83,24 +72,40 @@ impl Registry {
         let payload = event.encode();
         let signature = signature(&payload);
         let signed = SignedEvent { payload, signature };
-        if self.is_event.insert(signed.payload.clone()) {
+        if self.event_payloads.insert(signed.payload.clone()) {
             self.events.push(signed.clone());
         }
         VerifiedEvent { event, signed }
     }
 
     pub(crate) fn is_event_signed(&self, signed: &SignedEvent) -> bool {
-        self.is_event.contains(&signed.payload) && signed.signature == signature(&signed.payload)
+        self.event_payloads.contains(&signed.payload)
+            && signed.signature == signature(&signed.payload)
     }
 
     /// Returns whether an application has sent exactly this event.
     pub(crate) fn is_emitted(&self, event: &UserEvent) -> bool {
-        self.is_event.contains(&event.encode())
+        self.event_payloads.contains(&event.encode())
     }
 
     /// Returns one of the events that were sent. `number` selects the event and can have any value.
     pub(crate) fn some_event(&self, number: u64) -> Option<&SignedEvent> {
-        let place = number.checked_rem(self.events.len() as u64)? as usize;
-        self.events.get(place)
+        let index = number.checked_rem(self.events.len() as u64)? as usize;
+        self.events.get(index)
     }
+}
+
+/// Stretches a hash of `bytes` (FNV-1a) to the size of a signature.
+fn signature(bytes: &[u8]) -> Vec<u8> {
+    let mut word = 0xcbf2_9ce4_8422_2325_u64;
+    for &byte in bytes {
+        word = (word ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+    }
+
+    let mut signature = Vec::with_capacity(SIGNATURE_BYTES);
+    for _ in 0..SIGNATURE_BYTES {
+        word = word.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
+        signature.push(word as u8);
+    }
+    signature
 }

@@ -5,31 +5,39 @@
 
 use std::time::Duration;
 
-use nodosum::{EventError, unversioned::membership};
+use nodosum::{
+    EventError,
+    unversioned::membership::{Query, QueryFilter, SignedEvent, UserEvent, VerifiedEvent},
+};
 
-use super::world::World;
+use super::{check::EventId, simulation::Simulation};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes away one of the paths of events, so that a run shows that the others work alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EventLoss {
+pub(super) enum EventLoss {
     /// Gossip carries no events.
     InGossip,
     /// No event reaches this node.
     At(usize),
 }
 
-impl World {
-    /// Lets an application send an event, and returns the event's number. This function only gives the event to the
-    /// node. The caller must then call `settle`, which carries out what the node wants to do next.
-    pub(crate) fn emit(&mut self, node: usize, bytes: usize) -> Option<u64> {
-        let now = self.local(node);
+impl Simulation {
+    /// Lets an application send an event. Every fourth is a query. The caller must then call `settle`.
+    pub(super) fn emit(&mut self, node: usize, bytes: usize) -> Option<EventId> {
         let serial = self.emissions;
         let mut payload = serial.to_be_bytes().to_vec();
         payload.resize(bytes.max(payload.len()), serial as u8);
-        let query = serial.is_multiple_of(4).then(|| membership::Query {
-            filter: membership::QueryFilter::all(),
-            timeout: Duration::from_secs(5),
-        });
+        let mut query = None;
+        if serial.is_multiple_of(4) {
+            query = Some(Query {
+                filter: QueryFilter::all(),
+                timeout: QUERY_TIMEOUT,
+            });
+        }
+
+        let now = self.local_now(node);
         let process = self.nodes[node].process.as_mut()?;
         let event = match process.cluster.swim.prepare_event("e", payload, query) {
             Ok(event) => event,
@@ -43,57 +51,61 @@ impl World {
                 return None;
             }
         };
-        if let Err(why) = process.observer.on_emit(&event) {
+        if let Err(why) = process.observer.user_events.check_emitted(&event) {
             self.violate(node, &why);
             return None;
         }
+
         self.emissions += 1;
         self.tally.count("emissions");
-        let number = event.number;
-        let event = self.registry.sign_event(event);
-        if let Some(process) = &mut self.nodes[node].process {
-            process.cluster.handle_user_event(now, event);
-        }
-        Some(number)
+        let id = EventId {
+            origin: node,
+            boot: process.boot,
+            number: event.number,
+        };
+        process
+            .cluster
+            .handle_user_event(now, self.registry.sign_event(event));
+        Some(id)
     }
 
     /// Handles an event that a node has received. The node ignores an event that is not new. It refuses an event with
     /// an invalid signature, and an event from a sender whose certificate it does not know.
-    pub(super) fn take_event(&mut self, node: usize, signed: &membership::SignedEvent) {
+    pub(super) fn receive_event(&mut self, node: usize, signed: &SignedEvent) {
         if self.event_loss == Some(EventLoss::At(node)) {
             return;
         }
-        let now = self.local(node);
-        let Ok(event) = membership::UserEvent::decode(&signed.payload) else {
+        let Ok(event) = UserEvent::decode(&signed.payload) else {
             self.tally.count("events_refused");
             return;
         };
-        let origin = self.index_of(&event.origin);
+        let now = self.local_now(node);
+        let origin = self.node_named(&event.origin);
         let Some(process) = &mut self.nodes[node].process else {
             return;
         };
+
         let before = *process.cluster.swim.counters();
         if !process.cluster.swim.is_new_event(&event) {
             let after = process.cluster.swim.counters();
-            self.tally
-                .count(if after.events_copies > before.events_copies {
-                    "event_copies"
-                } else if after.events_strangers > before.events_strangers {
-                    "events_of_strangers"
-                } else {
-                    "events_stale"
-                });
+            if after.events_copies > before.events_copies {
+                self.tally.count("event_copies");
+            } else if after.events_strangers > before.events_strangers {
+                self.tally.count("events_of_strangers");
+            } else {
+                self.tally.count("events_stale");
+            }
             return;
         }
-        let is_known = origin.is_some_and(|origin| process.certificates.contains(origin));
+
+        let is_known = origin.is_some_and(|origin| process.certificates.knows(origin));
         if !is_known || !self.registry.is_event_signed(signed) {
             self.tally.count("events_refused");
             return;
         }
-        let event = membership::VerifiedEvent {
-            event,
-            signed: signed.clone(),
-        };
-        process.cluster.handle_user_event(now, event);
+        let signed = signed.clone();
+        process
+            .cluster
+            .handle_user_event(now, VerifiedEvent { event, signed });
     }
 }

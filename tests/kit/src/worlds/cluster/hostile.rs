@@ -9,106 +9,171 @@
 //!   its member list, it claims, for example, that everybody is dead. The simulator does not check what happens to the
 //!   insider itself. But the other nodes must still agree about each other.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use nodosum::{
-    BootId, MemberStatus,
+    BootId, MemberStatus, NodeId,
     unversioned::{
+        cluster::SyncKind,
         membership::{
             Accusation, Body, EventClock, ForcedLeave, Message, SignedEvent, Statement, SyncEntry,
             UserEvent,
         },
-        record::{Record, SignedRecord},
+        record::SignedRecord,
     },
 };
 
 use super::{
-    script::{Hostility, What},
-    world::{Happening, MS, World, gossip_addr, name_of, quic_addr},
+    datagrams::Datagram,
+    draw::Draw,
+    event::Event,
+    node::name_of,
+    script::{Hostility, Kind},
+    simulation::Simulation,
 };
+use crate::sim::signatures::SIGNATURE_BYTES;
 
 /// The time between two datagrams of an attacker.
-const PACE: u64 = 20 * MS;
+const PACE: Duration = Duration::from_millis(20);
 
-impl World {
-    pub(crate) fn on_hostile(&mut self, act: usize) {
+/// The number of datagrams that the outsider records to send them again.
+const RECORDED: usize = 1_024;
+
+const OUTSIDER_LATENCY: Duration = Duration::from_millis(1);
+
+/// The maximum number of members that one message accuses.
+const MAX_ACCUSED: usize = 40;
+
+impl Simulation {
+    pub(super) fn attack(&mut self, act: usize) {
         if !self.conditions.is_active(act) {
             return;
         }
-        let What::Hostile(hostility) = self.script.acts[act].what else {
+        let Kind::Hostile(hostility) = self.script.acts[act].kind else {
             return;
         };
+
         match hostility {
-            Hostility::Outsider => self.act_outside(),
-            Hostility::KeyHolder => self.act_with_key(),
-            Hostility::Insider(node) => self.act_inside(node),
+            Hostility::Outsider => self.attack_from_outside(),
+            Hostility::KeyHolder => self.attack_with_key(),
+            Hostility::Insider(node) => self.attack_from_inside(node),
         }
-        self.later(PACE, Happening::Hostile { act });
+        self.clock.schedule_after(PACE, Event::Attack { act });
     }
 
-    fn act_outside(&mut self) {
+    /// Lets the outsider record a datagram, if there is one.
+    pub(super) fn eavesdrop(&mut self, datagram: &Datagram) {
+        if !self.conditions.has_outsider() {
+            return;
+        }
+
+        let index = self.rng.index(RECORDED);
+        if self.recorded.len() < RECORDED {
+            self.recorded.push(datagram.clone());
+        } else {
+            self.recorded[index] = datagram.clone();
+        }
+    }
+
+    fn attack_from_outside(&mut self) {
         if self.recorded.is_empty() {
             return;
         }
         let mut datagram = self.recorded[self.rng.index(self.recorded.len())].clone();
-        let to = self.rng.index(self.nodes.len());
+        let to = self.someone();
+
         match self.rng.below(3) {
             // Sends the datagram to the same node again.
             0 => {}
-            1 => datagram.to_addr = gossip_addr(self.nodes[to].addr),
+            1 => datagram.to_addr = self.nodes[to].address.gossip(),
             // Damages the datagram, so that no key can decrypt it.
             _ => {
                 datagram.keys = 0;
-                datagram.to_addr = gossip_addr(self.nodes[to].addr);
+                datagram.to_addr = self.nodes[to].address.gossip();
             }
         }
         self.tally.fault("outsider");
-        self.later(MS, Happening::Datagram(Box::new(datagram)));
+        self.deliver_after(OUTSIDER_LATENCY, datagram);
     }
 
-    fn act_with_key(&mut self) {
-        let as_whom = self.rng.index(self.nodes.len());
-        let to = self.rng.index(self.nodes.len());
-        let is_awake = self.process(to).is_some_and(|p| p.paused + p.stalled == 0);
-        if as_whom == to || !is_awake {
+    fn attack_with_key(&mut self) {
+        let as_whom = self.someone();
+        let to = self.someone();
+        let can_decrypt = self.process(to).is_some_and(|process| {
+            process.keys != 0 && process.cluster.swim.member(&name_of(as_whom)).is_some()
+        });
+        if as_whom == to || !self.is_awake(to) || !can_decrypt {
             return;
         }
-        let member = self
-            .cluster(to)
-            .and_then(|c| c.swim.member(&name_of(as_whom)).map(|_| ()));
-        if member.is_none() || self.process(to).is_some_and(|p| p.keys == 0) {
-            return;
-        }
-        let message = self.invent(None);
+
+        let message = self.invent_message(None);
         self.tally.fault("key_holder");
-        self.take_message(to, as_whom, &message.encode());
+        self.receive_gossip(to, as_whom, &message.encode());
     }
 
-    fn act_inside(&mut self, node: usize) {
-        self.nodes[node].hostile = true;
-        let to = self.rng.index(self.nodes.len());
-        let is_awake = self
-            .process(node)
-            .is_some_and(|p| p.paused + p.stalled == 0);
-        if to == node || !is_awake {
+    fn attack_from_inside(&mut self, node: usize) {
+        self.nodes[node].is_hostile = true;
+        let to = self.someone();
+        if to == node || !self.is_awake(node) {
             return;
         }
-        let message = self.invent(Some(node));
+
+        let message = self.invent_message(Some(node));
         self.tally.fault("insider");
-        let to_addr = gossip_addr(self.nodes[to].addr);
-        self.send_as(node, to_addr, &message.encode());
+        self.seal_and_send(node, self.nodes[to].address.gossip(), &message.encode());
     }
 
     fn someone(&mut self) -> usize {
         self.rng.index(self.nodes.len())
     }
 
-    /// Returns a record number (incarnation) for a false accusation. Most often, it is the number of the accused node's
-    /// current record.
-    fn some_incarnation(&mut self, of: usize) -> u64 {
+    /// Creates a harmful message. If `insider` names a node, the message contains valid signatures of this node where
+    /// possible.
+    fn invent_message(&mut self, insider: Option<usize>) -> Message {
+        let about = self.someone();
+        let accusation = self.invent_accusation(insider, about);
+
+        let mut message = Message {
+            body: Body::Gossip,
+            statements: Vec::new(),
+            records: Vec::new(),
+            events: Vec::new(),
+            certificates: Vec::new(),
+        };
+        match self.rng.below(9) {
+            0..=2 => message.statements.push(Statement::Suspect(accusation)),
+            3 => message.statements.push(Statement::Dead(accusation)),
+            4 => message
+                .statements
+                .push(self.invent_forced_leave(insider, accusation)),
+            5 => message.records.extend(self.invent_record(insider, about)),
+            6 => message.body = self.invent_probe(about),
+            7 => message.statements = self.accuse_everybody(&accusation.accuser),
+            _ => message.events.extend(self.invent_event(insider)),
+        }
+        message
+    }
+
+    fn invent_accusation(&mut self, insider: Option<usize>, about: usize) -> Accusation {
+        let mut accuser = self.someone();
+        let incarnation = self.invent_incarnation(about);
+        if let Some(insider) = insider
+            && self.rng.one_in(2)
+        {
+            accuser = insider;
+        }
+        Accusation {
+            node: name_of(about),
+            incarnation,
+            accuser: name_of(accuser),
+        }
+    }
+
+    /// Returns an incarnation for a false accusation. Most often, it is that of the accused node's current record.
+    fn invent_incarnation(&mut self, of: usize) -> u64 {
         let real = self
             .cluster(of)
-            .map_or(1, |c| c.swim.me().record.incarnation);
+            .map_or(1, |cluster| cluster.swim.me().record.incarnation);
         match self.rng.below(8) {
             0 => u64::MAX,
             1 => u64::MAX - 1,
@@ -119,148 +184,95 @@ impl World {
         }
     }
 
-    /// Creates a harmful message. If `insider` names a node, the message contains valid signatures of this node where
-    /// possible.
-    fn invent(&mut self, insider: Option<usize>) -> Message {
-        let mut message = Message {
-            body: Body::Gossip,
-            statements: Vec::new(),
-            records: Vec::new(),
-            events: Vec::new(),
-            certificates: Vec::new(),
-        };
-        let about = self.someone();
-        let accuser = name_of(self.someone());
-        let accusation = Accusation {
-            node: name_of(about),
-            incarnation: self.some_incarnation(about),
-            accuser: match insider {
-                Some(node) if self.rng.below(2) == 0 => name_of(node),
-                Some(_) | None => accuser,
-            },
-        };
-        match self.rng.below(9) {
-            8 => message.events.extend(self.event_to_show(insider)),
-            0..=2 => message.statements.push(Statement::Suspect(accusation)),
-            3 => message.statements.push(Statement::Dead(accusation)),
-            4 => {
-                let issuer = insider.map_or_else(|| name_of(about), name_of);
-                let mut forced = ForcedLeave {
-                    node: accusation.node,
-                    incarnation: accusation.incarnation,
-                    issuer: issuer.clone(),
-                    signature: vec![7; 71],
-                };
-                if insider.is_some() {
-                    forced.signature = self.registry.sign_forced(&forced);
-                    self.truth.forces(issuer, forced.node.clone());
-                }
-                message.statements.push(Statement::ForcedLeave(forced));
-            }
-            5 => message.records.extend(self.record_to_show(insider, about)),
-            6 => {
-                let seq = self.rng.u64() as u32;
-                message.body = match self.rng.below(4) {
-                    0 => Body::Ping {
-                        seq,
-                        target: name_of(about),
-                    },
-                    1 => Body::PingReq {
-                        seq,
-                        target: name_of(about),
-                    },
-                    2 => Body::Ack { seq },
-                    _ => Body::Nack { seq },
-                };
-            }
-            _ => {
-                for other in 0..self.nodes.len().min(40) {
-                    let incarnation = self.some_incarnation(other);
-                    message.statements.push(Statement::Suspect(Accusation {
-                        node: name_of(other),
-                        incarnation,
-                        accuser: accusation.accuser.clone(),
-                    }));
-                }
-            }
+    fn accuse_everybody(&mut self, accuser: &NodeId) -> Vec<Statement> {
+        let mut statements = Vec::new();
+        for node in 0..self.nodes.len().min(MAX_ACCUSED) {
+            statements.push(Statement::Suspect(Accusation {
+                node: name_of(node),
+                incarnation: self.invent_incarnation(node),
+                accuser: accuser.clone(),
+            }));
         }
-        message
+        statements
+    }
+
+    fn invent_forced_leave(&mut self, insider: Option<usize>, accusation: Accusation) -> Statement {
+        let mut forced = forged_leave(accusation.node, accusation.incarnation, 7);
+        if let Some(insider) = insider {
+            forced.issuer = name_of(insider);
+            forced.signature = self.registry.sign_forced(&forced);
+            self.truth.on_forced(&forced);
+        }
+        Statement::ForcedLeave(forced)
+    }
+
+    fn invent_probe(&mut self, about: usize) -> Body {
+        let seq = self.rng.u64() as u32;
+        let target = name_of(about);
+        match self.rng.below(4) {
+            0 => Body::Ping { seq, target },
+            1 => Body::PingReq { seq, target },
+            2 => Body::Ack { seq },
+            _ => Body::Nack { seq },
+        }
     }
 
     /// Returns a harmful record: the insider's own one with extreme values, an old one of another node, or a forged
     /// one.
-    fn record_to_show(&mut self, insider: Option<usize>, about: usize) -> Option<SignedRecord> {
-        if let Some(node) = insider
-            && self.rng.below(2) == 0
+    fn invent_record(&mut self, insider: Option<usize>, about: usize) -> Option<SignedRecord> {
+        if let Some(insider) = insider
+            && self.rng.one_in(2)
         {
-            let mut record = self.cluster(node)?.swim.me().record.clone();
-            let step = [1, 2, 1 << 20, 1 << 47, 1 << 49, u64::MAX][self.rng.index(6)];
-            record.incarnation = record.incarnation.saturating_add(step);
-            match self.rng.below(5) {
-                0 => {
-                    let addr = self.nodes[about].addr;
-                    record.quic_addr = quic_addr(addr);
-                    record.gossip_addr = gossip_addr(addr);
-                }
-                1 => record.left = true,
-                2 => {
-                    record.tags = BTreeMap::from([("x".to_owned(), "y".repeat(200))]);
-                }
-                _ => {}
-            }
+            return self.sign_extreme_record(insider, about);
+        }
+
+        let mut record = self.truth.some_record(about, self.rng.u64())?;
+        if self.rng.one_in(2) {
+            // This record has a valid signature, but is usually out of date.
             return Some(self.registry.sign(record).signed.clone());
         }
-        let real = self.truth.some_record(about, self.rng.u64())?;
-        if self.rng.below(2) == 0 {
-            // This record has a valid signature, but is usually out of date.
-            return Some(self.registry.sign(real).signed.clone());
-        }
-        let forged = Record {
-            incarnation: real.incarnation.saturating_add(1),
-            ..real
-        };
+        record.incarnation = record.incarnation.saturating_add(1);
         Some(SignedRecord {
-            payload: forged.encode(),
-            signature: vec![9; 71],
+            payload: record.encode(),
+            signature: vec![9; SIGNATURE_BYTES],
         })
     }
 
-    /// Returns a harmful event: the insider's own one with extreme values, an old one of another node, or a forged one.
-    fn event_to_show(&mut self, insider: Option<usize>) -> Option<SignedEvent> {
-        const LAMPORTS: [u64; 6] = [0, 1, 1 << 32, 1 << 33, 1 << 62, u64::MAX];
-        if let Some(node) = insider
-            && self.rng.below(2) == 0
-        {
-            let boot = match self.rng.below(4) {
-                0 => BootId([7; 16]),
-                _ => self.process(node)?.boot,
-            };
-            let number = match self.rng.below(20) {
-                0 => u64::MAX,
-                _ => 1 + self.rng.below(200),
-            };
-            let event = UserEvent {
-                origin: name_of(node),
-                boot,
-                number,
-                lamport: LAMPORTS[self.rng.index(LAMPORTS.len())],
-                name: "lie".to_owned(),
-                payload: self.rng.u64().to_be_bytes().to_vec(),
-                query: None,
-            };
-            return Some(self.registry.sign_event(event).signed);
+    fn sign_extreme_record(&mut self, insider: usize, victim: usize) -> Option<SignedRecord> {
+        let mut record = self.cluster(insider)?.swim.me().record.clone();
+        let step = self.rng.pick(&[1, 2, 1 << 20, 1 << 47, 1 << 49, u64::MAX]);
+        record.incarnation = record.incarnation.saturating_add(step);
+
+        match self.rng.below(5) {
+            0 => {
+                record.quic_addr = self.nodes[victim].address.quic();
+                record.gossip_addr = self.nodes[victim].address.gossip();
+            }
+            1 => record.left = true,
+            2 => record.tags = BTreeMap::from([("x".to_owned(), "y".repeat(200))]),
+            _ => {}
         }
-        let number = self.rng.u64();
-        let real = self.registry.some_event(number)?.clone();
+        Some(self.registry.sign(record).signed.clone())
+    }
+
+    /// Returns a harmful event: the insider's own one with extreme values, an old one of another node, or a forged one.
+    fn invent_event(&mut self, insider: Option<usize>) -> Option<SignedEvent> {
+        if let Some(insider) = insider
+            && self.rng.one_in(2)
+        {
+            return self.sign_extreme_event(insider);
+        }
+
+        let real = self.registry.some_event(self.rng.u64())?.clone();
         let mut event = UserEvent::decode(&real.payload).ok()?;
         match self.rng.below(6) {
             0 => event.payload = b"forged".to_vec(),
             1 => event.number = event.number.saturating_add(1),
             2 => event.lamport = u64::MAX,
             3 => {
-                let whom = self.someone();
-                event.origin = name_of(whom);
-                event.boot = self.process(whom)?.boot;
+                let origin = self.someone();
+                event.origin = name_of(origin);
+                event.boot = self.process(origin)?.boot;
             }
             _ => return Some(real),
         }
@@ -270,43 +282,78 @@ impl World {
         })
     }
 
-    /// Puts false numbers into an event clock that the insider sends. Such a clock tells the receiver which events of
-    /// the sender are too old. The receiver refuses these events.
-    pub(crate) fn false_clock(&mut self, clock: EventClock) -> EventClock {
-        let absurd = [0, 1 << 32, 1 << 33, u64::MAX];
-        EventClock {
-            lamport: absurd[self.rng.index(4)],
-            number: absurd[self.rng.index(4)],
-            ..clock
-        }
+    fn sign_extreme_event(&mut self, insider: usize) -> Option<SignedEvent> {
+        let boot = if self.rng.one_in(4) {
+            BootId([7; 16])
+        } else {
+            self.process(insider)?.boot
+        };
+        let number = if self.rng.one_in(20) {
+            u64::MAX
+        } else {
+            self.rng.within(1..201)
+        };
+
+        let event = UserEvent {
+            origin: name_of(insider),
+            boot,
+            number,
+            lamport: self.rng.pick(&[0, 1, 1 << 32, 1 << 33, 1 << 62, u64::MAX]),
+            name: "lie".to_owned(),
+            payload: self.rng.u64().to_be_bytes().to_vec(),
+            query: None,
+        };
+        Some(self.registry.sign_event(event).signed)
     }
 
-    /// Falsifies the half of a sync that the insider is about to send. All members in the list become dead, suspect or
-    /// left. Some members are removed from the list. The insider also claims to know what nobody knows.
-    pub(crate) fn lie(&mut self, entries: &mut Vec<SyncEntry>, marks: &mut Vec<u64>) {
-        if !marks.is_empty() {
-            marks.retain(|_| self.rng.below(2) == 0);
-            marks.push(self.rng.u64());
+    // ---- what the insider sends on its connections
+
+    /// Puts false numbers into an event clock. Such a clock tells the receiver which events of the sender are too old.
+    /// The receiver refuses these events.
+    pub(super) fn falsify_clock(&mut self, clock: &mut EventClock) {
+        const ABSURD: &[u64] = &[0, 1 << 32, 1 << 33, u64::MAX];
+        clock.lamport = self.rng.pick(ABSURD);
+        clock.number = self.rng.pick(ABSURD);
+    }
+
+    /// Falsifies one half of a sync. All members in the list become dead, suspect or left, and some are removed. The
+    /// insider also claims to know what nobody knows.
+    pub(super) fn falsify_sync(&mut self, kind: &mut SyncKind, entries: &mut Vec<SyncEntry>) {
+        if let SyncKind::Request(known) = kind
+            && !known.marks.is_empty()
+        {
+            known.marks.retain(|_| self.rng.one_in(2));
+            known.marks.push(self.rng.u64());
         }
-        let lies = [
+
+        let status = self.rng.pick(&[
             MemberStatus::Dead,
             MemberStatus::Suspect,
             MemberStatus::Left,
-        ];
-        let status = lies[self.rng.index(3)];
+        ]);
         for entry in entries.iter_mut() {
             entry.status = status;
-            if self.rng.below(8) == 0 {
-                let node = entry.record.record.node.clone();
-                entry.forced = Some(Box::new(ForcedLeave {
-                    issuer: node.clone(),
-                    node,
-                    incarnation: entry.record.record.incarnation,
-                    signature: vec![8; 71],
-                }));
+            if self.rng.one_in(8) {
+                let record = &entry.record.record;
+                entry.forced = Some(Box::new(forged_leave(
+                    record.node.clone(),
+                    record.incarnation,
+                    8,
+                )));
             }
         }
-        let keep = self.rng.below(10);
-        entries.retain(|_| self.rng.below(10) >= keep / 2);
+
+        let tenths_removed = self.rng.below(10) / 2;
+        entries.retain(|_| self.rng.below(10) >= tenths_removed);
+    }
+}
+
+/// Returns the claim that a member has forced itself out. Its signature consists of the byte `filler`.
+fn forged_leave(node: NodeId, incarnation: u64, filler: u8) -> ForcedLeave {
+    ForcedLeave {
+        issuer: node.clone(),
+        node,
+        incarnation,
+        signature: vec![filler; SIGNATURE_BYTES],
     }
 }

@@ -1,91 +1,69 @@
-//! Simulates whole clusters. The same seed always gives exactly the same run.
+//! Whole clusters: membership, connections, user events and shared state together.
 //!
-//! - `script` describes the events of a run, and `generate` creates a random script from a seed.
-//! - `world` and the modules that it uses play a script.
-//! - `check` tests the safety rules after every step, and `mesh_rules` those for dials.
-//!   `run` tests that the nodes agree at the end.
-//! - `sharing` runs shared state on the nodes, and `completeness` tests what they say about their views.
-//! - `campaign` plays many scripts, `tally` counts what happened, and `shrink` makes a failing
-//!   script shorter.
-//! - `credentials`, `leases` and `state` are simulations of their own, for those cores.
-//! - `planted` puts known bugs into the code under test.
+//! A node is a `Cluster`, the code of nodosum that decides about members and connections. The simulation does the rest:
+//! it decrypts datagrams, checks signatures, dials, and delivers messages.
 //!
-//! The simulation has its own time. Only `campaign` measures real time.
+//! - `script` describes a run, generates one from a seed, and simplifies one that fails.
+//! - `simulation` holds the state of a run, and `event` hands out what the clock brings. `driver` does for each `node`
+//!   what the reactor does for a real one.
+//! - `datagrams`, `connections` and `records` carry and verify what the nodes send.
+//! - `acts` plays the steps of the script, with `lifecycle`, `freeze`, `overlap`, `conditions` and `hostile`.
+//! - `applications` and `sharing` use the nodes, for user events and for shared state.
+//! - `check` has the safety rules, which hold after every step. `ending` has what must be true after the faults.
 
 mod acts;
 mod applications;
 mod check;
-mod completeness;
 mod conditions;
 mod connections;
 mod coverage;
-mod generate;
+mod datagrams;
+mod draw;
+mod driver;
+mod ending;
+mod event;
+mod freeze;
 mod hostile;
-mod mesh_rules;
-mod network;
+mod lifecycle;
+mod node;
 mod overlap;
-mod run;
+mod records;
 mod script;
 mod sharing;
-mod shrink;
-mod tally;
-mod world;
+mod simulation;
+mod trace;
 
-use crate::sim::{self, Group, queue, signatures as registry};
+use std::ops::RangeInclusive;
+
 pub use script::Script;
+use simulation::Simulation;
+
+use crate::sim::{Coverage, Outcome, World, shrink::Shrinker};
 
 #[derive(Default)]
 pub struct ClusterWorld {
-    pub nodes: Option<std::ops::RangeInclusive<usize>>,
+    /// Limits the size of the generated clusters.
+    pub nodes: Option<RangeInclusive<usize>>,
 }
 
-impl sim::Script for Script {
-    fn fault_count(&self) -> usize {
-        self.acts.len()
-    }
-    fn remove_faults(&mut self, range: std::ops::Range<usize>) {
-        self.acts.drain(range);
-    }
-}
-
-impl sim::World for ClusterWorld {
+impl World for ClusterWorld {
     type Script = Script;
+
     const NAME: &'static str = "sim";
-    const COVERAGE: sim::Coverage = coverage::COVERAGE;
+    const COVERAGE: Coverage = coverage::COVERAGE;
 
     fn generate(&self, seed: u64) -> Script {
-        generate::generate(seed, self.nodes.as_ref().map(|it| (*it.start(), *it.end())))
+        script::generate(seed, self.nodes.as_ref())
     }
 
-    fn run(&self, script: &Script, verbose: bool) -> sim::Outcome {
-        let old = run::run(
-            script.clone(),
-            world::Options {
-                verbose,
-                ..world::Options::of(script)
-            },
-        );
-        let mut tally = sim::Tally::default();
-        let t = &old.tally;
-        for (group, table) in
-            Group::ALL
-                .into_iter()
-                .zip([&t.transitions, &t.faults, &t.acts, &t.counts])
-        {
-            for (name, number) in table {
-                tally.add(group, name, *number);
-            }
-        }
-        sim::Outcome {
-            violation: old.violation,
-            tally,
-            events: old.events,
-            node_time: std::time::Duration::from_secs(t.node_seconds),
-            trace: old.hash,
-            recovery: old.agreed_after.map(|took| sim::Recovery {
-                took,
-                limit: old.bound,
-            }),
-        }
+    fn run(&self, script: &Script, verbose: bool) -> Outcome {
+        let mut simulation = Simulation::new(script.clone(), verbose);
+        simulation.run_until(script.faults_end);
+        let recovery = simulation.play_ending();
+        simulation.into_outcome(recovery)
+    }
+
+    fn simplify(&self, shrinker: &mut Shrinker<'_, Self>) {
+        script::simplify(shrinker);
     }
 }

@@ -5,39 +5,46 @@
 //!
 //! The rule: if nothing else is wrong, soon no node that is connected to the new process lists it as left.
 
+use std::time::Duration;
+
 use nodosum::MemberStatus;
 
 use super::{
-    script::{Memory, What},
-    world::{Fate, Happening, World, name_of},
+    event::Event,
+    node::{Fate, name_of},
+    script::{Act, Kind, Memory},
+    simulation::Simulation,
 };
 
 /// The number of probe intervals after the end of the old process in which all nodes must know the new one.
 const KNOWN_AFTER: u32 = 10;
 
-impl World {
+/// Returns how many slots these acts need beside those of the nodes.
+pub(super) fn spare_slots(acts: &[Act]) -> usize {
+    acts.iter()
+        .filter(|act| matches!(act.kind, Kind::Overlap { .. }))
+        .count()
+}
+
+impl Simulation {
     /// Returns the index of the node whose name the process in `slot` has.
     pub(super) fn identity(&self, slot: usize) -> usize {
-        self.index_of(&self.nodes[slot].name)
+        self.node_named(&self.nodes[slot].name)
             .expect("each slot has the name of a node")
     }
 
     pub(super) fn start_twin(&mut self, act: usize, node: usize) {
-        let is_running = self
-            .process(node)
-            .is_some_and(|it| !it.leaving && !it.exiting);
-        if !is_running || self.nodes[node].twin.is_some() {
+        if !self.is_running(node) || self.nodes[node].twin.is_some() {
             return;
         }
 
-        let earlier = &self.script.acts[..act];
-        let slot = self.script.nodes + earlier.iter().filter(|it| it.what.needs_slot()).count();
+        let slot = self.script.nodes + spare_slots(&self.script.acts[..act]);
         self.nodes[slot].name = name_of(node);
         self.nodes[slot].disturbances += 1;
         self.nodes[node].twin = Some(slot);
         self.nodes[node].ended_by = Some(act);
         self.expect_no_more(Some(node));
-        self.start(slot, self.nodes[node].via.clone(), Memory::Lost, false);
+        self.start(slot, self.nodes[node].seeds.clone(), Memory::Lost);
     }
 
     /// Lets the old process leave.
@@ -54,47 +61,39 @@ impl World {
         };
         let spare = &mut self.nodes[slot];
         let mut process = spare.process.take().expect("no act ends a twin");
-        let addr = spare.addr;
-        let clock_ppm = spare.clock_ppm;
+        let address = spare.address;
+        let drift = spare.drift;
         spare.name = name_of(slot);
         spare.fate = Fate::Unborn;
 
         let life = self.nodes[node].lives + 1;
         process.life = life;
         process.timer_at = None;
-        self.truth.born(node, &process.cluster.swim.me().record);
-        for end in self.conns.iter_mut().flat_map(|conn| &mut conn.ends) {
-            if end.node == slot {
-                end.node = node;
-                end.life = life;
-            }
-        }
+        self.truth
+            .on_started(node, &process.cluster.swim.me().record);
+        self.connections.reassign(slot, node, life);
 
-        self.addresses[addr as usize] = node;
+        self.address_owners[address.0] = node;
         let state = &mut self.nodes[node];
         state.lives = life;
-        state.addr = addr;
-        state.clock_ppm = clock_ppm;
+        state.address = address;
+        state.drift = drift;
         state.fate = Fate::Running;
         state.ended_by = None;
         state.process = Some(process);
 
         self.tally.count("twins_promoted");
-        self.later(0, Happening::PingTick { node, life });
-        let delay = self.options.swim.probe_interval * KNOWN_AFTER;
-        self.later(delay.as_nanos() as u64, Happening::Replaced { node, life });
+        self.clock
+            .schedule_after(Duration::ZERO, Event::PingTick { node, life });
+        let delay = self.config.swim.probe_interval * KNOWN_AFTER;
+        self.clock
+            .schedule_after(delay, Event::Replaced { node, life });
         self.settle(node);
     }
 
     /// Checks that the nodes know the process that has replaced another.
     pub(super) fn check_replaced(&mut self, node: usize, life: u32) {
-        let is_harmless = |what: &What| {
-            matches!(
-                what,
-                What::Start { .. } | What::Overlap { .. } | What::Tags { .. } | What::Emit { .. }
-            )
-        };
-        let has_faults = self.script.acts.iter().any(|act| !is_harmless(&act.what));
+        let has_faults = self.script.acts.iter().any(|act| is_fault(&act.kind));
         if has_faults || self.life(node) != Some(life) || self.nodes[node].twin.is_some() {
             return;
         }
@@ -119,4 +118,11 @@ impl World {
             }
         }
     }
+}
+
+fn is_fault(kind: &Kind) -> bool {
+    !matches!(
+        kind,
+        Kind::Start { .. } | Kind::Overlap { .. } | Kind::Tags { .. } | Kind::Emit { .. }
+    )
 }

@@ -1,4 +1,4 @@
-//! Runs the real shared state on the simulated nodes, above their real membership. `completeness` has the rules.
+//! Runs the real shared state on the simulated nodes, above their real membership. `check::completeness` has the rules.
 //!
 //! A few nodes of each cluster write: most of them before their start, and then now and then until the faults end.
 
@@ -11,12 +11,8 @@ use nodosum::{
     wire::{control::Control, state::StateFrame},
 };
 
-use super::{
-    check::index_of,
-    completeness::Expectations,
-    connections::Wire,
-    world::{MS, World},
-};
+use super::{check::Expectations, connections::Payload, node::index_of, simulation::Simulation};
+use crate::sim::network::chance;
 
 /// The number of nodes that write. Each map costs every node of the cluster a fetch.
 const WRITERS: usize = 4;
@@ -24,8 +20,11 @@ const WRITERS: usize = 4;
 /// A writer writes at this percentage of its pings.
 const WRITE_PERCENT: u64 = 10;
 
+/// This percentage of the writers' processes begins without a map.
+const EMPTY_START_PERCENT: u64 = 20;
+
 /// The shared state of one process.
-pub(crate) struct Sharing {
+pub(super) struct Sharing {
     pub(super) core: Replicator,
     pub(super) own: Map,
     /// What the process last said about its view.
@@ -93,7 +92,7 @@ fn is_kept(cluster: &Cluster, node: &NodeId) -> bool {
     cluster.mesh.peer(node).is_some_and(|peer| peer.is_kept)
 }
 
-/// The members of a node, as shared state sees them. `sim/state` plays false signatures.
+/// The members of a node, as shared state sees them. The world `state` plays false signatures.
 struct Table<'a>(&'a Cluster);
 
 impl Members for Table<'_> {
@@ -118,34 +117,35 @@ impl Members for Table<'_> {
     }
 }
 
-impl World {
+impl Simulation {
     /// Returns true if the node with this name's index writes. These are the first seed, and nodes spread over the rest.
     fn is_writer(&self, node: usize) -> bool {
         let step = self.script.nodes.div_ceil(WRITERS);
-        self.options.checked && node.is_multiple_of(step) && !self.script.is_old(node)
+        node.is_multiple_of(step) && !self.script.is_old(node)
     }
 
     /// Lets a new process write, unless it is one of those that begin without a map.
     pub(super) fn write_before_start(&mut self, node: usize) {
-        if self.is_writer(self.identity(node)) && !self.chance(20) {
+        if self.is_writer(self.identity(node)) && !chance(&mut self.rng, EMPTY_START_PERCENT) {
             self.write(node);
         }
     }
 
     pub(super) fn write_now_and_then(&mut self, node: usize) {
-        let has_faults = self.now < self.script.faults_end_ms * MS;
-        if has_faults && self.is_writer(self.identity(node)) && self.chance(WRITE_PERCENT) {
+        let has_faults = self.now() < self.script.faults_end;
+        if has_faults && self.is_writer(self.identity(node)) && chance(&mut self.rng, WRITE_PERCENT)
+        {
             self.write(node);
             self.settle(node);
         }
     }
 
     fn write(&mut self, node: usize) {
-        let value = Bytes::from(self.now.to_string());
+        let value = Bytes::from(self.now().as_nanos().to_string());
         let Some(process) = &mut self.nodes[node].process else {
             return;
         };
-        if process.leaving || process.exiting {
+        if process.is_stopping() {
             return;
         }
 
@@ -169,12 +169,15 @@ impl World {
 
     /// Sends the next frame of shared state. Returns false if there is none.
     pub(super) fn send_state(&mut self, node: usize) -> bool {
-        let process = self.nodes[node].process.as_mut();
-        let Some((connection, frame)) = process.and_then(|it| it.state.core.poll_transmit()) else {
+        let Some(process) = self.process_mut(node) else {
             return false;
         };
+        let Some((connection, frame)) = process.state.core.poll_transmit() else {
+            return false;
+        };
+
         let frames = vec![Control::State(Box::new(frame))];
-        self.send_frame(node, connection, Wire::Frames(frames));
+        self.send_message(node, connection, Payload::Frames(frames));
         true
     }
 }

@@ -1,9 +1,9 @@
 //! Checks that a view of the shared state calls itself complete only if it is.
 //!
-//! 1. A complete view holds the map of every member that was alive and reachable throughout the life of its process. That
-//!    is a member that nobody has taken for dead in that time, and that the process could learn of: from a seed whose
-//!    dial and connection have not failed, or from its own roster. A seed that a peer lists is reachable only if it
-//!    answers within a second. In a large cluster, a busy seed sends only the names of most members, which have 10 s
+//! 1. A complete view holds the map of every member that was alive and reachable throughout the life of its process.
+//!    That is a member that nobody has taken for dead in that time, and that the process could learn of: from a seed
+//!    whose dial and connection have not failed, or from its own roster. A seed that a peer lists is reachable only if
+//!    it answers within a second. In a large cluster, a busy seed sends only the names of most members, which have 10 s
 //!    to arrive.
 //! 2. It also holds each map that it has held before, as long as it lists that process as living. This ends when it
 //!    forgets a member that announces no state.
@@ -11,27 +11,31 @@
 //! 4. After the faults, every view becomes complete, and has the last version of each map. A node that has lost half of
 //!    its members at once needs an operator for that, who forces them out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use nodosum::{
-    BootId, Incomplete, MemberStatus, NoContact,
+    BootId, Incomplete, MemberStatus, NoContact, NodeId,
     unversioned::{cluster::Event, membership, mesh, record::Record, roster::Image},
 };
 
-use super::{
-    check::index_of,
-    script::{Hostility, What},
-    world::{MS, Process, SEC, World, name_of},
+use super::Verdict;
+use crate::worlds::cluster::{
+    ending::POLL,
+    node::{Process, index_of, name_of},
+    simulation::Simulation,
 };
 
 /// How long a node waits for members that it remembers, or knows only from an offer. Its clock may run a little fast.
-const AWAITED_FOR: u64 = 9 * SEC;
+const AWAITED_FOR: Duration = Duration::from_secs(9);
 
 /// How long a node waits for a seed that a peer lists. Again, its clock may run fast.
-const LISTED_SEED_AWAITED_FOR: u64 = 900 * MS;
+const LISTED_SEED_AWAITED_FOR: Duration = Duration::from_millis(900);
 
 /// The time after the agreement on the members in which all views must become complete.
-const COMPLETE_WITHIN: u64 = 90 * SEC;
+const COMPLETE_WITHIN: Duration = Duration::from_secs(90);
 
 /// How a new process can learn of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,16 +64,16 @@ pub(crate) struct Expectations {
 }
 
 impl Expectations {
-    pub(super) fn note_held(&mut self, member: usize, boot: BootId) {
+    pub(crate) fn note_held(&mut self, member: usize, boot: BootId) {
         self.held.insert(member, boot);
     }
 
-    pub(super) fn note_answered(&mut self, peer: usize) {
+    pub(crate) fn note_answered(&mut self, peer: usize) {
         self.answered.insert(peer);
     }
 
     /// Notes that a dial of `peer` has failed, or that the connection to it has ended.
-    pub(super) fn note_unreachable(&mut self, peer: usize) {
+    fn note_unreachable(&mut self, peer: usize) {
         self.from_the_start.retain(|it| match it.route {
             Route::Seed(seed) => seed != peer,
             Route::Roster => it.member != peer,
@@ -77,10 +81,10 @@ impl Expectations {
     }
 }
 
-impl World {
+impl Simulation {
     /// Notes the maps that a process must get which starts now, with the roster `image`.
-    pub(super) fn expect_maps(&mut self, node: usize, image: Option<&Image>) {
-        if !self.options.checked || self.has_insider() || self.script.is_old(self.identity(node)) {
+    pub(crate) fn expect_maps(&mut self, node: usize, image: Option<&Image>) {
+        if self.script.has_insider() || self.script.is_old(self.identity(node)) {
             return;
         }
 
@@ -93,12 +97,13 @@ impl World {
                 continue;
             }
             let boot = owner.boot;
-            let routes = self.routes_to(node, owner, image).into_iter();
-            expected.extend(routes.map(|route| Expected {
-                member,
-                boot,
-                route,
-            }));
+            for route in self.routes_to(node, owner, image) {
+                expected.push(Expected {
+                    member,
+                    boot,
+                    route,
+                });
+            }
         }
 
         if let Some(process) = &mut self.nodes[node].process {
@@ -111,32 +116,36 @@ impl World {
         let mut routes = Vec::new();
 
         // One name for all seeds leads to any of them.
-        let seeds = self.nodes[node].via.iter();
-        for seed in seeds.filter(|seed| *seed != self.identity(node) && !self.script.has_one_name())
-        {
-            let Some(process) = self.process(seed) else {
-                continue;
-            };
-            let is_announced = process.cluster.announced_state(&own.node) != Some(0);
-            let replica = process.state.core.replica(&own.node);
-            if is_announced
-                && replica.is_some_and(|it| it.boot == own.boot)
-                && !self.is_taken_for_gone(seed)
-            {
-                routes.push(Route::Seed(seed));
+        if !self.script.has_one_name() {
+            for seed in self.nodes[node].seeds.iter() {
+                if seed != self.identity(node) && self.offers_map(seed, own) {
+                    routes.push(Route::Seed(seed));
+                }
             }
         }
 
         for entry in image.iter().flat_map(|image| &image.entries) {
-            let is_same = |saved: &Record| {
-                saved.boot == own.boot && saved.state_version.is_some_and(|it| it > 0)
-            };
-            let saved = self.registry.find(&entry.record);
-            if entry.status == MemberStatus::Alive && saved.is_some_and(|it| is_same(&it.record)) {
+            if entry.status == MemberStatus::Alive
+                && let Some(saved) = self.registry.find(&entry.record)
+                && saved.record.boot == own.boot
+                && saved
+                    .record
+                    .state_version
+                    .is_some_and(|version| version > 0)
+            {
                 routes.push(Route::Roster);
             }
         }
         routes
+    }
+
+    /// Returns whether a seed holds the map of the process with the record `owner`, and would say so.
+    fn offers_map(&self, seed: usize, owner: &Record) -> bool {
+        let Some(process) = self.process(seed) else {
+            return false;
+        };
+        let is_announced = process.cluster.announced_state(&owner.node) != Some(0);
+        is_announced && holds_map(process, &owner.node, owner.boot) && !self.is_taken_for_gone(seed)
     }
 
     /// Returns true if some node lists the running process of `member` as gone, or lists another process.
@@ -146,11 +155,6 @@ impl World {
         (0..self.nodes.len())
             .filter_map(|other| self.cluster(other))
             .any(|it| it.swim.member(&name).is_some() && it.living_process(&name) != boot)
-    }
-
-    fn has_insider(&self) -> bool {
-        let mut acts = self.script.acts.iter();
-        acts.any(|act| matches!(act.what, What::Hostile(Hostility::Insider(_))))
     }
 
     /// Adapts the expectations to an event of `node`.
@@ -203,14 +207,14 @@ impl World {
         }
     }
 
-    pub(super) fn note_unreachable(&mut self, node: usize, peer: Option<usize>) {
+    pub(crate) fn note_unreachable(&mut self, node: usize, peer: Option<usize>) {
         if let (Some(process), Some(peer)) = (&mut self.nodes[node].process, peer) {
             process.state.expected.note_unreachable(peer);
         }
     }
 
     /// Releases all processes from holding the map of a member, and from learning of others through it.
-    pub(super) fn expect_no_more(&mut self, member: Option<usize>) {
+    pub(crate) fn expect_no_more(&mut self, member: Option<usize>) {
         let Some(member) = member else {
             return;
         };
@@ -223,74 +227,75 @@ impl World {
     fn is_isolated(&self, node: usize) -> bool {
         (0..self.nodes.len()).all(|other| {
             other == node
-                || (self.conditions.is_blocked(node, other)
-                    && self.conditions.is_blocked(other, node))
+                || (self.network.is_blocked(node, other) && self.network.is_blocked(other, node))
         })
     }
 
     /// Checks the rules 1 to 3 after a step of `node`.
-    pub(super) fn check_view(&mut self, node: usize) {
-        let is_cut_off = self
-            .process(node)
-            .is_some_and(|it| it.state.expected.lost_in_isolation.is_some())
-            && self.is_isolated(node);
-        let Some(process) = &mut self.nodes[node].process else {
-            return;
-        };
-        if !is_cut_off {
-            process.state.expected.lost_in_isolation = None;
+    pub(super) fn check_view(&mut self, node: usize) -> Verdict {
+        if self
+            .observed(node)
+            .state
+            .expected
+            .lost_in_isolation
+            .is_some()
+            && !self.is_isolated(node)
+        {
+            self.observed_mut(node).state.expected.lost_in_isolation = None;
         }
-        if self.now > process.observer.born_at + LISTED_SEED_AWAITED_FOR {
-            give_up_on_slow_seeds(process);
-        }
-        if process.state.incomplete.is_some() {
-            return;
+        if self.now() > self.observed(node).started_at + LISTED_SEED_AWAITED_FOR {
+            give_up_on_slow_seeds(self.observed_mut(node));
         }
 
-        if let Some(why) = self.process(node).and_then(|it| self.flaw_of(it)) {
-            self.violate(node, &format!("calls its view complete, although {why}"));
+        let process = self.observed(node);
+        if process.state.incomplete.is_none()
+            && let Some(why) = self.flaw_of(process)
+        {
+            return Err(format!("calls its view complete, although {why}"));
         }
+        Ok(())
     }
 
     fn flaw_of(&self, process: &Process) -> Option<String> {
         let expected = &process.state.expected;
-        let holds = |member: usize, boot: BootId| {
-            let replica = process.state.core.replica(&self.nodes[member].name);
-            replica.is_some_and(|it| it.boot == boot)
-        };
 
-        for it in &expected.from_the_start {
-            let is_running = self
-                .process(it.member)
-                .is_some_and(|now| now.boot == it.boot);
-            let may_give_up = it.route == Route::Roster || process.cluster.swim.is_large();
-            let has_given_up = may_give_up && self.now > process.observer.born_at + AWAITED_FOR;
-            if is_running && !has_given_up && !holds(it.member, it.boot) {
-                let member = name_of(it.member);
-                let route = it.route;
-                return Some(format!("it lacks the map of {member}, known by {route:?}"));
+        for &Expected {
+            member,
+            boot,
+            route,
+        } in &expected.from_the_start
+        {
+            let name = &self.nodes[member].name;
+            let is_running = self.process(member).is_some_and(|owner| owner.boot == boot);
+            let may_give_up = route == Route::Roster || process.cluster.swim.is_large();
+            let has_given_up = may_give_up && self.now() > process.started_at + AWAITED_FOR;
+            if is_running && !has_given_up && !holds_map(process, name, boot) {
+                return Some(format!("it lacks the map of {name}, known by {route:?}"));
             }
         }
 
         for (&member, &boot) in &expected.held {
             let name = &self.nodes[member].name;
-            if !holds(member, boot) && process.cluster.living_process(name) == Some(boot) {
+            if !holds_map(process, name, boot) && process.cluster.living_process(name) == Some(boot)
+            {
                 return Some(format!("it has lost the map of the living {name}"));
             }
         }
 
         let lost = name_of(expected.lost_in_isolation?);
-        let status = process.cluster.swim.member(&lost)?.status;
-        (status == MemberStatus::Dead).then(|| format!("it is cut off, and takes {lost} for dead"))
+        if process.cluster.swim.member(&lost)?.status == MemberStatus::Dead {
+            return Some(format!("it is cut off, and takes {lost} for dead"));
+        }
+        None
     }
 
     /// Checks rule 4, after the nodes have agreed on the members.
-    pub(super) fn await_complete_views(&mut self) {
-        if self.has_insider() {
+    pub(crate) fn await_complete_views(&mut self) {
+        if self.script.has_insider() {
             return;
         }
 
-        let deadline = self.now + COMPLETE_WITHIN;
+        let deadline = self.now() + COMPLETE_WITHIN;
         let mut waiting = self.core();
         waiting.retain(|node| !self.script.is_old(*node));
         loop {
@@ -302,22 +307,22 @@ impl World {
             let Some(&node) = waiting.first() else {
                 return;
             };
-            if self.violation.is_some() {
+            if self.has_failed() {
                 return;
             }
-            if self.now >= deadline {
+            if self.now() >= deadline {
                 let why = self.why_unfinished(node).expect("it still waits");
                 self.violate(node, &format!("has no complete view in the end: {why}"));
                 return;
             }
-            self.run_until(self.now + SEC / 2);
+            self.run_for(POLL);
         }
     }
 
     /// Plays the operator of a node that cannot tell whether half of its cluster is gone.
     fn force_out_if_outnumbered(&mut self, node: usize) {
         let core = self.core();
-        let now = self.local(node);
+        let now = self.local_now(node);
         let Some(process) = &mut self.nodes[node].process else {
             return;
         };
@@ -341,20 +346,22 @@ impl World {
     fn why_unfinished(&self, node: usize) -> Option<String> {
         let process = self.process(node)?;
         let core = self.core();
-        let is_cut = |other: &usize| self.is_impaired(node, *other);
+        let mut reachable = core.clone();
+        reachable.retain(|other| !self.is_impaired(node, *other));
+
         match &process.state.incomplete {
             Some(Incomplete::NoContact(NoContact::NoSeedReached)) if core.len() == 1 => {
                 return None;
             }
             // It really reaches at most half of the members.
-            Some(Incomplete::NoContact(NoContact::Minority { .. })) if core.iter().any(is_cut) => {
+            Some(Incomplete::NoContact(NoContact::Minority { .. })) if reachable != core => {
                 return None;
             }
             Some(why) => return Some(why.to_string()),
             None => {}
         }
 
-        for &member in core.iter().filter(|it| !is_cut(it)) {
+        for member in reachable {
             let name = name_of(member);
             let last = self.process(member)?.state.own.version();
             let replica = process.state.core.replica(&name);
@@ -365,6 +372,14 @@ impl World {
         }
         None
     }
+}
+
+fn holds_map(process: &Process, owner: &NodeId, boot: BootId) -> bool {
+    process
+        .state
+        .core
+        .replica(owner)
+        .is_some_and(|replica| replica.boot == boot)
 }
 
 /// Releases a process from asking the seeds that a peer has listed, and that have not answered so far.

@@ -1,0 +1,225 @@
+//! Pings on connections, which check whether a peer is alive.
+//!
+//! The simulation decides at once whether a ping gets an answer. This saves so much time that a run can have a thousand
+//! connections. Unlike a real node, a simulated one pings on all its connections at the same moment.
+
+use std::time::Duration;
+
+use nodosum::{CloseReason, unversioned::membership::Doubt};
+
+use super::{End, EndId, IDLE_TIMEOUT, Phase, Role};
+use crate::worlds::cluster::{event::Event, simulation::Simulation};
+
+const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After so many unanswered pings, a node suspects that the peer is dead.
+const MAX_PINGS_MISSED: u32 = 3;
+
+/// If nothing arrives for this long after a ping, the connection counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+
+/// How long a node keeps a connection after the peer's host has reported a closed port.
+const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a node learns that the other end of a connection no longer exists.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Refusal {
+    /// The peer's host reports it.
+    PortClosed,
+    /// The peer's process does not know the connection.
+    StatelessReset,
+}
+
+/// What comes back for a ping.
+enum Reply {
+    Nothing,
+    Refused(Refusal),
+    /// QUIC acknowledges the packet, but the peer's reactor is frozen.
+    Acknowledged,
+    Answered,
+}
+
+impl Simulation {
+    pub(crate) fn on_ping_tick(&mut self, node: usize, life: u32) {
+        if self.life(node) != Some(life) {
+            return;
+        }
+        let open_ends = self.open_ends(node);
+        self.check_no_sync_is_owed(node);
+        self.write_now_and_then(node);
+
+        for end in open_ends {
+            if self.is_up(end) {
+                self.ping(end);
+            }
+        }
+
+        if let Some(cluster) = self.cluster(node) {
+            let longest = IDLE_TIMEOUT / 3;
+            let interval = cluster.mesh.ping_interval(MIN_PING_INTERVAL, longest);
+            self.check_ping_interval(node, interval, longest);
+            self.clock
+                .schedule_after(interval, Event::PingTick { node, life });
+        }
+    }
+
+    pub(crate) fn ping(&mut self, end: EndId) {
+        if self.now() - self.connections[end].heard_at >= IDLE_TIMEOUT {
+            self.tally.count("idle_timeouts");
+            self.on_down(end, &CloseReason::Idle);
+            return;
+        }
+
+        match self.draw_reply(end) {
+            Reply::Nothing => {
+                self.watch_for_stall(end);
+                self.on_ping_missed(end);
+            }
+            Reply::Refused(refusal) => {
+                self.schedule_refusal(end, refusal);
+                self.watch_for_stall(end);
+                self.on_ping_missed(end);
+            }
+            Reply::Acknowledged => {
+                self.on_ping_acknowledged(end);
+                self.on_ping_missed(end);
+            }
+            Reply::Answered => {
+                self.on_ping_acknowledged(end);
+                self.on_ping_answered(end);
+            }
+        }
+    }
+
+    fn draw_reply(&mut self, end: EndId) -> Reply {
+        let other = end.other();
+        let node = self.connections[end].node;
+        let peer = self.connections[other].node;
+        let arrives = self.gets_through(node, peer);
+        let returns = self.gets_through(peer, node);
+
+        let is_open = self.can_receive(other);
+        if arrives && is_open {
+            self.connections[other].heard_at = self.now();
+        }
+        if !arrives || !returns {
+            return Reply::Nothing;
+        }
+
+        match self.process(peer) {
+            None if self.reports_closed_ports(peer) => Reply::Refused(Refusal::PortClosed),
+            None => Reply::Nothing,
+            Some(process) if process.freezer.is_whole_process_frozen() => Reply::Nothing,
+            Some(process) if is_open && process.is_frozen() => Reply::Acknowledged,
+            Some(_) if is_open => Reply::Answered,
+            // An acceptor still listens on its port, but a dialer had a port only for this connection.
+            Some(_) if self.connections[other].phase == Phase::Closed => {
+                Reply::Refused(match other.role {
+                    Role::Acceptor => Refusal::StatelessReset,
+                    Role::Dialer => Refusal::PortClosed,
+                })
+            }
+            Some(_) => Reply::Nothing,
+        }
+    }
+
+    fn on_ping_acknowledged(&mut self, end: EndId) {
+        self.connections[end].heard_at = self.now();
+        self.connections[end].is_stalled = false;
+    }
+
+    /// The answer proves that the peer was alive when it received the ping.
+    fn on_ping_answered(&mut self, end: EndId) {
+        self.connections[end].pings_missed = 0;
+
+        let End { node, id, .. } = self.connections[end];
+        let now = self.local_now(node);
+        let sent_at = now.checked_sub(2 * self.script.latency).unwrap_or(now);
+        if let Some(cluster) = self.cluster_mut(node) {
+            cluster.handle_answered(now, id, sent_at);
+        }
+        self.settle(node);
+    }
+
+    fn on_ping_missed(&mut self, end: EndId) {
+        self.connections[end].pings_missed += 1;
+        if self.connections[end].pings_missed == MAX_PINGS_MISSED {
+            self.tally.count("pings_missed");
+            self.report_doubt(end, Doubt::Unanswered);
+        }
+    }
+
+    fn watch_for_stall(&mut self, end: EndId) {
+        if !self.connections[end].is_stalled {
+            let silent_since = self.connections[end].heard_at;
+            self.clock
+                .schedule_after(STALLED_AFTER, Event::Stalled { end, silent_since });
+        }
+    }
+
+    pub(crate) fn on_stalled(&mut self, end: EndId, silent_since: Duration) {
+        let state = &mut self.connections[end];
+        if state.phase != Phase::Up || state.heard_at != silent_since || state.is_stalled {
+            return;
+        }
+
+        state.is_stalled = true;
+        if self.is_current(end) {
+            self.report_doubt(end, Doubt::Stalled);
+        }
+    }
+
+    fn schedule_refusal(&mut self, end: EndId, refusal: Refusal) {
+        if self.connections[end].was_refused {
+            return;
+        }
+        self.connections[end].was_refused = true;
+
+        let node = self.connections[end].node;
+        let peer = self.connections[end.other()].node;
+        let round_trip = self.latency(node, peer) + self.latency(peer, node);
+        self.clock
+            .schedule_after(round_trip, Event::Refused(end, refusal));
+    }
+
+    pub(crate) fn on_refused(&mut self, end: EndId, refusal: Refusal) {
+        if !self.can_receive(end) {
+            return;
+        }
+        self.tally.count(match refusal {
+            Refusal::PortClosed => "refusals",
+            Refusal::StatelessReset => "resets",
+        });
+        self.report_doubt(end, Doubt::Refused);
+        if !self.is_up(end) {
+            return;
+        }
+
+        match refusal {
+            Refusal::PortClosed => self
+                .clock
+                .schedule_after(REFUSED_TIMEOUT, Event::down(end, CloseReason::Refused)),
+            Refusal::StatelessReset => self.on_down(end, &CloseReason::Reset),
+        }
+    }
+
+    fn report_doubt(&mut self, end: EndId, doubt: Doubt) {
+        self.tally.count(match doubt {
+            Doubt::Refused => "doubts_refused",
+            Doubt::Lost => "doubts_lost",
+            Doubt::Stalled => "doubts_stalled",
+            Doubt::Unanswered => "doubts_unanswered",
+        });
+
+        let End { node, id, .. } = self.connections[end];
+        let peer = self.identity(self.connections[end.other()].node);
+        let now = self.local_now(node);
+        if let Some(process) = &mut self.nodes[node].process {
+            if doubt == Doubt::Refused {
+                process.observer.members.on_refused(peer, self.clock.now());
+            }
+            process.cluster.handle_doubted(now, id, doubt);
+        }
+        self.settle(node);
+    }
+}
