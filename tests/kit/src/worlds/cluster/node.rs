@@ -140,9 +140,11 @@ impl Process {
             freezer: Freezer::default(),
             timer_at: None,
             certificates: Certificates::new(identity),
+
             keys: 0,
             datagrams_sealed: 0,
             replay_windows: BTreeMap::new(),
+
             ends: Vec::new(),
             open_ends: BTreeSet::new(),
             syncs_sent: 0,

@@ -118,7 +118,7 @@ impl Members for Table<'_> {
 }
 
 impl Simulation {
-    /// Returns true if the node with this name's index writes. These are the first seed, and nodes spread over the rest.
+    /// The writers are the first seed, and nodes spread over the rest.
     fn is_writer(&self, node: usize) -> bool {
         let step = self.script.nodes.div_ceil(WRITERS);
         node.is_multiple_of(step) && !self.script.is_old(node)

@@ -181,6 +181,7 @@ impl Simulation {
             Event::Member(membership::Event::Forgotten { node: member }) => {
                 self.release_if_unannounced(node, index_of(member));
             }
+
             Event::Peer(mesh::Event::SeedFailed { seed, .. }) => {
                 let seed = seed.parse().ok().and_then(|name| index_of(&name));
                 self.note_unreachable(node, seed);

@@ -98,7 +98,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// A node reports `Met` when the peer is a member, when the connection has ended, or when it has waited long enough.
+    /// A node reports `Met` when the peer is a member, when the connection has ended, or after a timeout.
     pub(super) fn check_meeting(&mut self, node: usize, name: &NodeId) -> Verdict {
         let now = self.now();
         let Process {

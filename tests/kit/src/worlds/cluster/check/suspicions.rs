@@ -116,8 +116,8 @@ impl Simulation {
     /// Returns for how long neither `node` nor `member` has been disturbed.
     ///
     /// Only that time counts for the limits of a suspicion. A disturbed node may be slow. Or it may be unable to sign a
-    /// new record, and so cannot refute the suspicion. It may also answer until its process ends, so only the time after
-    /// that end counts.
+    /// new record, and so cannot refute the suspicion. It may also answer until its process ends, so only the time
+    /// after that end counts.
     fn calm_for(&self, node: usize, member: usize) -> Duration {
         let suspect = &self.nodes[member];
         if suspect.is_hostile {

@@ -16,7 +16,7 @@ use crate::worlds::cluster::{node::Process, simulation::Simulation};
 /// The maximum number of events in a node's queue. If the queue is full, the node can still add its own events.
 pub(crate) const MAX_EVENTS_WAITING: usize = membership::MAX_PENDING + membership::MAX_OWN_PENDING;
 
-/// While events wait, at most this number of datagrams in a row may contain none of them. Each datagram gives the events
+/// While events wait, at most this number of datagrams in a row may contain none of them. Each datagram gives them
 /// a credit: a quarter of the datagram's size. After four datagrams, the credit is enough for the largest event.
 const MAX_WITHOUT_EVENTS: usize = 4;
 

@@ -1,7 +1,7 @@
 //! Simulates QUIC connections between nodes, without their packets.
 //!
-//! A connection begins with a `handshake`. It carries `messages` in order, and exchanges of member lists (`sync`), which
-//! delay nothing else. `pings` find out whether the peer is alive, and `close` ends it. Packets that are lost are sent
+//! A connection begins with a `handshake`. It carries `messages` in order, and exchanges of member lists (`sync`),
+//! which delay nothing else. `pings` find out whether the peer is alive, and `close` ends it. Lost packets are sent
 //! again, so loss only makes things late.
 
 mod close;

@@ -83,7 +83,7 @@ impl Simulation {
         let slots = (self.config.mesh.max_dials / 4).max(1) as u32;
         let redials = 2 * (mesh::DEAD_RETRY + HANDSHAKE_TIMEOUT * (count.div_ceil(slots) + 1));
 
-        // If two parts of the cluster have forgotten each other, only the dial of a seed connects them. The nodes choose
+        // If two parts of the cluster have forgotten each other, only the dial of a seed connects them. Nodes choose
         // their pauses at random, so the first can be late. If all seeds have one name, it can lead to the wrong part.
         let tries = if self.script.has_one_name() { 5 } else { 1 };
         let seeds = tries

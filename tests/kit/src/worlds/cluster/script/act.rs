@@ -189,6 +189,7 @@ impl Kind {
             Self::Stall { .. } => "stall",
             Self::Stress { .. } => "stress",
             Self::Busy { .. } => "busy",
+
             Self::Link { fault, .. } => match fault {
                 LinkFault::Block => "block",
                 LinkFault::Clog => "clog",
@@ -196,6 +197,7 @@ impl Kind {
                 LinkFault::Delay { .. } => "delay",
             },
             Self::Noise { noise, .. } => noise.name(),
+
             Self::Full { .. } => "full_queue",
             Self::Unsigned { .. } => "unsigned",
             Self::Sever { .. } => "sever",
