@@ -6,19 +6,23 @@
 //! Their addresses are on loopback, and nobody answers there, so the node dials them and begins to suspect them. Then
 //! the node is told to reject all their certificates.
 //!
-//! Meanwhile another thread asks the node a cheap question again and again. This thread measures how much CPU
-//! time the reactor uses before each answer. The largest value is the longest turn. Processor time does not include the
-//! time in which the reactor waits for other work on this machine.
+//! Meanwhile another thread asks the node a cheap question again and again, and measures how much CPU time the reactor
+//! uses before each answer. The largest value is the longest turn. CPU time leaves out what else the machine does.
 
 use std::{
     collections::BTreeMap,
     fs,
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::Duration,
 };
 
+use kit::{
+    experiments::{Context, Experiment, Findings},
+    raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit},
+};
 use nodosum::{
     BootId, Fingerprint, Identity, MemberStatus, Node, NodeId, Ready,
     ca::CertificateAuthority,
@@ -27,102 +31,132 @@ use nodosum::{
     wire::framing::StreamKind,
 };
 
-use super::{
-    experiments::{Context, Experiment},
-    report::{Findings, Row},
-};
-use kit::raw_quic::{ALPN, CONTROL, Certificate, Raw, config, control, hello, preamble, unit};
-
 const TIMEOUT: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);
 
-pub(crate) const E15: (&str, &str, Experiment) = (
-    "E15",
-    "a crowd comes and is given up: the longest turn of a real reactor",
-    longest_turns,
-);
+const IDLE_TIME: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_micros(200);
 
-fn longest_turns(context: &Context) -> Findings {
-    let members = context.nodes.unwrap_or_else(|| context.some(10_000, 100));
-    let authority =
-        CertificateAuthority::new(&"turns".parse().expect("a label"), DAY).expect("an authority");
+/// The members have the addresses from here on.
+const FIRST_IP: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
+
+/// The peer's first stream after the control stream.
+const SYNC_STREAM: u64 = CONTROL + 4;
+
+pub(crate) const E15: Experiment = Experiment {
+    name: "E15",
+    title: "a crowd comes and is given up: the longest turn of a real reactor",
+    run,
+};
+
+/// Members that exist only as certificates and records.
+struct Crowd {
+    fingerprints: Vec<Fingerprint>,
+    /// The bytes of a sync stream that announces them all.
+    sync: Vec<u8>,
+}
+
+impl Crowd {
+    fn new(authority: &CertificateAuthority, members: usize) -> Self {
+        let mut fingerprints = Vec::new();
+        let mut sync = preamble(StreamKind::Sync, "");
+        for number in 0..members {
+            let identity = identity(authority, &format!("n{number}"));
+            let ip = Ipv4Addr::from(FIRST_IP.to_bits() + number as u32);
+            fingerprints.push(identity.certificate_fingerprint());
+            sync.extend(unit(&sync_entry(&identity, ip).encode()));
+        }
+        Self { fingerprints, sync }
+    }
+}
+
+fn run(context: &Context) -> Findings {
+    let members = context.size(10_000, 100);
+    let cluster = "turns".parse().expect("a label");
+    let authority = CertificateAuthority::new(&cluster, DAY).expect("an authority");
     let node = Node::builder(identity(&authority, "a"))
         .start()
         .expect("a node");
     node.wait_ready(Ready::Started, TIMEOUT)
         .expect("it is alone");
-    let others: Vec<(Fingerprint, Vec<u8>)> =
-        (0..members).map(|i| stranger(&authority, i)).collect();
-    let (denied, frames): (Vec<_>, Vec<_>) = others.into_iter().unzip();
-    let known = || {
-        let members = node.members();
-        members
-            .iter()
-            .filter(|member| member.status != MemberStatus::Left)
-            .count()
-    };
-    let idle = longest_turn(&node, || thread::sleep(Duration::from_secs(1)));
+    let Crowd { fingerprints, sync } = Crowd::new(&authority, members);
+
+    let idle = longest_turn(&node, || thread::sleep(IDLE_TIME));
     let mut peer = connect(&authority, &node);
     let joining = longest_turn(&node, || {
-        let mut sync = preamble(StreamKind::Sync, "");
-        sync.extend(frames.concat());
-        peer.push_fin(CONTROL + 4, sync);
-        peer.until("all are members", |_| known() >= members);
+        peer.push_fin(SYNC_STREAM, sync);
+        peer.until("all are members", |_| member_count(&node) >= members);
     });
-    let denying = longest_turn(&node, || {
-        node.set_denied([denied[0]]).expect("the node runs");
+    let denying_one = longest_turn(&node, || {
+        node.set_denied([fingerprints[0]]).expect("the node runs");
     });
     let forgetting = longest_turn(&node, || {
-        node.set_denied(denied.iter().copied())
-            .expect("the node runs");
-        peer.until("all are forgotten", |_| known() <= 2);
+        node.set_denied(fingerprints).expect("the node runs");
+        peer.until("all are forgotten", |_| member_count(&node) <= 2);
     });
-    let row = |metric, time: Duration| {
-        Row::new("E15", metric, members, "ms").ours(time.as_secs_f64() * 1_000.0)
-    };
-    Findings {
-        rows: vec![
-            row("longest_turn_idle", idle),
-            row("longest_turn_joining", joining),
-            row("longest_turn_denying_one", denying),
-            row("longest_turn_forgetting", forgetting),
-        ],
-        ..Findings::default()
+
+    let mut findings = Findings::default();
+    for (metric, time) in [
+        ("longest_turn_idle", idle),
+        ("longest_turn_joining", joining),
+        ("longest_turn_denying_one", denying_one),
+        ("longest_turn_forgetting", forgetting),
+    ] {
+        findings.add(metric, members, time.as_secs_f64() * 1_000.0, "ms");
     }
+    findings
 }
 
-/// Returns the CPU time that the reactor has used so far. The thread's name is enough to find it, because this
-/// process has only one node.
-fn busy() -> Duration {
-    let threads = fs::read_dir("/proc/self/task").expect("Linux");
-    let times = threads.flatten().filter_map(|thread| {
-        let read = |file| fs::read_to_string(thread.path().join(file)).ok();
-        let is_reactor = read("comm")?.trim() == "nd-reactor";
-        let nanos = read("schedstat")?.split(' ').next()?.parse().ok()?;
-        is_reactor.then(|| Duration::from_nanos(nanos))
-    });
-    times.sum()
+fn member_count(node: &Node) -> usize {
+    node.members()
+        .iter()
+        .filter(|member| member.status != MemberStatus::Left)
+        .count()
 }
 
-/// Runs `what` and returns the reactor's longest turn during this time: see the top of this file.
-fn longest_turn(node: &Node, what: impl FnOnce()) -> Duration {
+/// Runs `action`, and returns the reactor's longest turn during that time.
+fn longest_turn(node: &Node, action: impl FnOnce()) -> Duration {
     let is_over = AtomicBool::new(false);
-    let nobody: NodeId = "nobody".parse().expect("a label");
     thread::scope(|scope| {
-        let asker = scope.spawn(|| {
-            let mut longest = Duration::ZERO;
-            while !is_over.load(Relaxed) {
-                let before = busy();
-                let _ = node.explain(&nobody);
-                longest = longest.max(busy().saturating_sub(before));
-                thread::sleep(Duration::from_micros(200));
-            }
-            longest
-        });
-        what();
+        let prober = scope.spawn(|| probe_until(node, &is_over));
+        action();
         is_over.store(true, Relaxed);
-        asker.join().expect("it does not panic")
+        prober.join().expect("it does not panic")
     })
+}
+
+/// Returns the most CPU time that the reactor has used between a question and its answer.
+fn probe_until(node: &Node, is_over: &AtomicBool) -> Duration {
+    let nobody: NodeId = "nobody".parse().expect("a label");
+    let mut longest = Duration::ZERO;
+    while !is_over.load(Relaxed) {
+        let before = reactor_cpu_time();
+        let _ = node.explain(&nobody);
+        longest = longest.max(reactor_cpu_time().saturating_sub(before));
+        thread::sleep(PROBE_INTERVAL);
+    }
+    longest
+}
+
+/// The thread's name is enough to find the reactor, because this process has only one node.
+fn reactor_cpu_time() -> Duration {
+    fs::read_dir("/proc/self/task")
+        .expect("Linux")
+        .flatten()
+        .map(|thread| thread.path())
+        .filter(|thread| is_reactor(thread))
+        .filter_map(|thread| cpu_time(&thread))
+        .sum()
+}
+
+fn is_reactor(thread: &Path) -> bool {
+    fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim() == "nd-reactor")
+}
+
+fn cpu_time(thread: &Path) -> Option<Duration> {
+    let stats = fs::read_to_string(thread.join("schedstat")).ok()?;
+    let nanos = stats.split(' ').next()?.parse().ok()?;
+    Some(Duration::from_nanos(nanos))
 }
 
 fn identity(authority: &CertificateAuthority, name: &str) -> Identity {
@@ -130,11 +164,7 @@ fn identity(authority: &CertificateAuthority, name: &str) -> Identity {
     authority.identity(&name, DAY).expect("a certificate")
 }
 
-/// Creates a member's certificate and record. Returns the certificate's fingerprint, and an encoded [`SyncFrame`] that
-/// tells a node about this member.
-fn stranger(authority: &CertificateAuthority, number: usize) -> (Fingerprint, Vec<u8>) {
-    let identity = identity(authority, &format!("n{number}"));
-    let ip = Ipv4Addr::from(0x7f01_0000 + number as u32);
+fn sync_entry(identity: &Identity, ip: Ipv4Addr) -> SyncFrame {
     let record = Record {
         cluster: identity.cluster().clone(),
         node: identity.node().clone(),
@@ -150,14 +180,14 @@ fn stranger(authority: &CertificateAuthority, number: usize) -> (Fingerprint, Ve
         apps: None,
         state_version: None,
     };
+
     let signed = identity.sign(record).expect("a signature");
-    let entry = SyncFrame::Entry(Entry {
+    SyncFrame::Entry(Entry {
         record: signed.signed.clone(),
         status: MemberStatus::Alive,
         certificate: identity.certificate_der().to_vec(),
         forced: None,
-    });
-    (identity.certificate_fingerprint(), unit(&entry.encode()))
+    })
 }
 
 /// Connects a peer that sends exactly the bytes that the experiment gives it.
@@ -170,6 +200,7 @@ fn connect(authority: &CertificateAuthority, node: &Node) -> Raw {
         None,
         &mut config(Some(&certificate), &[ALPN]),
     );
+
     let mut opening = preamble(StreamKind::Control, "");
     opening.extend(control(Control::Hello(hello(name, node.cluster()).into())));
     opening.extend(control(Control::Ready(true)));

@@ -2,121 +2,99 @@
 //!
 //! Each limit holds from a certain cluster size on. Smaller clusters and the tiny runs of `--quick` are not checked.
 
-use super::report::Row;
+use self::Limit::{AtLeast, AtMost, Published};
+use super::Row;
 
+#[derive(Clone, Copy)]
 enum Limit {
     AtMost(f64),
     AtLeast(f64),
-    /// A published figure for the same experiment. A result without a published figure has no limit.
+    /// At most the published figure of this name. A row that is not compared with it has no limit.
     Published(&'static str),
 }
 
 struct Promise {
     experiment: &'static str,
-    /// The name of the row. A name that ends with `_` stands for all rows that begin with it.
+    /// A name that ends with `_` stands for all metrics that begin with it.
     metric: &'static str,
-    nodes: usize,
+    min_nodes: usize,
     limit: Limit,
 }
 
 const fn promise(
     experiment: &'static str,
     metric: &'static str,
-    nodes: usize,
+    min_nodes: usize,
     limit: Limit,
 ) -> Promise {
     Promise {
         experiment,
         metric,
-        nodes,
+        min_nodes,
         limit,
     }
 }
 
-const PROMISES: [Promise; 18] = {
-    use Limit::{AtLeast, AtMost, Published};
-    [
-        promise("E1", "false_positives", 100, AtMost(0.0)),
-        promise(
-            "E1",
-            "false_positives_at_healthy_stressed_1",
-            100,
-            AtMost(0.0),
-        ),
-        promise(
-            "E1",
-            "false_positives_at_healthy_stressed_2",
-            100,
-            AtMost(0.0),
-        ),
-        promise(
-            "E1",
-            "false_positives_at_healthy_stressed_4",
-            100,
-            AtMost(0.0),
-        ),
-        promise(
-            "E1",
-            "false_positives_at_healthy_stressed_8",
-            100,
-            AtMost(0.0),
-        ),
-        promise("E2", "known_everywhere_p99", 100, AtMost(3.0)),
-        promise("E3", "equal_views_after", 2_000, AtMost(45.0)),
-        promise("E5", "ingress_flip_flop_healthy_removed", 200, AtMost(0.0)),
-        promise("E5", "egress_80_healthy_removed", 200, AtMost(0.0)),
-        promise("E5", "ingress_80_healthy_removed", 200, AtMost(0.0)),
-        promise(
-            "E6",
-            "change_gossip_",
-            1_000,
-            Published("memberlist_published"),
-        ),
-        promise("E8", "gossip_both_ways_", 10, Published("chitchat_limit")),
-        promise("E14", "known_within_1_s", 3_600, AtLeast(100.0)),
-        promise("E15", "longest_turn_", 10_000, AtMost(50.0)),
-        promise("E16", "joined_after", 1_000, AtMost(60.0)),
-        promise("E16", "crash_mistakes", 1_000, AtMost(0.0)),
-        promise("E16", "healed_after", 1_000, AtMost(60.0)),
-        promise("E16", "connections_at_most", 1_000, AtMost(32.0)),
-    ]
-};
+#[rustfmt::skip]
+const PROMISES: &[Promise] = &[
+    promise("E1", "false_positives", 100, AtMost(0.0)),
+    promise("E1", "false_positives_at_healthy_stressed_1", 100, AtMost(0.0)),
+    promise("E1", "false_positives_at_healthy_stressed_2", 100, AtMost(0.0)),
+    promise("E1", "false_positives_at_healthy_stressed_4", 100, AtMost(0.0)),
+    promise("E1", "false_positives_at_healthy_stressed_8", 100, AtMost(0.0)),
+    promise("E2", "known_everywhere_p99", 100, AtMost(3.0)),
+    promise("E3", "equal_views_after", 2_000, AtMost(45.0)),
+    promise("E5", "ingress_flip_flop_healthy_removed", 200, AtMost(0.0)),
+    promise("E5", "egress_80_healthy_removed", 200, AtMost(0.0)),
+    promise("E5", "ingress_80_healthy_removed", 200, AtMost(0.0)),
+    promise("E6", "change_gossip_", 1_000, Published("memberlist_published")),
+    promise("E8", "gossip_both_ways_", 10, Published("chitchat_limit")),
+    promise("E14", "known_within_1_s", 3_600, AtLeast(100.0)),
+    promise("E15", "longest_turn_", 10_000, AtMost(50.0)),
+    promise("E16", "joined_after", 1_000, AtMost(60.0)),
+    promise("E16", "crash_mistakes", 1_000, AtMost(0.0)),
+    promise("E16", "healed_after", 1_000, AtMost(60.0)),
+    promise("E16", "connections_at_most", 1_000, AtMost(32.0)),
+];
 
 impl Promise {
-    fn is_about(&self, metric: &str) -> bool {
-        metric == self.metric || (self.metric.ends_with('_') && metric.starts_with(self.metric))
+    fn covers(&self, experiment: &str, row: &Row) -> bool {
+        if experiment != self.experiment || row.nodes < self.min_nodes {
+            return false;
+        }
+        if self.metric.ends_with('_') {
+            return row.metric.starts_with(self.metric);
+        }
+        row.metric == self.metric
+    }
+}
+
+impl Limit {
+    /// Returns the bound if the row is beyond it. NaN is beyond every bound.
+    fn missed_by(self, row: &Row) -> Option<f64> {
+        match self {
+            AtMost(bound) if row.value <= bound => None,
+            AtLeast(bound) if row.value >= bound => None,
+            AtMost(bound) | AtLeast(bound) => Some(bound),
+            Published(name) => AtMost(row.reference(name)?).missed_by(row),
+        }
     }
 }
 
 /// Returns a sentence for each promise that the rows break.
 pub fn missed(experiment: &str, rows: &[Row]) -> Vec<String> {
-    let mut out = Vec::new();
-    for promise in PROMISES.iter().filter(|it| it.experiment == experiment) {
-        let concerned = rows
-            .iter()
-            .filter(|row| promise.is_about(&row.metric) && row.nodes >= promise.nodes);
-        for row in concerned {
-            let other = |name: &str| {
-                let found = row.others.iter().find(|(other, _)| *other == name);
-                found.map(|(_, value)| *value)
-            };
-            let (least, most) = match promise.limit {
-                Limit::AtMost(most) => (None, Some(most)),
-                Limit::AtLeast(least) => (Some(least), None),
-                Limit::Published(name) => (None, other(name)),
-            };
-            // A row without a figure cannot break a promise.
-            let Some(ours) = row.nodosum else { continue };
-            let is_kept =
-                least.is_none_or(|least| ours >= least) && most.is_none_or(|most| ours <= most);
-            if !is_kept {
-                let limit = least.or(most).unwrap_or(f64::NAN);
-                out.push(format!(
-                    "{} at {} members: nodosum has {ours:.3}, the limit is {limit:.3} {}",
-                    row.metric, row.nodes, row.unit
+    let mut sentences = Vec::new();
+    for promise in PROMISES {
+        for row in rows {
+            if promise.covers(experiment, row)
+                && let Some(bound) = promise.limit.missed_by(row)
+            {
+                sentences.push(format!(
+                    "{} at {} members: nodosum has {:.3}, the limit is {bound:.3} {}",
+                    row.metric, row.nodes, row.value, row.unit
                 ));
             }
         }
     }
-    out
+    sentences
 }

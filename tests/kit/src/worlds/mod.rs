@@ -1,6 +1,6 @@
 //! The simulated worlds. Each runs real cores of nodosum on the clock and the network of [`crate::sim`].
 
-pub mod arena;
+pub(crate) mod arena;
 pub mod cluster;
 pub mod credentials;
 pub mod leases;
