@@ -1,9 +1,8 @@
 //! Counts how often the memory allocator is called for each message: `./run bench allocations`.
 //!
-//! Two nodes run in this process, and one connection joins them. For each row of the table, the program sends many
-//! messages after a warm-up. The figures are what both nodes and the application allocate for one message. A request's
-//! reply and a message's payload reach the application as a `Vec`, so each costs at least one allocation. Idle nodes
-//! allocate too. The program measures at the start how much this is, and subtracts it from all figures.
+//! Two connected nodes run in this process. For each row of the table, the program sends many messages after a warm-up.
+//! The figures are what both nodes and the application allocate for one message, less what idle nodes allocate in the
+//! same time. A reply and a payload reach the application as a `Vec`, so each costs at least one allocation.
 
 #![expect(
     clippy::print_stdout,
@@ -23,6 +22,7 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum};
+use kit::report::Table;
 use nodosum::{App, Node, NodeId, Ready, ca::CertificateAuthority};
 use serde_json::json;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
@@ -62,45 +62,48 @@ struct Cli {
     _bench: bool,
 }
 
-struct Row {
+/// Sends a payload so many times, and returns when all have arrived.
+type Sender = fn(&Pair, &[u8], u64) -> Outcome<()>;
+
+struct Workload {
     what: &'static str,
     payload_bytes: usize,
-    /// The program sends `count / share` messages of this kind, so that large ones do not take too long.
-    share: u64,
-    send: fn(&Pair, &[u8], u64) -> Outcome<()>,
+    /// Divides `--count`, so that large messages do not take too long.
+    divisor: u64,
+    send: Sender,
 }
 
-const fn row(
+const fn workload(
     what: &'static str,
     payload_bytes: usize,
-    share: u64,
-    send: fn(&Pair, &[u8], u64) -> Outcome<()>,
-) -> Row {
-    Row {
+    divisor: u64,
+    send: Sender,
+) -> Workload {
+    Workload {
         what,
         payload_bytes,
-        share,
+        divisor,
         send,
     }
 }
 
-const ROWS: [Row; 7] = [
-    row("request, one at a time", 64, 1, requests),
-    row("request, 64 at a time", 64, 1, many_requests),
-    row("request, one at a time", 16 << 10, 1, requests),
-    row("message", 64, 1, messages),
-    row("message", 16 << 10, 1, messages),
-    row("datagram", 64, 1, datagrams),
-    row("64 KiB of a stream", PIECE_BYTES, 10, pieces),
+const WORKLOADS: [Workload; 7] = [
+    workload("request, one at a time", 64, 1, requests),
+    workload("request, 64 at a time", 64, 1, many_requests),
+    workload("request, one at a time", 16 << 10, 1, requests),
+    workload("message", 64, 1, messages),
+    workload("message", 16 << 10, 1, messages),
+    workload("datagram", 64, 1, datagrams),
+    workload("64 KiB of a stream", PIECE_BYTES, 10, pieces),
 ];
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 struct Pair {
     nodes: [Node; 2],
-    here: App,
-    there: App,
-    peer: NodeId,
+    client: App,
+    server: App,
+    server_id: NodeId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -110,14 +113,15 @@ enum Format {
     Json,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
-struct Used {
+#[derive(Debug, Clone, Copy)]
+struct Usage {
     allocations: f64,
     bytes: f64,
 }
 
-impl Used {
-    fn now() -> Self {
+impl Usage {
+    /// Returns all that the process has allocated so far.
+    fn total() -> Self {
         let stats = ALLOCATOR.stats();
         Self {
             allocations: (stats.allocations + stats.reallocations) as f64,
@@ -125,10 +129,17 @@ impl Used {
         }
     }
 
-    fn since(self, before: Self) -> Self {
+    fn saturating_sub(self, other: Self) -> Self {
         Self {
-            allocations: self.allocations - before.allocations,
-            bytes: self.bytes - before.bytes,
+            allocations: (self.allocations - other.allocations).max(0.0),
+            bytes: (self.bytes - other.bytes).max(0.0),
+        }
+    }
+
+    fn times(self, factor: f64) -> Self {
+        Self {
+            allocations: self.allocations * factor,
+            bytes: self.bytes * factor,
         }
     }
 }
@@ -144,58 +155,87 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> Outcome<()> {
-    let pair = Arc::new(connect()?);
-    let before = Used::now();
-    thread::sleep(IDLE);
-    let idle = Used::now().since(before);
-    if cli.output == Format::Table {
-        println!(
-            "idle: {:.0} allocations a second, both nodes\n\n{:<26}{:>12}{:>14}{:>16}",
-            idle.allocations / IDLE.as_secs_f64(),
-            "for each",
-            "allocations",
-            "bytes",
-            "payload bytes"
-        );
+    let pair = connect()?;
+    let idle_rate = measure_idle_rate();
+
+    let mut results = Vec::new();
+    for workload in &WORKLOADS {
+        results.push(measure(&pair, workload, cli.count, idle_rate)?);
     }
-    for Row {
-        what,
-        payload_bytes,
-        share,
-        send,
-    } in ROWS
-    {
-        // Rounds the number of messages up to a multiple of 64. Only the row "64 at a time" needs this, but all rows
-        // are rounded alike.
-        let rounds = |count: u64| count.next_multiple_of(OUTSTANDING);
-        let count = rounds(cli.count / share);
-        let payload = vec![0x5a; payload_bytes];
-        send(&pair, &payload, rounds(count / 10))?;
-        let (from, before) = (Instant::now(), Used::now());
-        send(&pair, &payload, count)?;
-        let used = Used::now().since(before);
-        let count = count as f64;
-        let idle_part = from.elapsed().as_secs_f64() / IDLE.as_secs_f64();
-        let allocations = (used.allocations - idle.allocations * idle_part).max(0.0) / count;
-        let bytes = (used.bytes - idle.bytes * idle_part).max(0.0) / count;
-        if cli.output == Format::Table {
-            println!("{what:<26}{allocations:>12.2}{bytes:>14.0}{payload_bytes:>16}");
-            continue;
-        }
-        for (metric, unit, value) in [
-            ("allocations", "allocations", allocations),
-            ("bytes_allocated", "bytes", bytes),
-        ] {
-            let line = json!({"schema": 1, "bench": "allocations",
-                "workload": format!("{what}, {payload_bytes}"), "metric": metric, "unit": unit,
-                "lower_is_better": true, "median": value, "min": value, "max": value, "runs": 1});
-            println!("{line}");
-        }
+    match cli.output {
+        Format::Table => print_table(idle_rate, &results),
+        Format::Json => print_json(&results),
     }
+
     for node in &pair.nodes {
         node.shutdown(TIMEOUT);
     }
     Ok(())
+}
+
+/// Returns what the nodes allocate in a second without any work.
+fn measure_idle_rate() -> Usage {
+    let before = Usage::total();
+    thread::sleep(IDLE);
+    Usage::total()
+        .saturating_sub(before)
+        .times(IDLE.as_secs_f64().recip())
+}
+
+/// Returns what one message allocates.
+fn measure(pair: &Pair, workload: &Workload, count: u64, idle_rate: Usage) -> Outcome<Usage> {
+    // Only the row "64 at a time" needs such a multiple, but all rows are rounded alike.
+    let count = (count / workload.divisor).next_multiple_of(OUTSTANDING);
+    let warm_up = (count / 10).next_multiple_of(OUTSTANDING);
+    let payload = vec![0x5a; workload.payload_bytes];
+    (workload.send)(pair, &payload, warm_up)?;
+
+    let started_at = Instant::now();
+    let before = Usage::total();
+    (workload.send)(pair, &payload, count)?;
+    let used = Usage::total().saturating_sub(before);
+
+    let idle = idle_rate.times(started_at.elapsed().as_secs_f64());
+    Ok(used.saturating_sub(idle).times((count as f64).recip()))
+}
+
+fn print_table(idle_rate: Usage, results: &[Usage]) {
+    let mut table = Table::new(["for each", "allocations", "bytes", "payload bytes"]);
+    for (workload, usage) in WORKLOADS.iter().zip(results) {
+        table.add_row([
+            workload.what.to_owned(),
+            format!("{:.2}", usage.allocations),
+            format!("{:.0}", usage.bytes),
+            workload.payload_bytes.to_string(),
+        ]);
+    }
+
+    let idle = idle_rate.allocations;
+    println!("idle: {idle:.0} allocations a second, both nodes\n");
+    print!("{}", table.text());
+}
+
+fn print_json(results: &[Usage]) {
+    for (workload, usage) in WORKLOADS.iter().zip(results) {
+        for (metric, unit, value) in [
+            ("allocations", "allocations", usage.allocations),
+            ("bytes_allocated", "bytes", usage.bytes),
+        ] {
+            let line = json!({
+                "schema": 1,
+                "bench": "allocations",
+                "workload": format!("{}, {}", workload.what, workload.payload_bytes),
+                "metric": metric,
+                "unit": unit,
+                "lower_is_better": true,
+                "median": value,
+                "min": value,
+                "max": value,
+                "runs": 1,
+            });
+            println!("{line}");
+        }
+    }
 }
 
 fn connect() -> Outcome<Pair> {
@@ -205,112 +245,130 @@ fn connect() -> Outcome<Pair> {
         .seed(first.quic_addr().to_string())
         .start()?;
     second.wait_ready(Ready::Peers(1), TIMEOUT)?;
-    let there = first.register("bench")?;
-    there.on_inline_request(|request| Ok(request.payload.clone()))?;
-    let here = second.register("bench")?;
+
+    let server = first.register("bench")?;
+    server.on_inline_request(|request| Ok(request.payload.clone()))?;
     Ok(Pair {
-        peer: first.id().clone(),
+        client: second.register("bench")?,
+        server,
+        server_id: first.id().clone(),
         nodes: [first, second],
-        here,
-        there,
     })
 }
 
 fn requests(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     for _ in 0..count {
-        pair.here.request(&pair.peer, payload, TIMEOUT)?;
+        pair.client.request(&pair.server_id, payload, TIMEOUT)?;
     }
     Ok(())
 }
 
-/// Keeps 64 requests under way. When a reply arrives, the thread that read the reply sends the next request.
+/// Keeps 64 requests in flight.
 fn many_requests(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
-    struct Chain {
-        app: App,
-        peer: NodeId,
-        payload: Vec<u8>,
-        ended: mpsc::SyncSender<Result<(), String>>,
-    }
-    fn ask(chain: &Arc<Chain>, left: u64) {
-        let next = Arc::clone(chain);
-        let asked =
-            chain.app.request_then(
-                &chain.peer,
-                &chain.payload,
-                TIMEOUT,
-                move |reply| match reply {
-                    Ok(_) if left > 0 => ask(&next, left - 1),
-                    last => drop(
-                        next.ended
-                            .send(last.map(drop).map_err(|why| why.to_string())),
-                    ),
-                },
-            );
-        if let Err(why) = asked {
-            drop(chain.ended.send(Err(why.to_string())));
-        }
-    }
-    let (ended, end) = mpsc::sync_channel(OUTSTANDING as usize);
+    let (done, results) = mpsc::sync_channel(OUTSTANDING as usize);
     let chain = Arc::new(Chain {
-        app: pair.here.clone(),
-        peer: pair.peer.clone(),
+        app: pair.client.clone(),
+        peer: pair.server_id.clone(),
         payload: payload.to_vec(),
-        ended,
+        done,
     });
+
     for _ in 0..OUTSTANDING {
-        ask(&chain, count / OUTSTANDING - 1);
+        chain.request(count / OUTSTANDING);
     }
     for _ in 0..OUTSTANDING {
-        end.recv()??;
+        results.recv()??;
     }
     Ok(())
+}
+
+/// Sends requests one after the other. The thread that reads a reply sends the next request.
+struct Chain {
+    app: App,
+    peer: NodeId,
+    payload: Vec<u8>,
+    done: mpsc::SyncSender<Result<(), String>>,
+}
+
+impl Chain {
+    fn request(self: &Arc<Self>, remaining: u64) {
+        if remaining == 0 {
+            self.finish(Ok(()));
+            return;
+        }
+
+        let chain = Arc::clone(self);
+        let sent =
+            self.app.request_then(
+                &self.peer,
+                &self.payload,
+                TIMEOUT,
+                move |reply| match reply {
+                    Ok(_) => chain.request(remaining - 1),
+                    Err(why) => chain.finish(Err(why.to_string())),
+                },
+            );
+        if let Err(why) = sent {
+            self.finish(Err(why.to_string()));
+        }
+    }
+
+    fn finish(&self, result: Result<(), String>) {
+        // Nobody listens any more if another chain has failed.
+        let _ = self.done.send(result);
+    }
 }
 
 fn messages(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
-    let inbox = pair.there.messages().clone();
-    let taker = thread::spawn(move || (0..count).all(|_| inbox.recv_timeout(TIMEOUT).is_ok()));
+    let inbox = pair.server.messages().clone();
+    let receiver = thread::spawn(move || (0..count).all(|_| inbox.recv_timeout(TIMEOUT).is_ok()));
     for _ in 0..count {
         // `send` takes the payload by value, so this call copies `payload`. That is one of the counted allocations.
-        pair.here.send(&pair.peer, payload, TIMEOUT)?;
+        pair.client.send(&pair.server_id, payload, TIMEOUT)?;
     }
-    if taker.join().is_ok_and(|all| all) {
-        Ok(())
-    } else {
-        Err("messages did not arrive".into())
+
+    let have_all_arrived = receiver.join().expect("it does not panic");
+    if !have_all_arrived {
+        return Err("messages did not arrive".into());
     }
+    Ok(())
 }
 
 /// Sends each datagram only after the previous datagram has arrived, because a full queue would drop datagrams.
 fn datagrams(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
     for _ in 0..count {
-        pair.here.send_datagram(&pair.peer, payload)?;
-        pair.there.datagrams().recv_timeout(TIMEOUT)?;
+        pair.client.send_datagram(&pair.server_id, payload)?;
+        pair.server.datagrams().recv_timeout(TIMEOUT)?;
     }
     Ok(())
 }
 
 fn pieces(pair: &Pair, payload: &[u8], count: u64) -> Outcome<()> {
-    let mut writer = pair.here.open_stream(&pair.peer, TIMEOUT)?;
-    let total = count * payload.len() as u64;
-    let streams = pair.there.streams().clone();
-    let reader = thread::spawn(move || -> Outcome<u64> {
-        let mut stream = streams.recv_timeout(TIMEOUT)?;
-        let mut piece = vec![0; PIECE_BYTES];
-        let mut taken = 0;
-        loop {
-            match stream.read(&mut piece)? {
-                0 => return Ok(taken),
-                len => taken += len as u64,
-            }
-        }
-    });
+    let mut writer = pair.client.open_stream(&pair.server_id, TIMEOUT)?;
+    let server = pair.server.clone();
+    let reader = thread::spawn(move || read_stream(&server));
+
     for _ in 0..count {
         writer.write_all(payload)?;
     }
     writer.finish();
-    match reader.join() {
-        Ok(taken) if taken.as_ref().is_ok_and(|taken| *taken == total) => Ok(()),
-        Ok(Err(why)) => Err(why),
-        Ok(Ok(_)) | Err(_) => Err("the stream lost something".into()),
+
+    let received = reader.join().expect("it does not panic")?;
+    if received != count * payload.len() as u64 {
+        return Err("the stream lost something".into());
+    }
+    Ok(())
+}
+
+/// Accepts one stream, reads it to its end, and returns its length.
+fn read_stream(app: &App) -> Outcome<u64> {
+    let mut stream = app.streams().recv_timeout(TIMEOUT)?;
+    let mut piece = vec![0; PIECE_BYTES];
+    let mut received = 0;
+    loop {
+        match stream.read(&mut piece)? {
+            0 => return Ok(received),
+            len => received += len as u64,
+        }
     }
 }

@@ -11,6 +11,7 @@
 
 use std::{
     error::Error,
+    io,
     process::{Child, Command, ExitCode, Stdio},
     thread,
     time::{Duration, Instant},
@@ -18,10 +19,18 @@ use std::{
 
 use kit::{
     ports::free_addr,
-    processes::Site,
+    processes::{Program, Site},
+    report::Table,
     wait::{TIMEOUT, eventually},
 };
 use nodosum::{App, Identity, Node, NodeId};
+
+const PROGRAM: Program = Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};
+
+const WORKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/worker.py");
 
 /// The rate that the best row must reach.
 const MIN_RATE: f64 = 5_000.0;
@@ -32,6 +41,19 @@ const PAYLOAD_BYTES: usize = 64;
 
 /// Ends the Python process, also after a panic.
 struct Worker(Child);
+
+impl Worker {
+    fn start(site: &Site) -> io::Result<Self> {
+        Command::new("python3")
+            .args(["-B", WORKER])
+            .current_dir(site.path(""))
+            .env("NODOSUM_ADMIN", "host.sock")
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .map(Self)
+    }
+}
 
 impl Drop for Worker {
     fn drop(&mut self) {
@@ -44,18 +66,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     let site = Site::new(PROGRAM, "bench-python");
     let mut host = site.node("host");
     host.start();
-    let _worker = Worker(
-        Command::new("python3")
-            .args([
-                "-B",
-                concat!(env!("CARGO_MANIFEST_DIR"), "/examples/worker.py"),
-            ])
-            .current_dir(site.path(""))
-            .env("NODOSUM_ADMIN", "host.sock")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?,
-    );
+    let _worker = Worker::start(&site)?;
 
     site.certify("caller");
     let node = Node::builder(Identity::from_dir(site.path("caller"))?)
@@ -68,24 +79,34 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         app.request(&to, "", TIMEOUT).is_ok()
     });
 
-    println!("callers  requests/s    median       p99");
-    let mut best: f64 = 0.0;
-    for callers in CALLERS {
-        let started_at = Instant::now();
-        let latencies = measure(&app, &to, callers);
-        let rate = latencies.len() as f64 / started_at.elapsed().as_secs_f64();
-        let median = latencies[latencies.len() / 2];
-        let p99 = latencies[latencies.len() * 99 / 100];
-        println!("{callers:>7}  {rate:>10.0}  {median:>8.0?}  {p99:>8.0?}");
-        best = best.max(rate);
-    }
-
-    if best < MIN_RATE {
+    if print_rates(&app, &to) < MIN_RATE {
         println!("FAIL: fewer than {MIN_RATE} requests a second");
         return Ok(ExitCode::FAILURE);
     }
     println!("PASS: at least {MIN_RATE} requests a second");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Measures with each number of callers, and returns the best rate.
+fn print_rates(app: &App, to: &NodeId) -> f64 {
+    let mut table = Table::new(["callers", "requests/s", "median", "p99"]);
+    let mut best: f64 = 0.0;
+    for callers in CALLERS {
+        let started_at = Instant::now();
+        let latencies = measure(app, to, callers);
+        let rate = latencies.len() as f64 / started_at.elapsed().as_secs_f64();
+        best = best.max(rate);
+
+        table.add_row([
+            callers.to_string(),
+            format!("{rate:.0}"),
+            format!("{:.0?}", latencies[latencies.len() / 2]),
+            format!("{:.0?}", latencies[latencies.len() * 99 / 100]),
+        ]);
+    }
+
+    print!("{}", table.text());
+    best
 }
 
 /// Returns the sorted latencies of all requests of one round.
@@ -114,8 +135,3 @@ fn call_until(app: &App, to: &NodeId, deadline: Instant) -> Vec<Duration> {
     }
     latencies
 }
-
-const PROGRAM: kit::processes::Program = kit::processes::Program {
-    path: env!("CARGO_BIN_EXE_nodosum"),
-    scratch: env!("CARGO_TARGET_TMPDIR"),
-};
