@@ -11,8 +11,9 @@ pub fn issue(
     node: &str,
     change: impl FnOnce(&mut CertificateParams),
 ) -> (String, String) {
-    let key = KeyPair::from_pem(&authority.key_pem()).unwrap();
-    let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem(), key).unwrap();
+    let ca_key = KeyPair::from_pem(&authority.key_pem()).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem(), ca_key).unwrap();
+
     let mut params = CertificateParams::default();
     params.subject_alt_names = names(&[&format!("{node}.{}.nodosum", authority.cluster())]);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -22,12 +23,16 @@ pub fn issue(
     ];
     params.use_authority_key_identifier_extension = true;
     change(&mut params);
+
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
     (certificate.pem(), key.serialize_pem())
 }
 
+/// Returns these DNS names as subject alternative names.
 pub fn names(names: &[&str]) -> Vec<SanType> {
-    let names = names.iter().map(|name| (*name).try_into().unwrap());
-    names.map(SanType::DnsName).collect()
+    names
+        .iter()
+        .map(|&name| SanType::DnsName(name.try_into().unwrap()))
+        .collect()
 }

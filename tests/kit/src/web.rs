@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
@@ -17,22 +19,22 @@ pub struct Answer {
 impl Answer {
     /// Returns the value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| {
-            let (key, value) = line.split_once(':')?;
-            key.eq_ignore_ascii_case(name).then(|| value.trim())
-        })
+        self.head
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim())
     }
 
     pub fn json(&self) -> serde_json::Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.body))
+        serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
 }
 
 /// Opens a connection. Reading from it fails after 30 s without data.
 pub fn connect(to: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(to).unwrap();
-    let timeout = Some(Duration::from_secs(30));
-    stream.set_read_timeout(timeout).unwrap();
+    stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
     stream
 }
 
@@ -50,9 +52,9 @@ pub fn get_with(to: SocketAddr, path: &str, lines: &str) -> Answer {
 /// Sends these bytes and reads until the server closes the connection.
 pub fn say(to: SocketAddr, bytes: &str) -> Answer {
     let mut stream = connect(to);
-    // The server can answer and close the connection before it has read the whole request. Writing
-    // then fails, so this function ignores the error.
+    // Writing fails if the server answers and closes the connection before it has read the whole request.
     let _ = stream.write_all(bytes.as_bytes());
+
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();
     parse(&answer)
@@ -67,6 +69,7 @@ pub fn read_one(stream: &mut TcpStream) -> Answer {
         bytes.push(byte[0]);
     }
     let head = parse(&bytes);
+
     let length: usize = head.header("content-length").unwrap().parse().unwrap();
     let mut body = vec![0; length];
     stream.read_exact(&mut body).unwrap();
@@ -77,15 +80,16 @@ pub fn read_one(stream: &mut TcpStream) -> Answer {
 }
 
 fn parse(bytes: &[u8]) -> Answer {
-    let text = String::from_utf8(bytes.to_vec()).unwrap();
-    let (head, body) = text
-        .split_once("\r\n\r\n")
-        .unwrap_or_else(|| panic!("no head in {text:?}"));
-    let status = head.split(' ').nth(1).unwrap_or_default();
+    let text = str::from_utf8(bytes).unwrap();
+    let Some((head, body)) = text.split_once("\r\n\r\n") else {
+        panic!("no head in {text:?}");
+    };
+    let Some(Ok(status)) = head.split(' ').nth(1).map(str::parse) else {
+        panic!("no status in {head:?}");
+    };
+
     Answer {
-        status: status
-            .parse()
-            .unwrap_or_else(|_| panic!("no status in {head:?}")),
+        status,
         head: head.to_owned(),
         body: body.to_owned(),
     }

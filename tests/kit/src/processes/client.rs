@@ -1,0 +1,131 @@
+//! Talks to a running node through the command line, as an operator does.
+
+use std::{
+    process::{Child, Command, Output, Stdio},
+    time::Duration,
+};
+
+use serde_json::Value;
+
+use super::Node;
+use crate::wait::eventually;
+
+impl Node<'_> {
+    /// Prepares a command that talks to this node.
+    pub fn command(&self, args: &[&str]) -> Command {
+        self.command_within(&[], args)
+    }
+
+    /// Prepares a command that talks to this node, with words such as `nohup` before the program's name.
+    pub fn command_within(&self, within: &[&str], args: &[&str]) -> Command {
+        let mut command = self.site.command(within, args);
+        command.env("NODOSUM_ADMIN", self.file("sock"));
+        command
+    }
+
+    /// Runs a command that talks to this node.
+    pub fn client(&self, args: &[&str]) -> Output {
+        self.command(args).output().unwrap()
+    }
+
+    /// Starts a command that runs until it is stopped, such as `events -f`. Its output can be read meanwhile.
+    pub fn follow(&self, args: &[&str]) -> Child {
+        self.command(args).stdout(Stdio::piped()).spawn().unwrap()
+    }
+
+    pub fn exit_code(&self, args: &[&str]) -> i32 {
+        self.client(args).status.code().unwrap()
+    }
+
+    /// Runs a command that must succeed. Returns its output.
+    pub fn text(&self, args: &[&str]) -> String {
+        let output = self.client(args);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{} {args:?}: {stderr}", self.name);
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    pub fn json(&self, args: &[&str]) -> Value {
+        serde_json::from_str(&self.text(&[args, &["-o", "json"]].concat())).unwrap()
+    }
+
+    /// Returns what this node knows about a member, or `null`.
+    pub fn member(&self, node: &str) -> Value {
+        let members = self.json(&["members"]);
+        let rows = members["members"].as_array().unwrap();
+        let row = rows.iter().find(|row| row["node"] == node);
+        row.cloned().unwrap_or_default()
+    }
+
+    pub fn status_of(&self, node: &str) -> String {
+        let row = self.member(node);
+        row["status"].as_str().unwrap_or("unknown").to_owned()
+    }
+
+    pub fn conns(&self) -> Vec<Value> {
+        self.json(&["conns"])["connections"]
+            .as_array()
+            .unwrap()
+            .clone()
+    }
+
+    /// Returns the events since the node's last start.
+    pub fn events(&self) -> Vec<Value> {
+        let text = self.text(&["events", "-o", "jsonl"]);
+        text.lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
+    }
+
+    /// Returns the events of one kind about one node.
+    pub fn events_about(&self, event: &str, node: &str) -> Vec<Value> {
+        let mut events = self.events();
+        events.retain(|found| found["event"] == event && found["node"] == node);
+        events
+    }
+
+    /// Waits until this node has reported `count` events of this kind about `node`. Returns the last one.
+    pub fn await_event(&self, event: &str, node: &str, count: usize) -> Value {
+        let mut found = Vec::new();
+        eventually(&format!("{event} of {node} at {}", self.name), || {
+            found = self.events_about(event, node);
+            found.len() >= count
+        });
+        assert_eq!(found.len(), count, "{found:?}");
+        found.pop().unwrap()
+    }
+
+    /// Waits until at least `members` members are alive and `connected` peers are connected. After the timeout, panics
+    /// with the node's members, connections and log.
+    pub fn wait(&self, members: usize, connected: usize, timeout: Duration) {
+        let output = self
+            .command(&["wait"])
+            .args(["--members", &members.to_string()])
+            .args(["--connected", &connected.to_string()])
+            .args(["--timeout", &format!("{}ms", timeout.as_millis())])
+            .output()
+            .unwrap();
+
+        assert!(
+            output.status.success(),
+            "{}: {}{}{}{}",
+            self.name,
+            String::from_utf8_lossy(&output.stderr),
+            String::from_utf8_lossy(&self.client(&["members"]).stdout),
+            String::from_utf8_lossy(&self.client(&["conns", "-o", "wide"]).stdout),
+            self.log_text()
+        );
+    }
+
+    /// Returns whether `to` answers a request of this node.
+    pub fn asks(&self, to: &str) -> bool {
+        let payload = format!("from {} to {to}", self.name);
+        let output = self.client(&["request", "--to", to, "--app", "echo", &payload]);
+        if !output.status.success() {
+            return false;
+        }
+
+        assert_eq!(output.stdout, payload.as_bytes());
+        true
+    }
+}

@@ -1,0 +1,142 @@
+//! The directory in which the processes of a test run.
+
+use std::{
+    env, fs, mem,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    process::{self, Command, Output, Stdio},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    thread,
+};
+
+use super::{Node, meshed};
+use crate::wait::TIMEOUT;
+
+/// Where cargo has put the program. Cargo tells this only to the tests and benchmarks of the package `nodosum`.
+#[derive(Debug, Clone, Copy)]
+pub struct Program {
+    /// `env!("CARGO_BIN_EXE_nodosum")`
+    pub path: &'static str,
+    /// `env!("CARGO_TARGET_TMPDIR")`
+    pub scratch: &'static str,
+}
+
+/// A directory with the CA of a test's cluster. All processes of the test run there.
+pub struct Site {
+    program: Program,
+    dir: PathBuf,
+    pub cluster: String,
+}
+
+impl Site {
+    pub fn new(program: Program, cluster: &str) -> Self {
+        // Two tests of one process may choose the same name.
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let number = COUNT.fetch_add(1, Relaxed);
+        let name = format!("{cluster}-{}-{number}", process::id());
+        let dir = Path::new(program.scratch).join(name);
+
+        let _ = fs::remove_dir_all(&dir);
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)
+            .unwrap();
+
+        let site = Self {
+            program,
+            dir,
+            cluster: cluster.to_owned(),
+        };
+        site.done(&["tls", "ca", "create", "--cluster", cluster, "--out", "ca"]);
+        site
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    /// Returns the path relative to the working directory of the test, where it can. Sockets need a short path.
+    pub fn short_path(&self, name: &str) -> PathBuf {
+        let path = self.path(name);
+        match path.strip_prefix(env::current_dir().unwrap()) {
+            Ok(relative) => relative.to_owned(),
+            Err(_) => path,
+        }
+    }
+
+    /// Returns the directory and does not delete it, so that somebody can read its logs.
+    pub fn keep(mut self) -> PathBuf {
+        mem::take(&mut self.dir)
+    }
+
+    /// Creates a certificate for `node` in a directory with the same name.
+    pub fn certify(&self, node: &str) {
+        self.done(&[
+            "tls", "cert", "create", "--ca", "ca", "--node", node, "--out", node,
+        ]);
+    }
+
+    /// Prepares a command that runs the program with `args`. `within` contains words to put before the program's name,
+    /// such as `ip netns exec NAME`.
+    pub(super) fn command(&self, within: &[&str], args: &[&str]) -> Command {
+        let words = [within, &[self.program.path], args].concat();
+        let mut command = Command::new(words[0]);
+        command
+            .args(&words[1..])
+            .current_dir(&self.dir)
+            .stdin(Stdio::null());
+
+        // The settings of whoever runs the tests must not change the program's behaviour.
+        for (name, _) in env::vars() {
+            if name.starts_with("NODOSUM_") || name == "RUST_LOG" {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
+    pub fn run(&self, args: &[&str]) -> Output {
+        self.command(&[], args).output().unwrap()
+    }
+
+    /// Runs a command that must succeed. Returns its output.
+    pub fn done(&self, args: &[&str]) -> String {
+        let output = self.run(args);
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Prepares a node with a certificate, but does not start it.
+    pub fn node(&self, name: &str) -> Node<'_> {
+        if !self.path(name).exists() {
+            self.certify(name);
+        }
+        Node::new(self, name)
+    }
+
+    /// Starts `n1` to `n3` with `n1` as the seed of the others, and waits until all are connected.
+    pub fn three(&self, profile: &str) -> [Node<'_>; 3] {
+        let flags = ["--profile", profile, "--voter", "n1,n2,n3"];
+        let mut nodes = ["n1", "n2", "n3"].map(|name| self.node(name).flags(&flags));
+
+        let [first, others @ ..] = &mut nodes;
+        first.start();
+        for node in others {
+            node.add_flags(&["--seed", &first.quic]);
+            node.start();
+        }
+
+        meshed(&nodes, TIMEOUT);
+        nodes
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        // If a test fails, its logs stay on the disk to explain the failure.
+        if !thread::panicking() && !self.dir.as_os_str().is_empty() {
+            let _ = fs::remove_dir_all(&self.dir);
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Encodes what an honest node writes to its streams.
+
+use nodosum::{
+    BootId, ClusterName, NodeId,
+    wire::{
+        control::{Control, Hello},
+        framing::{self, Preamble, StreamKind},
+    },
+};
+
+/// Returns the HELLO that an honest node with this name sends.
+pub fn hello(node: &str, cluster: &ClusterName) -> Hello {
+    Hello {
+        cluster: cluster.clone(),
+        node: NodeId::new(node).unwrap(),
+        boot: BootId([0xb0; 16]),
+        protocol: (1, 1),
+        keyring_digest: Vec::new(),
+    }
+}
+
+/// Returns the bytes that begin a stream.
+pub fn preamble(kind: StreamKind, app: &str) -> Vec<u8> {
+    let app = app.to_owned();
+    Preamble { kind, app }.encode()
+}
+
+/// Adds the length in front of these bytes, as nodosum does on its streams.
+pub fn unit(bytes: &[u8]) -> Vec<u8> {
+    let mut framed = Vec::new();
+    framing::encode_unit(&[], bytes, |frame| framed.extend(frame));
+    framed
+}
+
+/// Encodes a message for the control stream.
+pub fn control(frame: Control) -> Vec<u8> {
+    unit(&frame.encode_to_vec())
+}
+
+/// Encodes a request.
+pub fn request(id: u64, payload: &[u8]) -> Vec<u8> {
+    let head = framing::request_head(id, 10_000);
+    unit(&[&head, payload].concat())
+}
