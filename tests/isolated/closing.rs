@@ -1,8 +1,5 @@
 //! Tests how connections end. For each reason there must be exactly one event and one log line with
 //! that reason. Afterwards the process must be idle.
-//!
-//! The tests read the log and the CPU time of the whole process, so they run one after the
-//! other.
 #![expect(
     clippy::disallowed_methods,
     reason = "real nodes run against the real clock"
@@ -11,21 +8,17 @@
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
 use std::{
-    collections::BTreeMap,
-    fmt::Write as _,
-    fs,
     net::{SocketAddr, UdpSocket},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
     time::{Duration, Instant},
 };
 
 use kit::{
+    logs::{self, Line},
     nodes::{Lab, await_event, full_mesh, id},
+    path::Path,
     ports::free_addr,
     raw_quic::{ALPN, CONTROL, Raw, config, control, hello, preamble, unit},
+    resources::{CpuTime, node_threads},
     wait::{TIMEOUT, eventually},
 };
 use log::{Level, LevelFilter};
@@ -48,142 +41,55 @@ const SLACK: Duration = SECOND;
 
 // ---- the log
 
-#[derive(Debug, Clone)]
-struct Line {
-    at: Instant,
-    level: Level,
-    target: String,
-    text: String,
-    fields: BTreeMap<String, String>,
+/// Returns the log lines at level INFO that report the loss of `peer`. Its death is a later event with a line of
+/// its own.
+fn ends_told(peer: &str) -> Vec<Line> {
+    logs::lines(|line| {
+        line.level == Level::Info
+            && !matches!(
+                line.text.as_str(),
+                "connected" | "member up" | "member dead"
+            )
+            && (line.is_about("peer", peer)
+                || (line.target == "swim" && line.is_about("node", peer)))
+    })
 }
 
-impl Line {
-    fn is_about(&self, key: &str, value: impl ToString) -> bool {
-        self.fields.get(key) == Some(&value.to_string())
-    }
+/// Waits until the connection to `peer` ends. Then checks that this is reported once and that
+/// the process is idle.
+fn assert_one_end(events: &Events, peer: &str, reason: &str) {
+    await_end(events, peer, reason);
+    assert_quiet(events);
+    assert_told_once(peer, reason);
+    let alarms = logs::alarms();
+    assert!(alarms.is_empty(), "{alarms:#?}");
 }
 
-static LINES: Mutex<Vec<Line>> = Mutex::new(Vec::new());
+fn assert_told_once(peer: &str, reason: &str) {
+    let told = ends_told(peer);
+    assert_eq!(told.len(), 1, "{told:#?}");
+    // Only the first line about a lost peer has the level INFO. If the peer has left the
+    // cluster, this can be the line `member left`, which does not contain `reason`.
+    let names_reason = told[0].is_about("reason", reason) || told[0].text == "member left";
+    assert!(names_reason, "{told:#?}");
+}
 
-struct Recorder;
-
-impl log::Log for Recorder {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        struct Fields(BTreeMap<String, String>);
-        impl<'kvs> log::kv::VisitSource<'kvs> for Fields {
-            fn visit_pair(
-                &mut self,
-                key: log::kv::Key<'kvs>,
-                value: log::kv::Value<'kvs>,
-            ) -> Result<(), log::kv::Error> {
-                self.0.insert(key.to_string(), value.to_string());
-                Ok(())
-            }
-        }
-        let mut fields = Fields(BTreeMap::new());
-        record.key_values().visit(&mut fields).unwrap();
-        let line = Line {
-            at: Instant::now(),
-            level: record.level(),
-            target: record.target().to_owned(),
-            text: record.args().to_string(),
-            fields: fields.0,
+/// Checks for a while that no other connection ends and that the process is almost idle.
+fn assert_quiet(events: &Events) {
+    let since = CpuTime::now();
+    let until = Instant::now() + WATCHED;
+    loop {
+        let left = until.saturating_duration_since(Instant::now());
+        let Ok(event) = events.receiver().recv_timeout(left) else {
+            break;
         };
-        lines_lock().push(line);
+        let is_end = matches!(event.kind, EventKind::Disconnected { .. });
+        assert!(!is_end, "a second end: {event:?}");
     }
-
-    fn flush(&self) {}
-}
-
-fn lines_lock() -> MutexGuard<'static, Vec<Line>> {
-    LINES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Holds the lock that makes the tests run one after the other, and reads the log of this test.
-struct Turn(#[expect(dead_code, reason = "held")] MutexGuard<'static, ()>);
-
-impl Turn {
-    fn take() -> Self {
-        static TURN: Mutex<()> = Mutex::new(());
-        let guard = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        // Only the first test can install the logger. For the others this fails, and they use the
-        // same logger.
-        let _ = log::set_logger(&Recorder);
-        log::set_max_level(LevelFilter::Debug);
-        lines_lock().clear();
-        Self(guard)
-    }
-
-    fn lines(&self, wanted: impl Fn(&Line) -> bool) -> Vec<Line> {
-        lines_lock()
-            .iter()
-            .filter(|line| wanted(line))
-            .cloned()
-            .collect()
-    }
-
-    fn alarms(&self) -> Vec<Line> {
-        self.lines(|line| line.level <= Level::Warn)
-    }
-
-    /// Returns the log lines at level INFO that report the loss of `peer`. Its death is a later event with a line of
-    /// its own.
-    fn ends_told(&self, peer: &str) -> Vec<Line> {
-        self.lines(|line| {
-            line.level == Level::Info
-                && !matches!(
-                    line.text.as_str(),
-                    "connected" | "member up" | "member dead"
-                )
-                && (line.is_about("peer", peer)
-                    || (line.target == "swim" && line.is_about("node", peer)))
-        })
-    }
-
-    /// Waits until the connection to `peer` ends. Then checks that this is reported once and that
-    /// the process is idle.
-    fn assert_one_end(&self, events: &Events, peer: &str, reason: &str) {
-        await_end(events, peer, reason);
-        self.assert_quiet(events);
-        self.assert_told_once(peer, reason);
-        let alarms = self.alarms();
-        assert!(alarms.is_empty(), "{alarms:#?}");
-    }
-
-    fn assert_told_once(&self, peer: &str, reason: &str) {
-        let told = self.ends_told(peer);
-        assert_eq!(told.len(), 1, "{told:#?}");
-        // Only the first line about a lost peer has the level INFO. If the peer has left the
-        // cluster, this can be the line `member left`, which does not contain `reason`.
-        let names_reason = told[0].is_about("reason", reason) || told[0].text == "member left";
-        assert!(names_reason, "{told:#?}");
-    }
-
-    /// Checks for a while that no other connection ends and that the process is almost idle.
-    #[expect(
-        clippy::unused_self,
-        reason = "whoever watches the process has its turn"
-    )]
-    fn assert_quiet(&self, events: &Events) {
-        let since = Usage::now();
-        let until = Instant::now() + WATCHED;
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let Ok(event) = events.receiver().recv_timeout(left) else {
-                break;
-            };
-            let is_end = matches!(event.kind, EventKind::Disconnected { .. });
-            assert!(!is_end, "a second end: {event:?}");
-        }
-        // If the node has stopped, `recv_timeout` returns at once, and the loop ends too early. The
-        // test then sleeps until `until`.
-        std::thread::sleep(until.saturating_duration_since(Instant::now()));
-        since.assert_idle();
-    }
+    // If the node has stopped, `recv_timeout` returns at once, and the loop ends too early. The
+    // test then sleeps until `until`.
+    std::thread::sleep(until.saturating_duration_since(Instant::now()));
+    since.assert_growth_below(CPU_ALLOWED);
 }
 
 fn await_end(events: &Events, peer: &str, reason: &str) {
@@ -197,63 +103,11 @@ fn await_end(events: &Events, peer: &str, reason: &str) {
 
 // ---- the process
 
-/// The CPU time of the process and of each thread, in ticks of 10 ms.
-struct Usage {
-    at: Instant,
-    process: u64,
-    threads: BTreeMap<String, u64>,
-}
-
-impl Usage {
-    fn now() -> Self {
-        let mut threads = BTreeMap::new();
-        for task in fs::read_dir("/proc/self/task").unwrap().flatten() {
-            // The thread may have ended since the directory was read.
-            if let Ok(stat) = fs::read_to_string(task.path().join("stat")) {
-                let (name, ticks) = parse(&stat);
-                *threads.entry(name).or_default() += ticks;
-            }
-        }
-        Self {
-            at: Instant::now(),
-            process: parse(&fs::read_to_string("/proc/self/stat").unwrap()).1,
-            threads,
-        }
-    }
-
-    fn assert_idle(&self) {
-        let after = Self::now();
-        let used = Duration::from_millis((after.process - self.process) * 10);
-        let mut busiest = String::new();
-        for (name, ticks) in &after.threads {
-            let before = self.threads.get(name).copied().unwrap_or(0);
-            if ticks.saturating_sub(before) > 1 {
-                write!(busiest, " {name}: {} ms", (ticks - before) * 10).unwrap();
-            }
-        }
-        let watched = after.at - self.at;
-        assert!(
-            used < CPU_ALLOWED,
-            "{used:?} of processor time in {watched:?}:{busiest}"
-        );
-    }
-}
-
-/// Returns a thread's name and CPU time from a line of `/proc/…/stat`.
-fn parse(stat: &str) -> (String, u64) {
-    let (head, tail) = stat.rsplit_once(") ").unwrap();
-    let name = head.split_once('(').unwrap().1.to_owned();
-    let fields: Vec<&str> = tail.split(' ').collect();
-    let ticks = |index: usize| fields[index].parse::<u64>().unwrap();
-    (name, ticks(11) + ticks(12))
-}
-
-fn node_threads() -> Vec<String> {
-    Usage::now()
-        .threads
-        .into_keys()
-        .filter(|name| name.starts_with("nd-"))
-        .collect()
+/// Checks for a while that the process is almost idle.
+fn assert_idle() {
+    let since = CpuTime::now();
+    std::thread::sleep(WATCHED);
+    since.assert_growth_below(CPU_ALLOWED);
 }
 
 // ---- the network
@@ -271,67 +125,6 @@ impl BlackHole {
     }
 }
 
-/// Forwards datagrams to a target until `swallows` is set. Then it drops them, but its sockets stay
-/// open.
-struct Relay {
-    addr: SocketAddr,
-    target: Arc<Mutex<Option<SocketAddr>>>,
-    swallows: Arc<AtomicBool>,
-}
-
-impl Relay {
-    fn new() -> Self {
-        let front = Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap());
-        let addr = front.local_addr().unwrap();
-        let target = Arc::new(Mutex::new(None));
-        let swallows = Arc::new(AtomicBool::new(false));
-        let (to, off) = (Arc::clone(&target), Arc::clone(&swallows));
-        // Nothing stops the threads of the relay. Without datagrams, they use no CPU time, so
-        // they do not disturb later tests.
-        std::thread::spawn(move || {
-            let mut backs: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
-            let mut datagram = [0; 2_048];
-            loop {
-                let Ok((length, from)) = front.recv_from(&mut datagram) else {
-                    continue;
-                };
-                let Some(target) = *to.lock().unwrap() else {
-                    continue;
-                };
-                let back = backs.entry(from).or_insert_with(|| {
-                    let back = Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap());
-                    back.connect(target).unwrap();
-                    let (front, back_too, off) =
-                        (Arc::clone(&front), Arc::clone(&back), Arc::clone(&off));
-                    std::thread::spawn(move || {
-                        let mut datagram = [0; 2_048];
-                        loop {
-                            if let Ok(length) = back_too.recv(&mut datagram)
-                                && !off.load(SeqCst)
-                            {
-                                let _ = front.send_to(&datagram[..length], from);
-                            }
-                        }
-                    });
-                    back
-                });
-                if !off.load(SeqCst) {
-                    let _ = back.send(&datagram[..length]);
-                }
-            }
-        });
-        Self {
-            addr,
-            target,
-            swallows,
-        }
-    }
-
-    fn lead_to(&self, target: SocketAddr) {
-        *self.target.lock().unwrap() = Some(target);
-    }
-}
-
 fn local() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
@@ -344,221 +137,227 @@ fn port_of(node: &Node) -> String {
 
 #[test]
 fn a_peer_that_shuts_down_says_so() {
-    let turn = Turn::take();
-    let lab = Lab::new("goodbye");
-    for leaver in [0, 1] {
-        lines_lock().clear();
-        let nodes = lab.start(2);
-        let stayer = &nodes[1 - leaver];
-        let events = stayer.events();
-        let report = nodes[leaver].shutdown(10 * SECOND);
-        assert!(report.threads_stuck.is_empty(), "{report:?}");
-        let name = nodes[leaver].id().as_str();
-        turn.assert_one_end(&events, name, "closed by the peer: shutdown");
-        assert!(stayer.peers().is_empty());
-    }
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("goodbye");
+        for leaver in [0, 1] {
+            logs::clear();
+            let nodes = lab.start(2);
+            let stayer = &nodes[1 - leaver];
+            let events = stayer.events();
+            let report = nodes[leaver].shutdown(10 * SECOND);
+            assert!(report.threads_stuck.is_empty(), "{report:?}");
+            let name = nodes[leaver].id().as_str();
+            assert_one_end(&events, name, "closed by the peer: shutdown");
+            assert!(stayer.peers().is_empty());
+        }
+    });
 }
 
 #[test]
 fn a_local_shutdown_ends_each_connection_once_and_leaves_no_thread() {
-    let turn = Turn::take();
-    let lab = Lab::new("lights-out");
-    let nodes = lab.start(2);
-    let events = nodes[0].events();
-    let report = nodes[0].shutdown(10 * SECOND);
-    assert!(report.threads_stuck.is_empty(), "{report:?}");
-    turn.assert_one_end(&events, "n2", "closed here: shutdown");
-    nodes[1].shutdown(10 * SECOND);
-    // The system lists an ended thread for a moment longer.
-    eventually("no thread is left", || node_threads().is_empty());
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("lights-out");
+        let nodes = lab.start(2);
+        let events = nodes[0].events();
+        let report = nodes[0].shutdown(10 * SECOND);
+        assert!(report.threads_stuck.is_empty(), "{report:?}");
+        assert_one_end(&events, "n2", "closed here: shutdown");
+        nodes[1].shutdown(10 * SECOND);
+        // The system lists an ended thread for a moment longer.
+        eventually("no thread is left", || node_threads().is_empty());
+    });
 }
 
 #[test]
 fn a_killed_peer_is_refused_by_its_host_and_dialled_with_backoff() {
-    let turn = Turn::take();
-    let lab = Lab::new("killed");
-    // Kills first the node that dialled, then the node that accepted.
-    for victim in [1, 0] {
-        lines_lock().clear();
-        let nodes = lab.start(2);
-        let events = nodes[1 - victim].events();
-        let started = Instant::now();
-        nodes[victim].abort();
-        let name = nodes[victim].id().as_str();
-        let refused = "port refused by the peer's host";
-        let is_told = victim == 0 || transport::Offload::default().connected_accept;
-        if is_told {
-            turn.assert_one_end(&events, name, refused);
-        } else {
-            // The remaining node accepted the connection. Without `connected_accept`, all accepted
-            // connections share one socket. The system does not report a closed port on such a
-            // socket. So the node only notices that the peer is silent.
-            let silence = "nothing heard for the idle timeout";
-            await_end(&events, name, silence);
-            turn.assert_quiet(&events);
-            assert_eq!(turn.ends_told(name).len(), 1);
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("killed");
+        // Kills first the node that dialled, then the node that accepted.
+        for victim in [1, 0] {
+            logs::clear();
+            let nodes = lab.start(2);
+            let events = nodes[1 - victim].events();
+            let started = Instant::now();
+            nodes[victim].abort();
+            let name = nodes[victim].id().as_str();
+            let refused = "port refused by the peer's host";
+            let is_told = victim == 0 || transport::Offload::default().connected_accept;
+            if is_told {
+                assert_one_end(&events, name, refused);
+            } else {
+                // The remaining node accepted the connection. Without `connected_accept`, all accepted
+                // connections share one socket. The system does not report a closed port on such a
+                // socket. So the node only notices that the peer is silent.
+                let silence = "nothing heard for the idle timeout";
+                await_end(&events, name, silence);
+                assert_quiet(&events);
+                assert_eq!(ends_told(name).len(), 1);
+            }
+            let dials = logs::lines(|line| line.text == "dialling" && line.at > started).len();
+            assert!(dials <= 20, "{dials} dials within seconds");
+            // The node dials the dead peer again. So in the end, its host refuses the port in both cases.
+            eventually("the last error is that the port is refused", || {
+                let rows = nodes[1 - victim].connections();
+                let mut rows = rows.iter();
+                let row = rows.find(|row| row.peer.as_ref() == Some(nodes[victim].id()));
+                row.and_then(|row| row.last_error.as_deref()) == Some(refused)
+            });
         }
-        let dials = turn
-            .lines(|line| line.text == "dialling" && line.at > started)
-            .len();
-        assert!(dials <= 20, "{dials} dials within seconds");
-        // The node dials the dead peer again. So in the end, its host refuses the port in both cases.
-        eventually("the last error is that the port is refused", || {
-            let rows = nodes[1 - victim].connections();
-            let mut rows = rows.iter();
-            let row = rows.find(|row| row.peer.as_ref() == Some(nodes[victim].id()));
-            row.and_then(|row| row.last_error.as_deref()) == Some(refused)
-        });
-    }
+    });
 }
 
 #[test]
 fn a_peer_that_vanishes_is_given_up_at_the_idle_time_out() {
-    let turn = Turn::take();
-    let lab = Lab::new("vanished");
-    let relays = [Relay::new(), Relay::new()];
-    let settings = transport::Config {
-        idle_timeout: 2 * SECOND,
-        ping_interval: SECOND / 2,
-        ..transport::Config::default()
-    };
-    // Only QUIC goes through the relays. Gossip still arrives, so the nodes consider each other
-    // alive and continue to dial.
-    let start = |name: &str, relay: &Relay, seed: Option<SocketAddr>| {
-        // The relay must have its target before anybody dials it.
-        let port = free_addr();
-        relay.lead_to(port);
-        lab.builder(name)
-            .bind(port)
-            .gossip_bind(local())
-            .advertise(relay.addr)
-            .gossip_advertise(local())
-            .transport(settings.clone())
-            .seeds(seed.map(|seed| seed.to_string()))
-            .start()
-            .unwrap()
-    };
-    let first = start("n1", &relays[0], None);
-    let second = start("n2", &relays[1], Some(relays[0].addr));
-    let nodes = [first, second];
-    full_mesh(&nodes, TIMEOUT);
-    let events = nodes.each_ref().map(Node::events);
-    for relay in &relays {
-        relay.swallows.store(true, SeqCst);
-    }
-    turn.assert_one_end(&events[0], "n2", "nothing heard for the idle timeout");
-    turn.assert_one_end(&events[1], "n1", "nothing heard for the idle timeout");
-    for relay in &relays {
-        relay.swallows.store(false, SeqCst);
-    }
-    full_mesh(&nodes, TIMEOUT);
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("vanished");
+        let paths = [(); 2].map(|()| Path::to(free_addr()));
+        let settings = transport::Config {
+            idle_timeout: 2 * SECOND,
+            ping_interval: SECOND / 2,
+            ..transport::Config::default()
+        };
+        // Only QUIC goes through the paths. Gossip still arrives, so the nodes consider each other
+        // alive and continue to dial.
+        let start = |name: &str, path: &Path, seed: Option<SocketAddr>| {
+            lab.builder(name)
+                .bind(path.target)
+                .gossip_bind(local())
+                .advertise(path.addr)
+                .gossip_advertise(local())
+                .transport(settings.clone())
+                .seeds(seed.map(|seed| seed.to_string()))
+                .start()
+                .unwrap()
+        };
+        let first = start("n1", &paths[0], None);
+        let second = start("n2", &paths[1], Some(paths[0].addr));
+        let nodes = [first, second];
+        full_mesh(&nodes, TIMEOUT);
+        let events = nodes.each_ref().map(Node::events);
+        for path in &paths {
+            path.set_cut(true);
+        }
+        assert_one_end(&events[0], "n2", "nothing heard for the idle timeout");
+        assert_one_end(&events[1], "n1", "nothing heard for the idle timeout");
+        for path in &paths {
+            path.set_cut(false);
+        }
+        full_mesh(&nodes, TIMEOUT);
+    });
 }
 
-/// The relays drop all datagrams. To n1, this looks as if the process of n2 had stopped responding.
+/// The paths drop all datagrams. To n1, this looks as if the process of n2 had stopped responding.
 #[test]
 fn a_member_that_hangs_is_disconnected_once_it_is_dead_and_callers_are_told() {
-    let _turn = Turn::take();
-    let lab = Lab::new("hangs");
-    let relays = [(); 4].map(|()| Relay::new());
-    let settings = transport::Config {
-        idle_timeout: 2 * TIMEOUT,
-        ping_interval: SECOND / 4,
-        ..transport::Config::default()
-    };
-    let start = |name: &str, [quic, gossip]: [&Relay; 2], seed: Option<SocketAddr>| {
-        let ports = [free_addr(), free_addr()];
-        quic.lead_to(ports[0]);
-        gossip.lead_to(ports[1]);
-        let builder = lab.builder(name).bind(ports[0]).gossip_bind(ports[1]);
-        let builder = builder.advertise(quic.addr).gossip_advertise(gossip.addr);
-        let builder = builder.seeds(seed.map(|seed| seed.to_string()));
-        builder.transport(settings.clone()).start().unwrap()
-    };
-    let first = start("n1", [&relays[0], &relays[1]], None);
-    let second = start("n2", [&relays[2], &relays[3]], Some(relays[0].addr));
-    let nodes = [first, second];
-    full_mesh(&nodes, TIMEOUT);
-    let app = nodes[0].register("orders").unwrap();
-    let there = nodes[1].register("orders").unwrap();
-    let to = nodes[1].id();
-    let events = nodes[0].events();
-    for relay in &relays {
-        relay.swallows.store(true, SeqCst);
-    }
-    app.send(to, "lost", TIMEOUT).unwrap();
-    let flushed = app.flush(to, TIMEOUT);
-    assert!(
-        matches!(flushed, Err(SendErrorKind::Disconnected { .. })),
-        "{flushed:?}"
-    );
-    await_event(&events, "end", |kind| {
-        matches!(kind, EventKind::Disconnected { .. })
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("hangs");
+        let paths = [(); 4].map(|()| Path::to(free_addr()));
+        let settings = transport::Config {
+            idle_timeout: 2 * TIMEOUT,
+            ping_interval: SECOND / 4,
+            ..transport::Config::default()
+        };
+        let start = |name: &str, [quic, gossip]: [&Path; 2], seed: Option<SocketAddr>| {
+            let builder = lab
+                .builder(name)
+                .bind(quic.target)
+                .gossip_bind(gossip.target);
+            let builder = builder.advertise(quic.addr).gossip_advertise(gossip.addr);
+            let builder = builder.seeds(seed.map(|seed| seed.to_string()));
+            builder.transport(settings.clone()).start().unwrap()
+        };
+        let first = start("n1", [&paths[0], &paths[1]], None);
+        let second = start("n2", [&paths[2], &paths[3]], Some(paths[0].addr));
+        let nodes = [first, second];
+        full_mesh(&nodes, TIMEOUT);
+        let app = nodes[0].register("orders").unwrap();
+        let there = nodes[1].register("orders").unwrap();
+        let to = nodes[1].id();
+        let events = nodes[0].events();
+        for path in &paths {
+            path.set_cut(true);
+        }
+        app.send(to, "lost", TIMEOUT).unwrap();
+        let flushed = app.flush(to, TIMEOUT);
+        assert!(
+            matches!(flushed, Err(SendErrorKind::Disconnected { .. })),
+            "{flushed:?}"
+        );
+        await_event(&events, "end", |kind| {
+            matches!(kind, EventKind::Disconnected { .. })
+        });
+        let delivery = app.broadcast(b"to all", TIMEOUT);
+        assert!(delivery.ok.is_empty(), "{delivery:?}");
+        drop(there);
     });
-    let delivery = app.broadcast(b"to all", TIMEOUT);
-    assert!(delivery.ok.is_empty(), "{delivery:?}");
-    drop(there);
 }
 
 #[test]
 fn a_seed_that_is_a_black_hole_delays_nothing_and_is_given_up_after_five_seconds() {
-    let turn = Turn::take();
-    let lab = Lab::new("hole");
-    let hole = BlackHole::new();
-    let addr = hole.addr();
-    let hub = lab.builder("n9").start().unwrap();
-    let node = lab
-        .builder("n1")
-        .seed(addr.to_string())
-        .seed(port_of(&hub))
-        .start()
-        .unwrap();
-    node.wait_ready(Ready::Started, TIMEOUT).unwrap();
-    node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-    let dial_is =
-        |text: &'static str| move |line: &Line| line.text == text && line.is_about("addr", addr);
-    let (begun, ended) = (dial_is("dialling"), dial_is("handshake ended"));
-    // The node is already ready and connected, although its dial to the silent address continues.
-    assert!(turn.lines(ended).is_empty(), "it was waited for");
-    let rows = node.connections();
-    let dial = rows.iter().find(|row| row.addr == addr).unwrap();
-    assert_eq!(dial.state, ConnectionState::Handshaking);
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("hole");
+        let hole = BlackHole::new();
+        let addr = hole.addr();
+        let hub = lab.builder("n9").start().unwrap();
+        let node = lab
+            .builder("n1")
+            .seed(addr.to_string())
+            .seed(port_of(&hub))
+            .start()
+            .unwrap();
+        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+        node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+        let dial_is = |text: &'static str| {
+            move |line: &Line| line.text == text && line.is_about("addr", addr)
+        };
+        let (begun, ended) = (dial_is("dialling"), dial_is("handshake ended"));
+        // The node is already ready and connected, although its dial to the silent address continues.
+        assert!(logs::lines(ended).is_empty(), "it was waited for");
+        let rows = node.connections();
+        let dial = rows.iter().find(|row| row.addr == addr).unwrap();
+        assert_eq!(dial.state, ConnectionState::Handshaking);
 
-    eventually("the end of the dial", || !turn.lines(ended).is_empty());
-    let (begun, ended) = (&turn.lines(begun)[0], &turn.lines(ended)[0]);
-    assert!(ended.is_about("reason", "no answer within 5s"), "{ended:?}");
-    let took = ended.at - begun.at;
-    let allowed = Duration::from_millis(4_500)..=Duration::from_millis(5_500);
-    assert!(allowed.contains(&took), "{took:?}");
-    let since = Usage::now();
-    std::thread::sleep(WATCHED);
-    since.assert_idle();
-    assert_eq!(turn.ends_told("n9").len(), 0);
-    assert!(turn.alarms().is_empty(), "{:#?}", turn.alarms());
+        eventually("the end of the dial", || !logs::lines(ended).is_empty());
+        let (begun, ended) = (&logs::lines(begun)[0], &logs::lines(ended)[0]);
+        assert!(ended.is_about("reason", "no answer within 5s"), "{ended:?}");
+        let took = ended.at - begun.at;
+        let allowed = Duration::from_millis(4_500)..=Duration::from_millis(5_500);
+        assert!(allowed.contains(&took), "{took:?}");
+        assert_idle();
+        assert_eq!(ends_told("n9").len(), 0);
+        assert!(logs::alarms().is_empty(), "{:#?}", logs::alarms());
+    });
 }
 
 #[test]
 fn a_dial_of_a_closed_port_is_refused_and_repeated_with_backoff() {
-    let turn = Turn::take();
-    let lab = Lab::new("closed");
-    let node = lab.builder("n1").start().unwrap();
-    let port = free_addr();
-    let error = node.join_cluster(&[port.to_string()], TIMEOUT).unwrap_err();
-    let told = error.to_string();
-    assert!(told.contains("port refused by the peer's host"), "{told}");
-    let since = Usage::now();
-    std::thread::sleep(WATCHED);
-    since.assert_idle();
-    let gaps = gaps(&turn, port);
-    assert!(!gaps.is_empty() && gaps.len() <= 20, "{gaps:?}");
-    assert_backoff(&gaps);
-    let told = turn.lines(|line| line.level <= Level::Info && line.target == "transport");
-    assert!(told.is_empty(), "{told:#?}");
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("closed");
+        let node = lab.builder("n1").start().unwrap();
+        let port = free_addr();
+        let error = node.join_cluster(&[port.to_string()], TIMEOUT).unwrap_err();
+        let told = error.to_string();
+        assert!(told.contains("port refused by the peer's host"), "{told}");
+        assert_idle();
+        let gaps = gaps(port);
+        assert!(!gaps.is_empty() && gaps.len() <= 20, "{gaps:?}");
+        assert_backoff(&gaps);
+        let told = logs::lines(|line| line.level <= Level::Info && line.target == "transport");
+        assert!(told.is_empty(), "{told:#?}");
+    });
 }
 
 /// Returns the pauses between the end of each dial of `addr` and the beginning of the next one.
-fn gaps(turn: &Turn, addr: SocketAddr) -> Vec<Duration> {
-    let dials = turn.lines(|line| line.text == "dialling" && line.is_about("addr", addr));
-    let ends = turn.lines(|line| line.text == "handshake ended" && line.is_about("addr", addr));
+fn gaps(addr: SocketAddr) -> Vec<Duration> {
+    let dials = logs::lines(|line| line.text == "dialling" && line.is_about("addr", addr));
+    let ends = logs::lines(|line| line.text == "handshake ended" && line.is_about("addr", addr));
     let pairs = ends.iter().zip(dials.iter().skip(1));
     pairs.map(|(end, dial)| dial.at - end.at).collect()
 }
@@ -577,197 +376,205 @@ fn assert_backoff(gaps: &[Duration]) {
 
 #[test]
 fn dials_of_black_holes_follow_the_backoff() {
-    let turn = Turn::take();
-    let lab = Lab::new("backoff");
-    let (seed, member) = (BlackHole::new(), BlackHole::new());
-    let settings = transport::Config {
-        dial_timeout: SECOND / 2,
-        ..transport::Config::default()
-    };
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("backoff");
+        let (seed, member) = (BlackHole::new(), BlackHole::new());
+        let settings = transport::Config {
+            dial_timeout: SECOND / 2,
+            ..transport::Config::default()
+        };
 
-    // The first case: the only seed of a node never answers.
-    let alone = lab
-        .builder("n7")
-        .transport(settings.clone())
-        .seed(seed.addr().to_string())
-        .start()
-        .unwrap();
-    // The node becomes ready after its first dial has failed, because it has no other seed.
-    alone.wait_ready(Ready::Started, TIMEOUT).unwrap();
-
-    // The second case: n1 and n2 know each other through the hub, but neither can reach the other.
-    let hub = lab.builder("n9").start().unwrap();
-    let start = |name: &str| {
-        lab.builder(name)
+        // The first case: the only seed of a node never answers.
+        let alone = lab
+            .builder("n7")
             .transport(settings.clone())
-            .advertise(member.addr())
-            .gossip_advertise(local())
-            .seed(port_of(&hub))
+            .seed(seed.addr().to_string())
             .start()
-            .unwrap()
-    };
-    let nodes = [start("n1"), start("n2")];
-    let row = || {
-        let rows = nodes[0].connections();
-        rows.into_iter().find(|row| row.peer == Some(id("n2")))
-    };
-    eventually("some dials of the member", || {
-        row().is_some_and(|row| row.dials >= 5 && row.state == ConnectionState::Down)
-    });
-    let shown = row().unwrap();
-    assert_eq!(shown.last_error.as_deref(), Some("no answer within 500ms"));
-    eventually("some dials of the seed", || {
-        gaps(&turn, seed.addr()).len() >= 5
-    });
-    assert_backoff(&gaps(&turn, seed.addr()));
-    // Both n1 and n2 advertise the address of `member`. So each of them dials this address to reach
-    // the other node. The test counts only the dials of n1, whose log lines name n2 as the target.
-    let lines = turn.lines(|line| {
-        line.text == "dialling"
-            && line.is_about("node", "n2")
-            && line.is_about("addr", member.addr())
-    });
-    let starts: Vec<Duration> = lines
-        .windows(2)
-        .map(|pair| (pair[1].at - pair[0].at).saturating_sub(SECOND / 2))
-        .collect();
-    assert!(starts.len() >= 4, "{lines:#?}");
-    assert_backoff(&starts);
+            .unwrap();
+        // The node becomes ready after its first dial has failed, because it has no other seed.
+        alone.wait_ready(Ready::Started, TIMEOUT).unwrap();
 
-    let since = Usage::now();
-    std::thread::sleep(WATCHED);
-    since.assert_idle();
-    assert!(turn.alarms().is_empty(), "{:#?}", turn.alarms());
-    for name in ["n1", "n2"] {
-        let told = turn.lines(|line| {
-            line.level == Level::Info && line.target == "transport" && line.is_about("peer", name)
+        // The second case: n1 and n2 know each other through the hub, but neither can reach the other.
+        let hub = lab.builder("n9").start().unwrap();
+        let start = |name: &str| {
+            lab.builder(name)
+                .transport(settings.clone())
+                .advertise(member.addr())
+                .gossip_advertise(local())
+                .seed(port_of(&hub))
+                .start()
+                .unwrap()
+        };
+        let nodes = [start("n1"), start("n2")];
+        let row = || {
+            let rows = nodes[0].connections();
+            rows.into_iter().find(|row| row.peer == Some(id("n2")))
+        };
+        eventually("some dials of the member", || {
+            row().is_some_and(|row| row.dials >= 5 && row.state == ConnectionState::Down)
         });
-        // The hub logs that it is connected to n1 and n2. There must be no other line about them.
-        assert!(
-            told.iter().all(|line| line.text == "connected"),
-            "{told:#?}"
-        );
-    }
+        let shown = row().unwrap();
+        assert_eq!(shown.last_error.as_deref(), Some("no answer within 500ms"));
+        eventually("some dials of the seed", || gaps(seed.addr()).len() >= 5);
+        assert_backoff(&gaps(seed.addr()));
+        // Both n1 and n2 advertise the address of `member`. So each of them dials this address to reach
+        // the other node. The test counts only the dials of n1, whose log lines name n2 as the target.
+        let lines = logs::lines(|line| {
+            line.text == "dialling"
+                && line.is_about("node", "n2")
+                && line.is_about("addr", member.addr())
+        });
+        let starts: Vec<Duration> = lines
+            .windows(2)
+            .map(|pair| (pair[1].at - pair[0].at).saturating_sub(SECOND / 2))
+            .collect();
+        assert!(starts.len() >= 4, "{lines:#?}");
+        assert_backoff(&starts);
+
+        assert_idle();
+        assert!(logs::alarms().is_empty(), "{:#?}", logs::alarms());
+        for name in ["n1", "n2"] {
+            let told = logs::lines(|line| {
+                line.level == Level::Info
+                    && line.target == "transport"
+                    && line.is_about("peer", name)
+            });
+            // The hub logs that it is connected to n1 and n2. There must be no other line about them.
+            assert!(
+                told.iter().all(|line| line.text == "connected"),
+                "{told:#?}"
+            );
+        }
+    });
 }
 
 const FORGOTTEN: &str = "the peer forgot the connection (stateless reset)";
 
 #[test]
 fn a_peer_that_has_forgotten_the_connection_resets_it() {
-    let turn = Turn::take();
-    let lab = Lab::new("amnesia");
-    let identity = lab.identity("n1");
-    let start = |bind: SocketAddr, gossip: SocketAddr| {
-        Node::builder(identity.clone())
-            .profile(nodosum::Profile::Local)
-            .bind(bind)
-            .gossip_bind(gossip)
-            .start()
-    };
-    let first = start(local(), local()).unwrap();
-    let (quic, gossip) = (first.quic_addr(), first.gossip_addr());
-    let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
-    second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-    let events = second.events();
-    first.abort();
-    drop(first);
-    let again = start(quic, gossip).unwrap();
-    turn.assert_one_end(&events, "n1", FORGOTTEN);
-    again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-    full_mesh(&[again, second], TIMEOUT);
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("amnesia");
+        let identity = lab.identity("n1");
+        let start = |bind: SocketAddr, gossip: SocketAddr| {
+            Node::builder(identity.clone())
+                .profile(nodosum::Profile::Local)
+                .bind(bind)
+                .gossip_bind(gossip)
+                .start()
+        };
+        let first = start(local(), local()).unwrap();
+        let (quic, gossip) = (first.quic_addr(), first.gossip_addr());
+        let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
+        second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+        let events = second.events();
+        first.abort();
+        drop(first);
+        let again = start(quic, gossip).unwrap();
+        assert_one_end(&events, "n1", FORGOTTEN);
+        again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+        full_mesh(&[again, second], TIMEOUT);
+    });
 }
 
 #[test]
 fn a_peer_that_restarts_with_a_renewed_key_resets_the_connection() {
-    let _turn = Turn::take();
-    let lab = Lab::new("renewed");
-    let [quic, gossip] = [free_addr(), free_addr()];
-    let start = || {
-        let builder = Node::builder(lab.identity("n1")).profile(nodosum::Profile::Local);
-        builder.bind(quic).gossip_bind(gossip).start().unwrap()
-    };
-    let first = start();
-    let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
-    second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-    let events = second.events();
-    first.abort();
-    drop(first);
-    let again = start();
-    await_end(&events, "n1", FORGOTTEN);
-    again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("renewed");
+        let [quic, gossip] = [free_addr(), free_addr()];
+        let start = || {
+            let builder = Node::builder(lab.identity("n1")).profile(nodosum::Profile::Local);
+            builder.bind(quic).gossip_bind(gossip).start().unwrap()
+        };
+        let first = start();
+        let second = lab.builder("n2").seed(quic.to_string()).start().unwrap();
+        second.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+        let events = second.events();
+        first.abort();
+        drop(first);
+        let again = start();
+        await_end(&events, "n1", FORGOTTEN);
+        again.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+    });
 }
 
-/// Starts two nodes. `n1` has dialled `n2` through the relay.
-fn through_a_relay(lab: &Lab) -> ([Node; 2], kit::relay::Relay) {
-    let relay = kit::relay::Relay::to(free_addr());
-    let second = lab.builder("n2").bind(relay.target).advertise(relay.addr);
+/// Starts two nodes. `n1` has dialled `n2` through the path.
+fn through_a_path(lab: &Lab) -> ([Node; 2], Path) {
+    let path = Path::recording(free_addr());
+    let second = lab.builder("n2").bind(path.target).advertise(path.addr);
     let second = second.start().unwrap();
-    let first = lab.builder("n1").seed(relay.addr.to_string());
+    let first = lab.builder("n1").seed(path.addr.to_string());
     let nodes = [first.start().unwrap(), second];
     full_mesh(&nodes, TIMEOUT);
-    (nodes, relay)
+    (nodes, path)
 }
 
 #[test]
 fn a_peer_whose_address_changes_on_the_way_gets_a_new_connection() {
-    let _turn = Turn::take();
-    let (nodes, relay) = through_a_relay(&Lab::new("moved"));
-    let [first, second] = nodes.each_ref().map(Node::events);
-    relay.change_ports();
-    await_end(&first, "n2", FORGOTTEN);
-    await_end(&second, "n1", "closed by the peer: address changed");
-    full_mesh(&nodes, TIMEOUT);
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let (nodes, path) = through_a_path(&Lab::new("moved"));
+        let [first, second] = nodes.each_ref().map(Node::events);
+        path.rebind_silently();
+        await_end(&first, "n2", FORGOTTEN);
+        await_end(&second, "n1", "closed by the peer: address changed");
+        full_mesh(&nodes, TIMEOUT);
+    });
 }
 
 #[test]
 fn a_datagram_that_comes_again_from_elsewhere_ends_no_connection() {
-    let turn = Turn::take();
-    let (nodes, relay) = through_a_relay(&Lab::new("replayed"));
-    let events = nodes.each_ref().map(Node::events);
-    let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    stranger.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let recorded = relay.recorded_inbound();
-    let is_long = |datagram: &&Vec<u8>| datagram[0] & 0x80 == 0 && datagram.len() > 60;
-    let recorded = recorded.iter().find(is_long).unwrap();
-    stranger.send_to(recorded, relay.target).unwrap();
-    let mut answer = [0; 1_500];
-    let length = stranger.recv(&mut answer).unwrap();
-    relay.inject(&answer[..length]);
-    for events in &events {
-        turn.assert_quiet(events);
-    }
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let (nodes, path) = through_a_path(&Lab::new("replayed"));
+        let events = nodes.each_ref().map(Node::events);
+        let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+        stranger.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let recorded = path.recorded_inbound();
+        let is_long = |datagram: &&Vec<u8>| datagram[0] & 0x80 == 0 && datagram.len() > 60;
+        let recorded = recorded.iter().find(is_long).unwrap();
+        stranger.send_to(recorded, path.target).unwrap();
+        let mut answer = [0; 1_500];
+        let length = stranger.recv(&mut answer).unwrap();
+        path.inject(&answer[..length]);
+        for events in &events {
+            assert_quiet(events);
+        }
+    });
 }
 
 #[test]
 fn a_tls_alert_is_told_once_however_often_it_comes() {
-    let turn = Turn::take();
-    let (lab, twin) = (Lab::new("alert"), Lab::new("alert"));
-    let node = lab.builder("n1").start().unwrap();
-    let stranger = twin.builder("n2").seed(port_of(&node)).start().unwrap();
-    let ours = "TLS: unknown certificate authority (we refused the peer)";
-    let theirs = "TLS: unknown certificate authority (peer refused us)";
-    let ends = |reason: &'static str| {
-        turn.lines(|line| line.text == "handshake ended" && line.is_about("reason", reason))
-    };
-    eventually("several refusals, seen from both ends", || {
-        ends(ours).len() >= 3 && ends(theirs).len() >= 3
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let (lab, twin) = (Lab::new("alert"), Lab::new("alert"));
+        let node = lab.builder("n1").start().unwrap();
+        let stranger = twin.builder("n2").seed(port_of(&node)).start().unwrap();
+        let ours = "TLS: unknown certificate authority (we refused the peer)";
+        let theirs = "TLS: unknown certificate authority (peer refused us)";
+        let ends = |reason: &'static str| {
+            logs::lines(|line| line.text == "handshake ended" && line.is_about("reason", reason))
+        };
+        eventually("several refusals, seen from both ends", || {
+            ends(ours).len() >= 3 && ends(theirs).len() >= 3
+        });
+        stranger.wait_ready(Ready::Started, TIMEOUT).unwrap();
+        let before = ends(ours).len();
+        assert_idle();
+        let dials = ends(ours).len() - before;
+        assert!(dials <= 20, "{dials} dials within {WATCHED:?}");
+        // An operator must replace a wrong certificate. So each node logs a warning, but only once.
+        let alarms = logs::alarms();
+        assert_eq!(alarms.len(), 2, "{alarms:#?}");
+        for reason in [ours, theirs] {
+            let told = alarms.iter().filter(|line| line.is_about("error", reason));
+            assert_eq!(told.count(), 1, "{alarms:#?}");
+        }
+        let informed = logs::lines(|line| line.level == Level::Info && line.target == "transport");
+        assert!(informed.is_empty(), "{informed:#?}");
     });
-    stranger.wait_ready(Ready::Started, TIMEOUT).unwrap();
-    let before = ends(ours).len();
-    let since = Usage::now();
-    std::thread::sleep(WATCHED);
-    since.assert_idle();
-    let dials = ends(ours).len() - before;
-    assert!(dials <= 20, "{dials} dials within {WATCHED:?}");
-    // An operator must replace a wrong certificate. So each node logs a warning, but only once.
-    let alarms = turn.alarms();
-    assert_eq!(alarms.len(), 2, "{alarms:#?}");
-    for reason in [ours, theirs] {
-        let told = alarms.iter().filter(|line| line.is_about("error", reason));
-        assert_eq!(told.count(), 1, "{alarms:#?}");
-    }
-    let informed = turn.lines(|line| line.level == Level::Info && line.target == "transport");
-    assert!(informed.is_empty(), "{informed:#?}");
 }
 
 /// Connects a raw QUIC client as the node `name` and waits until `node` reports it as connected.
@@ -801,53 +608,55 @@ fn connected(lab: &Lab, node: &Node, name: &str) -> Raw {
 
 #[test]
 fn closes_of_every_other_kind_are_told_apart() {
-    let turn = Turn::take();
-    let lab = Lab::new("kinds");
-    let node = lab.builder("n1").start().unwrap();
-    let events = node.events();
-    type Ending = fn(&mut Raw);
-    let cases: [(&str, Ending, &str); 5] = [
-        (
-            "a1",
-            |raw| raw.quic.close(true, 4_711, b"whim").unwrap(),
-            "closed by the peer: code 4711",
-        ),
-        (
-            "a2",
-            |raw| raw.quic.close(true, 5, b"").unwrap(),
-            "closed by the peer: overloaded",
-        ),
-        (
-            "a3",
-            |raw| raw.quic.close(false, 0xa, b"").unwrap(),
-            "QUIC transport error 0xa (peer refused us)",
-        ),
-        (
-            "a4",
-            |raw| raw.push(CONTROL, unit(&[0xff; 32])),
-            "closed here: protocol violation",
-        ),
-        (
-            "a5",
-            |raw| raw.quic.close(false, 0x100 + 45, b"").unwrap(),
-            "TLS: certificate expired or not valid yet (compare the clocks) (peer refused us)",
-        ),
-    ];
-    for (name, end, reason) in cases {
-        let mut raw = connected(&lab, &node, name);
-        end(&mut raw);
-        raw.until("the end", |raw| {
-            raw.quic.is_draining() || raw.quic.is_closed()
-        });
-        await_end(&events, name, reason);
-    }
-    turn.assert_quiet(&events);
-    for (name, _, reason) in cases {
-        turn.assert_told_once(name, reason);
-    }
-    // In the last case, the client says that the node's certificate has expired. The node logs a
-    // warning, because an operator must replace the certificate. The other cases log no warning.
-    let alarms = turn.alarms();
-    assert_eq!(alarms.len(), 1, "{alarms:#?}");
-    assert!(alarms[0].is_about("error", cases[4].2), "{alarms:#?}");
+    kit::alone(|| {
+        logs::capture(LevelFilter::Debug);
+        let lab = Lab::new("kinds");
+        let node = lab.builder("n1").start().unwrap();
+        let events = node.events();
+        type Ending = fn(&mut Raw);
+        let cases: [(&str, Ending, &str); 5] = [
+            (
+                "a1",
+                |raw| raw.quic.close(true, 4_711, b"whim").unwrap(),
+                "closed by the peer: code 4711",
+            ),
+            (
+                "a2",
+                |raw| raw.quic.close(true, 5, b"").unwrap(),
+                "closed by the peer: overloaded",
+            ),
+            (
+                "a3",
+                |raw| raw.quic.close(false, 0xa, b"").unwrap(),
+                "QUIC transport error 0xa (peer refused us)",
+            ),
+            (
+                "a4",
+                |raw| raw.push(CONTROL, unit(&[0xff; 32])),
+                "closed here: protocol violation",
+            ),
+            (
+                "a5",
+                |raw| raw.quic.close(false, 0x100 + 45, b"").unwrap(),
+                "TLS: certificate expired or not valid yet (compare the clocks) (peer refused us)",
+            ),
+        ];
+        for (name, end, reason) in cases {
+            let mut raw = connected(&lab, &node, name);
+            end(&mut raw);
+            raw.until("the end", |raw| {
+                raw.quic.is_draining() || raw.quic.is_closed()
+            });
+            await_end(&events, name, reason);
+        }
+        assert_quiet(&events);
+        for (name, _, reason) in cases {
+            assert_told_once(name, reason);
+        }
+        // In the last case, the client says that the node's certificate has expired. The node logs a
+        // warning, because an operator must replace the certificate. The other cases log no warning.
+        let alarms = logs::alarms();
+        assert_eq!(alarms.len(), 1, "{alarms:#?}");
+        assert!(alarms[0].is_about("error", cases[4].2), "{alarms:#?}");
+    });
 }

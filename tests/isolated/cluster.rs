@@ -90,73 +90,61 @@ fn each_connection_gets_a_thread_of_its_own_with_its_first_request() {
     }
 }
 
-/// Returns how many threads of this process serve several connections each.
-fn shared_threads() -> usize {
-    let tasks = fs::read_dir("/proc/self/task")
-        .into_iter()
-        .flatten()
-        .flatten();
-    let names = tasks.filter_map(|task| fs::read_to_string(task.path().join("comm")).ok());
-    names.filter(|name| name.starts_with("nd-peers-")).count()
-}
-
 #[test]
 #[cfg(target_os = "linux")]
 fn connections_share_as_many_threads_as_were_asked_for_and_the_threads_end_with_the_node() {
-    // If `NODOSUM_WITHOUT` contains `threads`, the nodes of all tests share threads between their
-    // connections. Then this test cannot count the threads of its own nodes.
-    let forced = std::env::var("NODOSUM_WITHOUT").unwrap_or_default();
-    let is_alone = !forced.contains("threads");
-    let lab = Lab::new("shared");
-    let first = lab.builder("n1").workers(2).start().unwrap();
-    let seed = first.quic_addr().to_string();
-    let others = (2..=6).map(|number| {
-        let builder = lab.builder(&format!("n{number}")).workers(2);
-        builder.seed(seed.clone()).start().unwrap()
-    });
-    let nodes: Vec<_> = [first].into_iter().chain(others).collect();
-    for node in &nodes {
-        node.wait_ready(Ready::Peers(5), TIMEOUT).unwrap();
-    }
-    if is_alone {
-        // The test may have to wait, because a new thread has no name until it first runs.
-        eventually("every node has two", || shared_threads() == 2 * nodes.len());
-    }
-    let apps: Vec<_> = nodes
-        .iter()
-        .map(|node| {
-            let app = node.register("echo").unwrap();
-            app.on_inline_request(|request| Ok(request.payload.clone()))
-                .unwrap();
-            app
-        })
-        .collect();
-    // Every node sends requests to all others at the same time.
-    thread::scope(|scope| {
-        for (i, app) in apps.iter().enumerate() {
-            for (j, other) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
-                scope.spawn(move || {
-                    for round in 0..200 {
-                        let payload = format!("{i} to {j}, {round}");
-                        let reply = app.request(other.id(), &payload, TIMEOUT);
-                        assert_eq!(reply.as_deref(), Ok(payload.as_bytes()));
-                    }
-                });
-            }
+    kit::alone(|| {
+        let lab = Lab::new("shared");
+        let first = lab.builder("n1").workers(2).start().unwrap();
+        let seed = first.quic_addr().to_string();
+        let others = (2..=6).map(|number| {
+            let builder = lab.builder(&format!("n{number}")).workers(2);
+            builder.seed(seed.clone()).start().unwrap()
+        });
+        let nodes: Vec<_> = [first].into_iter().chain(others).collect();
+        for node in &nodes {
+            node.wait_ready(Ready::Peers(5), TIMEOUT).unwrap();
         }
+        // The test may have to wait, because a new thread has no name until it first runs.
+        eventually("every node has two", || {
+            kit::resources::threads("nd-peers-").len() == 2 * nodes.len()
+        });
+        let apps: Vec<_> = nodes
+            .iter()
+            .map(|node| {
+                let app = node.register("echo").unwrap();
+                app.on_inline_request(|request| Ok(request.payload.clone()))
+                    .unwrap();
+                app
+            })
+            .collect();
+        // Every node sends requests to all others at the same time.
+        thread::scope(|scope| {
+            for (i, app) in apps.iter().enumerate() {
+                for (j, other) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
+                    scope.spawn(move || {
+                        for round in 0..200 {
+                            let payload = format!("{i} to {j}, {round}");
+                            let reply = app.request(other.id(), &payload, TIMEOUT);
+                            assert_eq!(reply.as_deref(), Ok(payload.as_bytes()));
+                        }
+                    });
+                }
+            }
+        });
+        // The end of one node must not affect connections between the others.
+        nodes[5].abort();
+        let reply = apps[1].request(nodes[2].id(), "still", TIMEOUT);
+        assert_eq!(reply.as_deref(), Ok(&b"still"[..]));
+        for node in &nodes[..5] {
+            let report = node.shutdown(10 * SECOND);
+            assert!(report.threads_stuck.is_empty(), "{report:?}");
+        }
+        drop((nodes, apps));
+        eventually("no thread is left", || {
+            kit::resources::threads("nd-peers-").is_empty()
+        });
     });
-    // The end of one node must not affect connections between the others.
-    nodes[5].abort();
-    let reply = apps[1].request(nodes[2].id(), "still", TIMEOUT);
-    assert_eq!(reply.as_deref(), Ok(&b"still"[..]));
-    for node in &nodes[..5] {
-        let report = node.shutdown(10 * SECOND);
-        assert!(report.threads_stuck.is_empty(), "{report:?}");
-    }
-    drop((nodes, apps));
-    if is_alone {
-        eventually("no thread is left", || shared_threads() == 0);
-    }
 }
 
 #[test]

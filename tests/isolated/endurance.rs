@@ -4,8 +4,6 @@
 //!
 //! `cargo test` runs a short version. `./run endurance` sets `NODOSUM_FULL` and runs everything. It needs an otherwise
 //! idle machine, because its time limits are strict.
-//!
-//! The tests count the threads and file descriptors of the whole process, so they run one after the other.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stderr,
@@ -15,10 +13,9 @@
 #![cfg(target_os = "linux")]
 
 use std::{
-    fs,
     io::{Read, Write},
     sync::{
-        Arc, Barrier, Mutex, MutexGuard, PoisonError,
+        Arc, Barrier, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -28,7 +25,8 @@ use std::{
 use kit::{
     nodes::{Lab, full_mesh},
     ports::free_addr,
-    wait::{TIMEOUT, eventually},
+    resources::{Held, descriptors, node_threads, resident_bytes},
+    wait::{TIMEOUT, eventually, retry},
 };
 use nodosum::{
     App, ConnectionState, EventKind, Events, Identity, Node, NodeId, Profile, Ready, RequestError,
@@ -70,55 +68,12 @@ fn amount(all: u64, little: u64) -> u64 {
     if is_full() { all } else { little }
 }
 
+/// Returns the time after which a test is taken to hang.
+fn time_limit() -> Duration {
+    Duration::from_secs(amount(7_200, 600))
+}
+
 // ---- what is left over
-
-/// Holds the lock that makes the tests run one after the other, and remembers the open file descriptors.
-struct Turn {
-    descriptors: Vec<String>,
-    _turn: MutexGuard<'static, ()>,
-}
-
-/// Returns what each open file descriptor of this process refers to.
-fn descriptors() -> Vec<String> {
-    let all = fs::read_dir("/proc/self/fd").unwrap().flatten();
-    let names = all.filter_map(|one| fs::read_link(one.path()).ok());
-    // The list includes the directory `/proc/self/fd` itself, because it is open while it is read.
-    let mut names: Vec<String> = names.map(|name| name.display().to_string()).collect();
-    names.sort_unstable();
-    names
-}
-
-fn node_threads() -> Vec<String> {
-    let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
-    let names = tasks.filter_map(|task| fs::read_to_string(task.path().join("comm")).ok());
-    names.filter(|name| name.starts_with("nd-")).collect()
-}
-
-impl Turn {
-    fn take() -> Self {
-        static TURN: Mutex<()> = Mutex::new(());
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        assert_eq!(node_threads(), Vec::<String>::new());
-        Self {
-            descriptors: descriptors(),
-            _turn: turn,
-        }
-    }
-
-    fn assert_nothing_left(&self) {
-        eventually("all threads are gone", || node_threads().is_empty());
-        let deadline = Instant::now() + TIMEOUT;
-        while descriptors().len() != self.descriptors.len() {
-            assert!(
-                Instant::now() < deadline,
-                "descriptors before: {:#?}, now: {:#?}",
-                self.descriptors,
-                descriptors()
-            );
-            thread::park_timeout(Duration::from_millis(5));
-        }
-    }
-}
 
 fn shut_down(nodes: &[Node]) {
     for node in nodes {
@@ -191,32 +146,34 @@ fn read_all(mut stream: &Stream) -> u64 {
 
 #[test]
 fn a_quarter_gigabyte_passes_through_small_windows_while_the_reader_pauses() {
-    let turn = Turn::take();
-    let lab = Lab::new("endurance-windows");
-    let config = || Config {
-        stream_window: 64 << 10,
-        ..Config::default()
-    };
-    let first = lab.builder("n1").transport(config()).start().unwrap();
-    let seed = first.quic_addr().to_string();
-    let second = lab.builder("n2").seed(seed).transport(config());
-    let nodes = [first, second.start().unwrap()];
-    full_mesh(&nodes, TIMEOUT);
-    let here = nodes[0].register("bytes").unwrap();
-    let there = nodes[1].register("bytes").unwrap();
-    let bytes = amount(256, 8) << 20;
-    let began = Instant::now();
-    let opened = here.open_stream(nodes[1].id(), 10 * SECOND).unwrap();
-    thread::scope(|scope| {
-        scope.spawn(|| write_all(&opened, bytes));
-        let accepted = there.streams().recv_timeout(TIMEOUT).unwrap();
-        assert_eq!(read_all(&accepted), bytes);
+    kit::alone_within(time_limit(), || {
+        let held = Held::now();
+        let lab = Lab::new("endurance-windows");
+        let config = || Config {
+            stream_window: 64 << 10,
+            ..Config::default()
+        };
+        let first = lab.builder("n1").transport(config()).start().unwrap();
+        let seed = first.quic_addr().to_string();
+        let second = lab.builder("n2").seed(seed).transport(config());
+        let nodes = [first, second.start().unwrap()];
+        full_mesh(&nodes, TIMEOUT);
+        let here = nodes[0].register("bytes").unwrap();
+        let there = nodes[1].register("bytes").unwrap();
+        let bytes = amount(256, 8) << 20;
+        let began = Instant::now();
+        let opened = here.open_stream(nodes[1].id(), 10 * SECOND).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| write_all(&opened, bytes));
+            let accepted = there.streams().recv_timeout(TIMEOUT).unwrap();
+            assert_eq!(read_all(&accepted), bytes);
+        });
+        eprintln!("{} MiB in {:?}", bytes >> 20, began.elapsed());
+        drop(opened);
+        shut_down(&nodes);
+        drop((here, there, nodes));
+        held.assert_restored(TIMEOUT);
     });
-    eprintln!("{} MiB in {:?}", bytes >> 20, began.elapsed());
-    drop(opened);
-    shut_down(&nodes);
-    drop((here, there, nodes));
-    turn.assert_nothing_left();
 }
 
 /// Sends many requests, each with its own number. Returns the longest time that one of them took.
@@ -234,67 +191,70 @@ fn ask(app: &App, to: &NodeId, thread: u64, count: u64) -> Duration {
 
 #[test]
 fn a_million_requests_of_sixteen_threads_are_each_answered_once_and_soon() {
-    const THREADS: u64 = 16;
-    let turn = Turn::take();
-    let nodes = Lab::new("endurance-requests").start(2);
-    let here = nodes[0].register("orders").unwrap();
-    let there = nodes[1].register("orders").unwrap();
-    // Counts the requests that arrive, and adds up their payloads. Each payload is a different number.
-    let asked = Arc::new((AtomicU64::new(0), AtomicU64::new(0)));
-    let counted = Arc::clone(&asked);
-    there
-        .on_inline_request(move |request| {
-            let number = request.payload[..].try_into().map_err(|_| "no number")?;
-            let number = u64::from_be_bytes(number);
-            counted.0.fetch_add(1, Relaxed);
-            counted.1.fetch_add(number, Relaxed);
-            Ok((!number).to_be_bytes().to_vec())
-        })
-        .unwrap();
-    // While the requests run, another thread sends messages. These must arrive in order.
-    let messages = amount(200_000, 4_000);
-    let (seen, order) = std::sync::mpsc::channel();
-    there
-        .on_inline_message(move |message| {
-            let number = message.payload[..].try_into().unwrap();
-            seen.send(u64::from_be_bytes(number)).unwrap();
-        })
-        .unwrap();
-    let each = amount(1_000_000, 16_000) / THREADS;
-    let to = nodes[1].id();
-    let began = Instant::now();
-    let longest = thread::scope(|scope| {
-        scope.spawn(|| {
-            for number in 0..messages {
-                here.send(to, number.to_be_bytes(), TIMEOUT).unwrap();
-            }
-        });
-        let ask = |thread| {
-            scope.spawn({
-                let here = &here;
-                move || ask(here, to, thread, each)
+    kit::alone_within(time_limit(), || {
+        const THREADS: u64 = 16;
+        let held = Held::now();
+        let nodes = Lab::new("endurance-requests").start(2);
+        let here = nodes[0].register("orders").unwrap();
+        let there = nodes[1].register("orders").unwrap();
+        // Counts the requests that arrive, and adds up their payloads. Each payload is a different number.
+        let asked = Arc::new((AtomicU64::new(0), AtomicU64::new(0)));
+        let counted = Arc::clone(&asked);
+        there
+            .on_inline_request(move |request| {
+                let number = request.payload[..].try_into().map_err(|_| "no number")?;
+                let number = u64::from_be_bytes(number);
+                counted.0.fetch_add(1, Relaxed);
+                counted.1.fetch_add(number, Relaxed);
+                Ok((!number).to_be_bytes().to_vec())
             })
-        };
-        let asking: Vec<_> = (0..THREADS).map(ask).collect();
-        let longest = asking.into_iter().map(|thread| thread.join().unwrap());
-        longest.max().unwrap()
+            .unwrap();
+        // While the requests run, another thread sends messages. These must arrive in order.
+        let messages = amount(200_000, 4_000);
+        let (seen, order) = std::sync::mpsc::channel();
+        there
+            .on_inline_message(move |message| {
+                let number = message.payload[..].try_into().unwrap();
+                seen.send(u64::from_be_bytes(number)).unwrap();
+            })
+            .unwrap();
+        let each = amount(1_000_000, 16_000) / THREADS;
+        let to = nodes[1].id();
+        let began = Instant::now();
+        let longest = thread::scope(|scope| {
+            scope.spawn(|| {
+                for number in 0..messages {
+                    here.send(to, number.to_be_bytes(), TIMEOUT).unwrap();
+                }
+            });
+            let ask = |thread| {
+                scope.spawn({
+                    let here = &here;
+                    move || ask(here, to, thread, each)
+                })
+            };
+            let asking: Vec<_> = (0..THREADS).map(ask).collect();
+            let longest = asking.into_iter().map(|thread| thread.join().unwrap());
+            longest.max().unwrap()
+        });
+        eprintln!(
+            "{} requests in {:?}, the longest {longest:?}",
+            each * THREADS,
+            began.elapsed()
+        );
+        assert!(longest < LONGEST_REQUEST + by_others(), "{longest:?}");
+        here.flush(to, TIMEOUT).unwrap();
+        assert!(order.try_iter().eq(0..messages), "messages out of order");
+        assert_eq!(asked.0.load(Relaxed), each * THREADS);
+        let numbers =
+            (0..THREADS).flat_map(|thread| (0..each).map(move |round| thread << 32 | round));
+        assert_eq!(asked.1.load(Relaxed), numbers.fold(0, u64::wrapping_add));
+        let counts = nodes[0].status().transport;
+        assert_eq!((counts.replies_late, counts.requests_given_up), (0, 0));
+        shut_down(&nodes);
+        drop((here, there, nodes));
+        held.assert_restored(TIMEOUT);
     });
-    eprintln!(
-        "{} requests in {:?}, the longest {longest:?}",
-        each * THREADS,
-        began.elapsed()
-    );
-    assert!(longest < LONGEST_REQUEST + by_others(), "{longest:?}");
-    here.flush(to, TIMEOUT).unwrap();
-    assert!(order.try_iter().eq(0..messages), "messages out of order");
-    assert_eq!(asked.0.load(Relaxed), each * THREADS);
-    let numbers = (0..THREADS).flat_map(|thread| (0..each).map(move |round| thread << 32 | round));
-    assert_eq!(asked.1.load(Relaxed), numbers.fold(0, u64::wrapping_add));
-    let counts = nodes[0].status().transport;
-    assert_eq!((counts.replies_late, counts.requests_given_up), (0, 0));
-    shut_down(&nodes);
-    drop((here, there, nodes));
-    turn.assert_nothing_left();
 }
 
 // ---- at once
@@ -416,19 +376,21 @@ fn dial_each_other(lab: &Lab, delays: [Duration; 2]) {
 
 #[test]
 fn nodes_that_dial_each_other_keep_one_connection_and_lose_nothing() {
-    let turn = Turn::take();
-    let lab = Lab::new("endurance-dials");
-    let mut random = Random(0x9e37_79b9_7f4a_7c15);
-    let rounds = amount(2_000, 10);
-    let began = Instant::now();
-    for round in 0..rounds {
-        let delays = [0, 1].map(|_| Duration::from_micros(random.next() % 5_001));
-        if round % 100 == 0 {
-            eprintln!("round {round} of {rounds} after {:?}", began.elapsed());
+    kit::alone_within(time_limit(), || {
+        let held = Held::now();
+        let lab = Lab::new("endurance-dials");
+        let mut random = Random(0x9e37_79b9_7f4a_7c15);
+        let rounds = amount(2_000, 10);
+        let began = Instant::now();
+        for round in 0..rounds {
+            let delays = [0, 1].map(|_| Duration::from_micros(random.next() % 5_001));
+            if round % 100 == 0 {
+                eprintln!("round {round} of {rounds} after {:?}", began.elapsed());
+            }
+            dial_each_other(&lab, delays);
         }
-        dial_each_other(&lab, delays);
-    }
-    turn.assert_nothing_left();
+        held.assert_restored(TIMEOUT);
+    });
 }
 
 /// Connects `count` nodes to one node at the same time. Returns the longest time that one of them needed.
@@ -465,21 +427,24 @@ fn connect_at_once(lab: &Lab, count: usize) -> Duration {
 
 #[test]
 fn handshakes_at_the_same_time_do_not_stall() {
-    let turn = Turn::take();
-    let lab = Lab::new("endurance-handshakes");
-    for (count, rounds) in [(4, amount(500, 5)), (16, amount(125, 1))] {
-        let mut all: Vec<Duration> = (0..rounds).map(|_| connect_at_once(&lab, count)).collect();
-        all.sort_unstable();
-        let (median, longest) = (all[all.len() / 2], all[all.len() - 1]);
-        eprintln!(
-            "{count} at once, {rounds} times: the last after {median:?}, at most {longest:?}"
-        );
-        assert!(
-            longest < longest_handshake(),
-            "{count} at once: {longest:?}"
-        );
-    }
-    turn.assert_nothing_left();
+    kit::alone_within(time_limit(), || {
+        let held = Held::now();
+        let lab = Lab::new("endurance-handshakes");
+        for (count, rounds) in [(4, amount(500, 5)), (16, amount(125, 1))] {
+            let mut all: Vec<Duration> =
+                (0..rounds).map(|_| connect_at_once(&lab, count)).collect();
+            all.sort_unstable();
+            let (median, longest) = (all[all.len() / 2], all[all.len() - 1]);
+            eprintln!(
+                "{count} at once, {rounds} times: the last after {median:?}, at most {longest:?}"
+            );
+            assert!(
+                longest < longest_handshake(),
+                "{count} at once: {longest:?}"
+            );
+        }
+        held.assert_restored(TIMEOUT);
+    });
 }
 
 // ---- again and again
@@ -507,10 +472,7 @@ impl Holdings {
 }
 
 fn resident_mib() -> f64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.unwrap().split_whitespace().next().unwrap();
-    kib.parse::<f64>().unwrap() / 1_024.0
+    resident_bytes() as f64 / f64::from(1 << 20)
 }
 
 /// Runs `act` many times. Then checks that the node uses the same resources as before, and hardly more memory.
@@ -531,12 +493,11 @@ fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
     let began = Instant::now();
     (0..times).for_each(|_| act());
     let took = began.elapsed();
-    let deadline = Instant::now() + TIMEOUT;
-    while Holdings::of(node) != before {
+    let restored = retry(TIMEOUT, || {
         let now = Holdings::of(node);
-        assert!(Instant::now() < deadline, "{before:?}, now {now:?}");
-        thread::park_timeout(Duration::from_millis(5));
-    }
+        if now == before { Ok(()) } else { Err(now) }
+    });
+    assert_eq!(restored, Ok(()), "before: {before:?}");
     let grown = resident_mib() - resident;
     eprintln!("{times} {what} in {took:?}: {before:?} as before, memory {grown:+.1} MiB");
     assert!(grown < 5.0, "{grown:+.1} MiB");
@@ -544,49 +505,53 @@ fn again_and_again(node: &Node, what: &str, times: u64, mut act: impl FnMut()) {
 
 #[test]
 fn ten_thousand_visits_leave_nothing_behind() {
-    let turn = Turn::take();
-    let lab = Lab::new("endurance-visits");
-    let host = lab.builder("n1").start().unwrap();
-    let seed = host.quic_addr().to_string();
-    let visitor = lab.identity("n2");
-    again_and_again(&host, "visits", amount(10_000, 100), || {
-        let visitor = Node::builder(visitor.clone()).profile(Profile::Local);
-        let visitor = visitor.seed(&seed).start().unwrap();
-        visitor.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-        visitor.abort();
+    kit::alone_within(time_limit(), || {
+        let held = Held::now();
+        let lab = Lab::new("endurance-visits");
+        let host = lab.builder("n1").start().unwrap();
+        let seed = host.quic_addr().to_string();
+        let visitor = lab.identity("n2");
+        again_and_again(&host, "visits", amount(10_000, 100), || {
+            let visitor = Node::builder(visitor.clone()).profile(Profile::Local);
+            let visitor = visitor.seed(&seed).start().unwrap();
+            visitor.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+            visitor.abort();
+        });
+        shut_down(&[host]);
+        held.assert_restored(TIMEOUT);
     });
-    shut_down(&[host]);
-    turn.assert_nothing_left();
 }
 
 #[test]
 fn ten_thousand_failed_dials_leave_nothing_behind() {
-    let turn = Turn::take();
-    let lab = Lab::new("endurance-refusals");
-    let identity = lab.identity("n1");
-    let print = identity.certificate_fingerprint();
-    let node = Node::builder(identity).start().unwrap();
-    // Three seeds that cannot be joined: a node of another authority, a node that denies this node's certificate, and a
-    // port without a node.
-    let others = Lab::new("endurance-refusals");
-    let stranger = others.builder("n2").start().unwrap();
-    let denying = lab.builder("n3").start().unwrap();
-    denying.set_denied([print]).unwrap();
-    let nobody = free_addr();
-    let seeds = [stranger.quic_addr(), denying.quic_addr(), nobody];
-    let seeds = seeds.map(|addr| addr.to_string());
-    let times = amount(10_000, 90).div_ceil(3);
-    again_and_again(&node, "dials of all three", times, || {
-        node.join_cluster(&seeds, TIMEOUT).unwrap_err();
+    kit::alone_within(time_limit(), || {
+        let held = Held::now();
+        let lab = Lab::new("endurance-refusals");
+        let identity = lab.identity("n1");
+        let print = identity.certificate_fingerprint();
+        let node = Node::builder(identity).start().unwrap();
+        // Three seeds that cannot be joined: a node of another authority, a node that denies this node's certificate,
+        // and a port without a node.
+        let others = Lab::new("endurance-refusals");
+        let stranger = others.builder("n2").start().unwrap();
+        let denying = lab.builder("n3").start().unwrap();
+        denying.set_denied([print]).unwrap();
+        let nobody = free_addr();
+        let seeds = [stranger.quic_addr(), denying.quic_addr(), nobody];
+        let seeds = seeds.map(|addr| addr.to_string());
+        let times = amount(10_000, 90).div_ceil(3);
+        again_and_again(&node, "dials of all three", times, || {
+            node.join_cluster(&seeds, TIMEOUT).unwrap_err();
+        });
+        let dials = node.stats().connections.dials;
+        eprintln!("dials: {dials:?}");
+        for kind in ["tls", "denied", "refused"] {
+            assert!(dials[kind] >= amount(3_333, 30), "{kind}");
+        }
+        assert_eq!(dials.get("ok"), None);
+        shut_down(&[node, stranger, denying]);
+        held.assert_restored(TIMEOUT);
     });
-    let dials = node.stats().connections.dials;
-    eprintln!("dials: {dials:?}");
-    for kind in ["tls", "denied", "refused"] {
-        assert!(dials[kind] >= amount(3_333, 30), "{kind}");
-    }
-    assert_eq!(dials.get("ok"), None);
-    shut_down(&[node, stranger, denying]);
-    turn.assert_nothing_left();
 }
 
 // ---- and then it is gone
@@ -602,144 +567,148 @@ struct Ended {
 
 #[test]
 fn every_call_ends_with_its_error_when_the_peer_is_killed_under_load() {
-    let turn = Turn::take();
-    let lab = kit::processes::Site::new(crate::PROGRAM, "endurance-kill");
-    lab.certify("n1");
-    let mut victim = lab.node("n2").flags(&["--profile", "local"]);
-    victim.start();
-    let identity = Identity::from_dir(lab.path("n1")).unwrap();
-    let builder = Node::builder(identity).profile(Profile::Local);
-    let node = builder.seed(&victim.quic).start().unwrap();
-    node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-    let to = &kit::nodes::id("n2");
-    let events = node.events();
-    let app = node.register("echo").unwrap();
-    let answered = AtomicU64::new(0);
-    let ended = Mutex::new(Vec::new());
-    let end = |call, error: String, is_typed| {
-        let at = Instant::now();
-        ended.lock().unwrap().push(Ended {
-            call,
-            at,
-            error,
-            is_typed,
-        });
-    };
-    let of_request = |error: RequestError| {
-        let is_typed = matches!(
-            error,
-            RequestError::Disconnected { .. } | RequestError::NotConnected(_)
-        );
-        (error.to_string(), is_typed)
-    };
-    let of_send = |error: SendErrorKind| {
-        let is_typed = matches!(
-            error,
-            SendErrorKind::Disconnected { .. } | SendErrorKind::NotConnected(_)
-        );
-        (error.to_string(), is_typed)
-    };
-    let (killed_at, dead_at) = thread::scope(|scope| {
-        for _ in 0..16 {
+    kit::alone_within(time_limit(), || {
+        let held = Held::now();
+        let lab = kit::processes::Site::new(crate::PROGRAM, "endurance-kill");
+        lab.certify("n1");
+        let mut victim = lab.node("n2").flags(&["--profile", "local"]);
+        victim.start();
+        let identity = Identity::from_dir(lab.path("n1")).unwrap();
+        let builder = Node::builder(identity).profile(Profile::Local);
+        let node = builder.seed(&victim.quic).start().unwrap();
+        node.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+        let to = &kit::nodes::id("n2");
+        let events = node.events();
+        let app = node.register("echo").unwrap();
+        let answered = AtomicU64::new(0);
+        let ended = Mutex::new(Vec::new());
+        let end = |call, error: String, is_typed| {
+            let at = Instant::now();
+            ended.lock().unwrap().push(Ended {
+                call,
+                at,
+                error,
+                is_typed,
+            });
+        };
+        let of_request = |error: RequestError| {
+            let is_typed = matches!(
+                error,
+                RequestError::Disconnected { .. } | RequestError::NotConnected(_)
+            );
+            (error.to_string(), is_typed)
+        };
+        let of_send = |error: SendErrorKind| {
+            let is_typed = matches!(
+                error,
+                SendErrorKind::Disconnected { .. } | SendErrorKind::NotConnected(_)
+            );
+            (error.to_string(), is_typed)
+        };
+        let (killed_at, dead_at) = thread::scope(|scope| {
+            // A panic in this scope must kill the peer too, or the threads below would never stop.
+            let mut victim = victim;
+            for _ in 0..16 {
+                scope.spawn(|| {
+                    let error = loop {
+                        match app.request(to, "?", TIMEOUT) {
+                            Ok(_) => answered.fetch_add(1, Relaxed),
+                            Err(error) => break error,
+                        };
+                    };
+                    let (error, is_typed) = of_request(error);
+                    end("request", error, is_typed);
+                });
+            }
             scope.spawn(|| {
                 let error = loop {
-                    match app.request(to, "?", TIMEOUT) {
+                    let pending = app.request_async(to, vec![1; 100_000], TIMEOUT);
+                    match pending.and_then(nodosum::PendingReply::wait) {
                         Ok(_) => answered.fetch_add(1, Relaxed),
                         Err(error) => break error,
                     };
                 };
                 let (error, is_typed) = of_request(error);
-                end("request", error, is_typed);
+                end("a large request", error, is_typed);
             });
+            scope.spawn(|| {
+                let error = loop {
+                    let (told, outcome) = std::sync::mpsc::channel();
+                    let then = move |outcome| told.send(outcome).unwrap();
+                    let asked = app.request_then(to, "?", TIMEOUT, then);
+                    let outcome = asked.and_then(|()| outcome.recv_timeout(TIMEOUT).unwrap());
+                    match outcome {
+                        Ok(_) => answered.fetch_add(1, Relaxed),
+                        Err(error) => break error,
+                    };
+                };
+                let (error, is_typed) = of_request(error);
+                end("a function", error, is_typed);
+            });
+            scope.spawn(|| {
+                // Nobody reads these messages, so `send` soon waits for free space.
+                let error = loop {
+                    if let Err(error) = app.send(to, vec![2; 50_000], TIMEOUT) {
+                        break error.kind;
+                    }
+                };
+                let (error, is_typed) = of_send(error);
+                end("send", error, is_typed);
+            });
+            scope.spawn(|| {
+                // The peer never accepts this stream, so `read` waits.
+                let stream = app.open_stream(to, TIMEOUT).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT));
+                (&stream).write_all(b"hello").unwrap();
+                let error = (&stream).read(&mut [0; 1]).unwrap_err();
+                let is_typed = error.kind() == std::io::ErrorKind::ConnectionAborted;
+                end("read", error.to_string(), is_typed);
+            });
+            scope.spawn(|| {
+                let stream = app.open_stream(to, TIMEOUT).unwrap();
+                stream.set_write_timeout(Some(TIMEOUT));
+                let error = loop {
+                    if let Err(error) = (&stream).write(&[3; 10_000]) {
+                        break error;
+                    }
+                };
+                let is_typed = error.kind() == std::io::ErrorKind::ConnectionAborted;
+                end("write", error.to_string(), is_typed);
+            });
+            eventually("requests are answered", || answered.load(Relaxed) > 2_000);
+            let killed_at = Instant::now();
+            victim.kill();
+            let is_death = |kind| matches!(kind, EventKind::MemberDead { .. });
+            while !is_death(events.receiver().recv_timeout(TIMEOUT).unwrap().kind) {}
+            (killed_at, Instant::now())
+        });
+        let ended = ended.into_inner().unwrap();
+        assert_eq!(ended.len(), 21);
+        let noticed = dead_at - killed_at;
+        assert!(noticed < 4 * SECOND + by_others(), "dead after {noticed:?}");
+        for Ended {
+            call,
+            at,
+            error,
+            is_typed,
+        } in &ended
+        {
+            let after = at.saturating_duration_since(killed_at);
+            assert!(*is_typed, "{call}: {error}");
+            // The killed peer's host reports that its port is closed. The node waits one more second for a sign of life
+            // before it ends the connection. A call that has sent nothing yet then waits for the next connection,
+            // until the member is dead.
+            let limit = match error.starts_with("no connection") {
+                true => dead_at + SECOND / 2,
+                false => killed_at + 2 * SECOND,
+            };
+            assert!(*at < limit + by_others(), "{call} after {after:?}: {error}");
         }
-        scope.spawn(|| {
-            let error = loop {
-                let pending = app.request_async(to, vec![1; 100_000], TIMEOUT);
-                match pending.and_then(nodosum::PendingReply::wait) {
-                    Ok(_) => answered.fetch_add(1, Relaxed),
-                    Err(error) => break error,
-                };
-            };
-            let (error, is_typed) = of_request(error);
-            end("a large request", error, is_typed);
-        });
-        scope.spawn(|| {
-            let error = loop {
-                let (told, outcome) = std::sync::mpsc::channel();
-                let then = move |outcome| told.send(outcome).unwrap();
-                let asked = app.request_then(to, "?", TIMEOUT, then);
-                let outcome = asked.and_then(|()| outcome.recv_timeout(TIMEOUT).unwrap());
-                match outcome {
-                    Ok(_) => answered.fetch_add(1, Relaxed),
-                    Err(error) => break error,
-                };
-            };
-            let (error, is_typed) = of_request(error);
-            end("a function", error, is_typed);
-        });
-        scope.spawn(|| {
-            // Nobody reads these messages, so `send` soon waits for free space.
-            let error = loop {
-                if let Err(error) = app.send(to, vec![2; 50_000], TIMEOUT) {
-                    break error.kind;
-                }
-            };
-            let (error, is_typed) = of_send(error);
-            end("send", error, is_typed);
-        });
-        scope.spawn(|| {
-            // The peer never accepts this stream, so `read` waits.
-            let stream = app.open_stream(to, TIMEOUT).unwrap();
-            stream.set_read_timeout(Some(TIMEOUT));
-            (&stream).write_all(b"hello").unwrap();
-            let error = (&stream).read(&mut [0; 1]).unwrap_err();
-            let is_typed = error.kind() == std::io::ErrorKind::ConnectionAborted;
-            end("read", error.to_string(), is_typed);
-        });
-        scope.spawn(|| {
-            let stream = app.open_stream(to, TIMEOUT).unwrap();
-            stream.set_write_timeout(Some(TIMEOUT));
-            let error = loop {
-                if let Err(error) = (&stream).write(&[3; 10_000]) {
-                    break error;
-                }
-            };
-            let is_typed = error.kind() == std::io::ErrorKind::ConnectionAborted;
-            end("write", error.to_string(), is_typed);
-        });
-        eventually("requests are answered", || answered.load(Relaxed) > 2_000);
-        let killed_at = Instant::now();
-        victim.kill();
-        let is_death = |kind| matches!(kind, EventKind::MemberDead { .. });
-        while !is_death(events.receiver().recv_timeout(TIMEOUT).unwrap().kind) {}
-        (killed_at, Instant::now())
+        let last = ended.iter().map(|ended| ended.at).max().unwrap();
+        eprintln!("the last call ended {:?} after the kill", last - killed_at);
+        let report = node.shutdown(10 * SECOND);
+        assert!(report.threads_stuck.is_empty(), "{report:?}");
+        drop((app, node));
+        held.assert_restored(TIMEOUT);
     });
-    let ended = ended.into_inner().unwrap();
-    assert_eq!(ended.len(), 21);
-    let noticed = dead_at - killed_at;
-    assert!(noticed < 4 * SECOND + by_others(), "dead after {noticed:?}");
-    for Ended {
-        call,
-        at,
-        error,
-        is_typed,
-    } in &ended
-    {
-        let after = at.saturating_duration_since(killed_at);
-        assert!(*is_typed, "{call}: {error}");
-        // The killed peer's host reports that its port is closed. The node waits one more second for a sign of life
-        // before it ends the connection. A call that has sent nothing yet then waits for the next connection, until the
-        // member is dead.
-        let limit = match error.starts_with("no connection") {
-            true => dead_at + SECOND / 2,
-            false => killed_at + 2 * SECOND,
-        };
-        assert!(*at < limit + by_others(), "{call} after {after:?}: {error}");
-    }
-    let last = ended.iter().map(|ended| ended.at).max().unwrap();
-    eprintln!("the last call ended {:?} after the kill", last - killed_at);
-    let report = node.shutdown(10 * SECOND);
-    assert!(report.threads_stuck.is_empty(), "{report:?}");
-    drop((app, node));
-    turn.assert_nothing_left();
 }

@@ -1,8 +1,7 @@
 //! Tests how clusters form: when all nodes start at the same time, when no seed answers, and when a
 //! node restarts after a crash.
 //!
-//! After each test, all threads and file descriptors of its nodes must be gone. The tests count
-//! them for the whole process, so they run one after the other.
+//! After each test, all threads and file descriptors of its nodes must be gone.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stderr,
@@ -13,16 +12,17 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    sync::{Barrier, Mutex, MutexGuard, PoisonError},
+    sync::Barrier,
     time::{Duration, Instant},
 };
 
 use kit::{
-    nodes::{Lab, full_mesh, id},
+    logs,
+    nodes::{Lab, full_mesh, id, raise_descriptor_limit},
     ports::free_addr,
-    wait::{TIMEOUT, eventually},
+    resources::{Held, node_threads, resident_bytes},
+    wait::{TIMEOUT, eventually, retry},
 };
 use nodosum::{
     App, BootId, ConnectionState, MemberStatus, Node, NodeId, NotReady, Profile, Ready, Side,
@@ -31,107 +31,27 @@ use nodosum::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-static ALONE: Mutex<()> = Mutex::new(());
+/// The threads and file descriptors that the process had at the start of the test.
+struct Baseline(Held);
 
-/// The open file descriptors of this process and the threads of its nodes.
-#[derive(Debug, PartialEq, Eq)]
-struct Held {
-    descriptors: usize,
-    threads: Vec<String>,
-}
-
-impl Held {
-    fn now() -> Self {
-        // Skips each thread that ends before this code can read its name.
-        let names = fs::read_dir("/proc/self/task")
-            .unwrap()
-            .filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok())
-            .map(|name| name.trim().to_owned());
-        Self {
-            descriptors: fs::read_dir("/proc/self/fd").unwrap().count(),
-            threads: names.filter(|name| name.starts_with("nd-")).collect(),
-        }
-    }
-
-    /// Counts until two counts in a row agree, because another thread may have a file open for a moment.
-    fn settled() -> Self {
-        let mut last = None;
-        eventually("two counts agree", || last.replace(Self::now()) == last);
-        last.unwrap()
-    }
-}
-
-/// The log lines at level WARN and above. Most tests expect none.
-static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-struct Capture;
-
-impl log::Log for Capture {
-    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
-        metadata.level() <= log::Level::Warn
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        if self.enabled(record.metadata()) {
-            let (level, target) = (record.level(), record.target());
-            let line = format!("{level} {target}: {}", record.args());
-            eprintln!("{line}");
-            WARNINGS.lock().unwrap().push(line);
-        }
-    }
-
-    fn flush(&self) {}
-}
-
-/// Holds the lock that makes the tests run one after the other. `baseline` contains the threads and
-/// file descriptors that the process had at the start of the test.
-struct Alone {
-    _guard: MutexGuard<'static, ()>,
-    baseline: Held,
-}
-
-impl Alone {
-    fn begin() -> Self {
-        let guard = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+impl Baseline {
+    fn take() -> Self {
+        // 25 nodes need about 1,300 descriptors.
         raise_descriptor_limit();
-        // Only the first test installs the logger.
-        if log::set_logger(&Capture).is_ok() {
-            log::set_max_level(log::LevelFilter::Warn);
-        }
-        WARNINGS.lock().unwrap().clear();
-        // If an earlier test failed, its nodes may still be ending.
-        eventually("threads of an earlier test ended", || {
-            Held::now().threads.is_empty()
-        });
-        Self {
-            _guard: guard,
-            baseline: Held::settled(),
-        }
+        logs::capture(log::LevelFilter::Warn);
+        Self(Held::settled())
     }
 
-    /// Checks that all threads and descriptors of this test are gone, and that there was no
-    /// warning.
+    fn assert_nothing_left(&self) {
+        self.0.assert_restored(10 * SECOND);
+    }
+
+    /// Also checks that there was no warning.
     fn end(&self) {
-        let deadline = Instant::now() + 10 * SECOND;
-        // The system lists an ended thread for a moment longer.
-        while Held::now() != self.baseline && Instant::now() < deadline {
-            std::thread::park_timeout(Duration::from_millis(5));
-        }
-        assert_eq!(Held::now(), self.baseline);
-        assert_eq!(*WARNINGS.lock().unwrap(), Vec::<String>::new());
+        self.assert_nothing_left();
+        let alarms = logs::alarms();
+        assert!(alarms.is_empty(), "{alarms:#?}");
     }
-}
-
-/// Raises the limit for file descriptors. 25 nodes need about 1,300, which is more than many
-/// systems allow by default.
-fn raise_descriptor_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        maximum: limit.maximum,
-    };
-    setrlimit(Resource::Nofile, raised).unwrap();
 }
 
 /// Checks that each pair of nodes has exactly one connection, and that both nodes use the same one.
@@ -172,10 +92,8 @@ fn one_connection_per_pair(nodes: &[Node]) -> Result<(), String> {
 }
 
 fn await_one_connection_per_pair(nodes: &[Node], timeout: Duration) {
-    let deadline = Instant::now() + timeout;
-    while let Err(why) = one_connection_per_pair(nodes) {
-        assert!(Instant::now() < deadline, "after {timeout:?}: {why}");
-        std::thread::park_timeout(Duration::from_millis(5));
+    if let Err(why) = retry(timeout, || one_connection_per_pair(nodes)) {
+        panic!("after {timeout:?}: {why}");
     }
 }
 
@@ -237,7 +155,7 @@ fn shut_down(nodes: &[Node]) {
 }
 
 fn forms_at_once(cluster: &str, count: usize, seeds: usize) {
-    let alone = Alone::begin();
+    let baseline = Baseline::take();
     let lab = Lab::new(cluster);
     let started = Instant::now();
     let nodes = start_at_once(&lab, count, seeds);
@@ -259,116 +177,120 @@ fn forms_at_once(cluster: &str, count: usize, seeds: usize) {
         );
     }
     drop(nodes);
-    alone.end();
+    baseline.end();
 }
 
 #[test]
 fn ten_nodes_that_start_at_once_form_a_full_mesh_and_leave_nothing_behind() {
-    forms_at_once("ten", 10, 10);
+    kit::alone(|| forms_at_once("ten", 10, 10));
 }
 
 #[test]
 fn twenty_five_nodes_that_start_at_once_form_a_full_mesh_and_leave_nothing_behind() {
-    forms_at_once("twentyfive", 25, 3);
+    kit::alone(|| forms_at_once("twentyfive", 25, 3));
 }
 
 #[test]
 fn a_first_node_becomes_ready_although_its_seeds_are_closed_ports_and_black_holes() {
-    let alone = Alone::begin();
-    let lab = Lab::new("unreachable");
-    // Nobody reads this socket, so datagrams to it get no answer.
-    let black_hole = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let closed = free_addr().to_string();
-    let silent = black_hole.local_addr().unwrap().to_string();
-    for seeds in [vec![&closed], vec![&silent], vec![&closed, &silent]] {
-        let started = Instant::now();
-        let node = lab.builder("n1").seeds(seeds.clone()).start().unwrap();
-        let start_took = started.elapsed();
-        assert!(start_took < 2 * SECOND, "start took {start_took:?}");
-        if seeds.contains(&&silent) {
-            // The dial to the silent address fails only after 5 s. Until then, the error of
-            // `wait_ready` must name this address.
-            let asked = Instant::now();
-            let error = node
-                .wait_ready(Ready::Started, Duration::from_millis(200))
-                .unwrap_err();
-            assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
-            let NotReady::Timeout { missing, .. } = &error else {
-                panic!("{error:?}");
-            };
-            assert!(
-                missing.iter().any(|line| line.contains(&silent)),
-                "{error} does not name the seed"
-            );
+    kit::alone(|| {
+        let baseline = Baseline::take();
+        let lab = Lab::new("unreachable");
+        // Nobody reads this socket, so datagrams to it get no answer.
+        let black_hole = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let closed = free_addr().to_string();
+        let silent = black_hole.local_addr().unwrap().to_string();
+        for seeds in [vec![&closed], vec![&silent], vec![&closed, &silent]] {
+            let started = Instant::now();
+            let node = lab.builder("n1").seeds(seeds.clone()).start().unwrap();
+            let start_took = started.elapsed();
+            assert!(start_took < 2 * SECOND, "start took {start_took:?}");
+            if seeds.contains(&&silent) {
+                // The dial to the silent address fails only after 5 s. Until then, the error of
+                // `wait_ready` must name this address.
+                let asked = Instant::now();
+                let error = node
+                    .wait_ready(Ready::Started, Duration::from_millis(200))
+                    .unwrap_err();
+                assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
+                let NotReady::Timeout { missing, .. } = &error else {
+                    panic!("{error:?}");
+                };
+                assert!(
+                    missing.iter().any(|line| line.contains(&silent)),
+                    "{error} does not name the seed"
+                );
+            }
+            node.wait_ready(Ready::Started, TIMEOUT).unwrap();
+            assert!(node.status().ready);
+            shut_down(&[node]);
         }
-        node.wait_ready(Ready::Started, TIMEOUT).unwrap();
-        assert!(node.status().ready);
-        shut_down(&[node]);
-    }
-    drop(black_hole);
-    alone.end();
+        drop(black_hole);
+        baseline.end();
+    });
 }
 
 #[test]
 fn waiting_for_what_does_not_come_answers_in_time_and_says_what_is_missing() {
-    let alone = Alone::begin();
-    let lab = Lab::new("waiting");
-    let nodes = lab.start(2);
-    let missing = |ready: Ready| {
-        let asked = Instant::now();
-        let timeout = Duration::from_millis(300);
-        let error = nodes[0].wait_ready(ready, timeout).unwrap_err();
-        let took = asked.elapsed();
-        assert!(took >= timeout && took < timeout + SECOND, "{took:?}");
-        match error {
-            NotReady::Timeout { waited, missing } => {
-                assert_eq!(waited, timeout);
-                missing.join("; ")
+    kit::alone(|| {
+        let baseline = Baseline::take();
+        let lab = Lab::new("waiting");
+        let nodes = lab.start(2);
+        let missing = |ready: Ready| {
+            let asked = Instant::now();
+            let timeout = Duration::from_millis(300);
+            let error = nodes[0].wait_ready(ready, timeout).unwrap_err();
+            let took = asked.elapsed();
+            assert!(took >= timeout && took < timeout + SECOND, "{took:?}");
+            match error {
+                NotReady::Timeout { waited, missing } => {
+                    assert_eq!(waited, timeout);
+                    missing.join("; ")
+                }
+                other => panic!("{other:?}"),
             }
-            other => panic!("{other:?}"),
+        };
+        assert_eq!(missing(Ready::Members(3)), "2 of 3 members alive");
+        assert_eq!(missing(Ready::Peers(5)), "1 of 5 peers connected");
+        nodes[1].abort();
+        eventually("the connection to n2 is over", || {
+            nodes[0].peers().is_empty()
+        });
+        let text = missing(Ready::Peers(1));
+        assert!(text.contains("0 of 1 peers connected"), "{text}");
+        let is_alive = |node: &Node| {
+            node.members()
+                .iter()
+                .any(|m| m.node == id("n2") && m.status == MemberStatus::Alive)
+        };
+        match nodes[0].wait_ready(Ready::FullMesh, Duration::from_millis(300)) {
+            Err(NotReady::Timeout { missing, .. }) => {
+                let text = missing.join("; ");
+                assert!(text.contains("no connection to n2"), "{text}");
+            }
+            // If n2 has been declared dead in the meantime, n1 is the only member. It then needs no
+            // connection, so `wait_ready` succeeds.
+            outcome => assert!(outcome.is_ok() && !is_alive(&nodes[0]), "{outcome:?}"),
         }
-    };
-    assert_eq!(missing(Ready::Members(3)), "2 of 3 members alive");
-    assert_eq!(missing(Ready::Peers(5)), "1 of 5 peers connected");
-    nodes[1].abort();
-    eventually("the connection to n2 is over", || {
-        nodes[0].peers().is_empty()
+        // A thread that already waits must return when the node shuts down.
+        let waiter = {
+            let node = nodes[0].clone();
+            std::thread::spawn(move || node.wait_ready(Ready::Peers(9), TIMEOUT))
+        };
+        shut_down(&nodes);
+        assert_eq!(waiter.join().unwrap(), Err(NotReady::Stopped));
+        for ready in [
+            Ready::Started,
+            Ready::Peers(0),
+            Ready::Members(1),
+            Ready::FullMesh,
+        ] {
+            let asked = Instant::now();
+            assert_eq!(nodes[0].wait_ready(ready, TIMEOUT), Err(NotReady::Stopped));
+            assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
+        }
+        drop(nodes);
+        baseline.end();
     });
-    let text = missing(Ready::Peers(1));
-    assert!(text.contains("0 of 1 peers connected"), "{text}");
-    let is_alive = |node: &Node| {
-        node.members()
-            .iter()
-            .any(|m| m.node == id("n2") && m.status == MemberStatus::Alive)
-    };
-    match nodes[0].wait_ready(Ready::FullMesh, Duration::from_millis(300)) {
-        Err(NotReady::Timeout { missing, .. }) => {
-            let text = missing.join("; ");
-            assert!(text.contains("no connection to n2"), "{text}");
-        }
-        // If n2 has been declared dead in the meantime, n1 is the only member. It then needs no
-        // connection, so `wait_ready` succeeds.
-        outcome => assert!(outcome.is_ok() && !is_alive(&nodes[0]), "{outcome:?}"),
-    }
-    // A thread that already waits must return when the node shuts down.
-    let waiter = {
-        let node = nodes[0].clone();
-        std::thread::spawn(move || node.wait_ready(Ready::Peers(9), TIMEOUT))
-    };
-    shut_down(&nodes);
-    assert_eq!(waiter.join().unwrap(), Err(NotReady::Stopped));
-    for ready in [
-        Ready::Started,
-        Ready::Peers(0),
-        Ready::Members(1),
-        Ready::FullMesh,
-    ] {
-        let asked = Instant::now();
-        assert_eq!(nodes[0].wait_ready(ready, TIMEOUT), Err(NotReady::Stopped));
-        assert!(asked.elapsed() < SECOND, "{:?}", asked.elapsed());
-    }
-    drop(nodes);
-    alone.end();
 }
 
 /// Answers each request with the node's boot id, which is new after each restart. So the caller
@@ -383,7 +305,7 @@ fn answers_with_its_life(node: &Node) -> App {
 /// Starts three nodes, then kills and restarts the third one ten times. `moves` says whether it
 /// gets new ports.
 fn rejoins_ten_times(cluster: &str, mut moves: impl FnMut(u32) -> bool) {
-    let alone = Alone::begin();
+    let baseline = Baseline::take();
     let lab = Lab::new(cluster);
     let mut nodes = lab.start(3);
     let mut apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
@@ -407,17 +329,9 @@ fn rejoins_ten_times(cluster: &str, mut moves: impl FnMut(u32) -> bool) {
         let boot = new.boot_id();
         apps.push(answers_with_its_life(&new));
         nodes.push(new);
-        let timeout = 10 * SECOND;
-        let deadline = started + timeout;
-        loop {
-            let outcome = is_whole_again(&nodes, &apps, boot);
-            match outcome {
-                Ok(()) => break,
-                Err(why) => {
-                    assert!(Instant::now() < deadline, "round {round}: {why}");
-                    std::thread::park_timeout(Duration::from_millis(5));
-                }
-            }
+        let remaining = (10 * SECOND).saturating_sub(started.elapsed());
+        if let Err(why) = retry(remaining, || is_whole_again(&nodes, &apps, boot)) {
+            panic!("round {round}: {why}");
         }
         slowest = slowest.max(started.elapsed());
     }
@@ -427,7 +341,7 @@ fn rejoins_ten_times(cluster: &str, mut moves: impl FnMut(u32) -> bool) {
     drop(apps);
     shut_down(&nodes);
     drop(nodes);
-    alone.end();
+    baseline.end();
 }
 
 /// Checks that all nodes are connected, know the new process of n3, and answer each other. No
@@ -457,198 +371,188 @@ fn is_whole_again(nodes: &[Node], apps: &[App], boot: BootId) -> Result<(), Stri
 
 #[test]
 fn a_killed_node_that_starts_again_on_its_ports_is_connected_within_ten_seconds() {
-    rejoins_ten_times("sameports", |_| false);
+    kit::alone(|| rejoins_ten_times("sameports", |_| false));
 }
 
 #[test]
 fn a_killed_node_that_starts_again_on_new_ports_is_connected_within_ten_seconds() {
-    rejoins_ten_times("newports", |_| true);
+    kit::alone(|| rejoins_ten_times("newports", |_| true));
 }
 
 #[test]
 fn another_node_on_the_ports_of_a_killed_one_is_itself() {
-    let alone = Alone::begin();
-    let lab = Lab::new("heir");
-    let mut nodes = lab.start(3);
-    let old = nodes.pop().unwrap();
-    old.abort();
-    let heir = lab.builder("n4").seed(nodes[0].quic_addr().to_string());
-    let heir = heir.bind(old.quic_addr()).gossip_bind(old.gossip_addr());
-    drop(old);
-    nodes.push(heir.start().unwrap());
-    let alive = |node: &Node| -> Vec<NodeId> {
-        let members = node.members().into_iter();
-        let alive = members.filter(|member| member.status == MemberStatus::Alive);
-        alive.map(|member| member.node).collect()
-    };
-    eventually("n4 has taken the place of n3", || {
-        nodes
-            .iter()
-            .all(|node| alive(node) == [id("n1"), id("n2"), id("n4")])
+    kit::alone(|| {
+        let baseline = Baseline::take();
+        let lab = Lab::new("heir");
+        let mut nodes = lab.start(3);
+        let old = nodes.pop().unwrap();
+        old.abort();
+        let heir = lab.builder("n4").seed(nodes[0].quic_addr().to_string());
+        let heir = heir.bind(old.quic_addr()).gossip_bind(old.gossip_addr());
+        drop(old);
+        nodes.push(heir.start().unwrap());
+        let alive = |node: &Node| -> Vec<NodeId> {
+            let members = node.members().into_iter();
+            let alive = members.filter(|member| member.status == MemberStatus::Alive);
+            alive.map(|member| member.node).collect()
+        };
+        eventually("n4 has taken the place of n3", || {
+            nodes
+                .iter()
+                .all(|node| alive(node) == [id("n1"), id("n2"), id("n4")])
+        });
+        for node in &nodes {
+            node.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
+        }
+        shut_down(&nodes);
+        drop(nodes);
+        baseline.assert_nothing_left();
+        // Nodes that still dial n3 reach n4 instead. They warn about this, which is correct.
+        let mut alarms = logs::alarms();
+        alarms.retain(|line| {
+            !line
+                .text
+                .contains("peer and this node do not accept each other")
+        });
+        assert!(alarms.is_empty(), "{alarms:#?}");
     });
-    for node in &nodes {
-        node.wait_ready(Ready::Peers(2), TIMEOUT).unwrap();
-    }
-    shut_down(&nodes);
-    drop(nodes);
-    // Nodes that still dial n3 reach n4 instead. They warn about this, which is correct.
-    let known = |line: &String| line.contains("peer and this node do not accept each other");
-    WARNINGS.lock().unwrap().retain(|line| !known(line));
-    alone.end();
 }
 
 #[test]
 fn nodes_on_ipv4_and_on_ipv6_meet_through_one_that_has_both() {
-    if let Err(error) = UdpSocket::bind("[::1]:0") {
-        eprintln!("SKIPPED, this system has no IPv6 address: {error}");
-        return;
-    }
-    let alone = Alone::begin();
-    let lab = Lab::new("families");
-    let (port, gossip_port) = (free_addr().port(), free_addr().port());
-    let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let any = |port| SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-    let both = lab
-        .builder("n1")
-        .bind(any(port))
-        .gossip_bind(any(gossip_port))
-        .advertise(local(port))
-        .gossip_advertise(local(gossip_port));
-    let new = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
-    let nodes = [
-        both.start().unwrap(),
-        lab.builder("n2")
-            // Some tools write IPv4 addresses like this.
-            .seed(format!("[::ffff:127.0.0.1]:{port}"))
-            .start()
-            .unwrap(),
-        lab.builder("n3")
-            .bind(new)
-            .gossip_bind(new)
-            .seed(format!("[::1]:{port}"))
-            .start()
-            .unwrap(),
-    ];
-    let apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
-    let boot = nodes[2].boot_id();
-    full_mesh(&nodes, TIMEOUT);
-    eventually("the connections are in use", || {
-        is_whole_again(&nodes, &apps, boot).is_ok()
+    kit::alone(|| {
+        if let Err(error) = UdpSocket::bind("[::1]:0") {
+            eprintln!("SKIPPED, this system has no IPv6 address: {error}");
+            return;
+        }
+        let baseline = Baseline::take();
+        let lab = Lab::new("families");
+        let (port, gossip_port) = (free_addr().port(), free_addr().port());
+        let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let any = |port| SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
+        let both = lab
+            .builder("n1")
+            .bind(any(port))
+            .gossip_bind(any(gossip_port))
+            .advertise(local(port))
+            .gossip_advertise(local(gossip_port));
+        let new = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
+        let nodes = [
+            both.start().unwrap(),
+            lab.builder("n2")
+                // Some tools write IPv4 addresses like this.
+                .seed(format!("[::ffff:127.0.0.1]:{port}"))
+                .start()
+                .unwrap(),
+            lab.builder("n3")
+                .bind(new)
+                .gossip_bind(new)
+                .seed(format!("[::1]:{port}"))
+                .start()
+                .unwrap(),
+        ];
+        let apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
+        let boot = nodes[2].boot_id();
+        full_mesh(&nodes, TIMEOUT);
+        eventually("the connections are in use", || {
+            is_whole_again(&nodes, &apps, boot).is_ok()
+        });
+        for peer in nodes[0].connections() {
+            assert!(
+                peer.addr.is_ipv4() == (peer.peer == Some(id("n2"))),
+                "{peer:?}"
+            );
+        }
+        drop(apps);
+        shut_down(&nodes);
+        drop(nodes);
+        baseline.end();
     });
-    for peer in nodes[0].connections() {
-        assert!(
-            peer.addr.is_ipv4() == (peer.peer == Some(id("n2"))),
-            "{peer:?}"
-        );
-    }
-    drop(apps);
-    shut_down(&nodes);
-    drop(nodes);
-    alone.end();
 }
 
 #[test]
 fn of_two_nodes_that_dial_each_other_one_connection_survives() {
-    let alone = Alone::begin();
-    let lab = Lab::new("cross");
-    for _ in 0..10 {
-        let nodes = start_at_once(&lab, 2, 2);
-        full_mesh(&nodes, TIMEOUT);
-        await_one_connection_per_pair(&nodes, TIMEOUT);
-        shut_down(&nodes);
-    }
-    alone.end();
-}
-
-fn resident_bytes() -> usize {
-    let statm = fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: usize = statm
-        .split_whitespace()
-        .nth(1)
-        .and_then(|pages| pages.parse().ok())
-        .unwrap();
-    pages * rustix::param::page_size()
+    kit::alone(|| {
+        let baseline = Baseline::take();
+        let lab = Lab::new("cross");
+        for _ in 0..10 {
+            let nodes = start_at_once(&lab, 2, 2);
+            full_mesh(&nodes, TIMEOUT);
+            await_one_connection_per_pair(&nodes, TIMEOUT);
+            shut_down(&nodes);
+        }
+        baseline.end();
+    });
 }
 
 #[test]
 fn the_drop_of_the_last_handle_ends_every_thread_although_an_application_handle_is_kept() {
-    let alone = Alone::begin();
-    let lab = Lab::new("dropped");
-    let mut nodes = lab.start(2);
-    let apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
-    apps[0].request(nodes[1].id(), b"", TIMEOUT).unwrap();
-    let clone = nodes.remove(0);
-    drop(nodes);
-    eventually("n2 is disconnected", || clone.peers().is_empty());
-    drop(clone);
-    alone.end();
-    drop(apps);
+    kit::alone(|| {
+        let baseline = Baseline::take();
+        let lab = Lab::new("dropped");
+        let mut nodes = lab.start(2);
+        let apps: Vec<App> = nodes.iter().map(answers_with_its_life).collect();
+        apps[0].request(nodes[1].id(), b"", TIMEOUT).unwrap();
+        let clone = nodes.remove(0);
+        drop(nodes);
+        eventually("n2 is disconnected", || clone.peers().is_empty());
+        drop(clone);
+        baseline.end();
+        drop(apps);
+    });
 }
 
 #[test]
 fn two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory() {
-    const CYCLES: u32 = 200;
-    const WARM_UP: u32 = 50;
-    const MAX_GROWTH_BYTES: usize = 5 << 20;
-    let alone = Alone::begin();
-    // Runs this test in a new process. Memory that other tests have freed could hide a leak.
-    const CHILD: &str = "NODOSUM_TEST_LEAK_CHILD";
-    if std::env::var_os(CHILD).is_none() {
-        let name = "two_hundred_connections_that_come_and_go_leave_no_thread_descriptor_or_memory";
-        let child = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", name, "--nocapture", "--test-threads=1"])
-            .env(CHILD, "1")
-            .output()
-            .unwrap();
-        let said = [child.stdout, child.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        eprintln!("{said}");
-        assert!(child.status.success() && said.contains("1 passed"));
-        return;
-    }
-    let lab = Lab::new("leak");
-    let stayer = lab.builder("n1").profile(Profile::Local).start().unwrap();
-    stayer.wait_ready(Ready::Started, TIMEOUT).unwrap();
-    // A thread sets its name when it first runs.
-    let own = ["nd-reactor", "nd-time"];
-    eventually("its threads have their names", || {
-        let threads = Held::now().threads;
-        own.iter().all(|name| threads.iter().any(|t| t == name))
-    });
-    let idle = Held::settled();
-    let seed = stayer.quic_addr().to_string();
-    let identity = lab.identity("n2");
-    let mut warm = 0;
-    for cycle in 1..=CYCLES {
-        let guest = Node::builder(identity.clone())
-            .profile(Profile::Local)
-            .seed(&seed)
-            .start()
-            .unwrap();
-        let boot = guest.boot_id();
-        guest.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
-        eventually("the stayer is connected to this life", || {
-            let knows = stayer
-                .members()
-                .iter()
-                .any(|m| m.node == id("n2") && m.boot == boot);
-            knows && !stayer.peers().is_empty()
+    kit::alone(|| {
+        const CYCLES: u32 = 200;
+        const WARM_UP: u32 = 50;
+        const MAX_GROWTH_BYTES: usize = 5 << 20;
+        let baseline = Baseline::take();
+        let lab = Lab::new("leak");
+        let stayer = lab.builder("n1").profile(Profile::Local).start().unwrap();
+        stayer.wait_ready(Ready::Started, TIMEOUT).unwrap();
+        // A thread sets its name when it first runs.
+        let own = ["nd-reactor", "nd-time"];
+        eventually("its threads have their names", || {
+            let threads = node_threads();
+            own.iter().all(|name| threads.iter().any(|t| t == name))
         });
-        if cycle % 2 == 0 {
-            guest.abort();
-        } else {
-            guest.shutdown(10 * SECOND);
+        let idle = Held::settled();
+        let seed = stayer.quic_addr().to_string();
+        let identity = lab.identity("n2");
+        let mut warm = 0;
+        for cycle in 1..=CYCLES {
+            let guest = Node::builder(identity.clone())
+                .profile(Profile::Local)
+                .seed(&seed)
+                .start()
+                .unwrap();
+            let boot = guest.boot_id();
+            guest.wait_ready(Ready::Peers(1), TIMEOUT).unwrap();
+            eventually("the stayer is connected to this life", || {
+                let knows = stayer
+                    .members()
+                    .iter()
+                    .any(|m| m.node == id("n2") && m.boot == boot);
+                knows && !stayer.peers().is_empty()
+            });
+            if cycle % 2 == 0 {
+                guest.abort();
+            } else {
+                guest.shutdown(10 * SECOND);
+            }
+            drop(guest);
+            if cycle == WARM_UP {
+                eventually("only the stayer is left", || Held::now() == idle);
+                warm = resident_bytes();
+            }
         }
-        drop(guest);
-        if cycle == WARM_UP {
-            eventually("only the stayer is left", || Held::now() == idle);
-            warm = resident_bytes();
-        }
-    }
-    eventually("only the stayer is left", || Held::now() == idle);
-    let grown = resident_bytes().saturating_sub(warm);
-    eprintln!("{warm} bytes resident after the warm-up, {grown} more at the end");
-    assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");
-    shut_down(&[stayer]);
-    alone.end();
+        eventually("only the stayer is left", || Held::now() == idle);
+        let grown = resident_bytes().saturating_sub(warm);
+        eprintln!("{warm} bytes resident after the warm-up, {grown} more at the end");
+        assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");
+        shut_down(&[stayer]);
+        baseline.end();
+    });
 }

@@ -143,25 +143,27 @@ fn live(lab: &Lab, nodes: &[Node]) {
 
 #[test]
 fn a_logger_can_call_the_node_from_every_line_that_writes_a_record() {
-    log::set_logger(&FORWARDER).unwrap();
-    log::set_max_level(LevelFilter::Trace);
-    let (done, is_done) = crossbeam_channel::bounded(1);
-    thread::spawn(move || {
-        let lab = Lab::new("forwarding");
-        let nodes = lab.start(3);
-        let apps = nodes.iter().map(|node| {
-            let app = node.register("log").unwrap();
-            app.on_inline_message(drop).unwrap();
-            (node.clone(), app)
+    kit::alone(|| {
+        log::set_logger(&FORWARDER).unwrap();
+        log::set_max_level(LevelFilter::Trace);
+        let (done, is_done) = crossbeam_channel::bounded(1);
+        thread::spawn(move || {
+            let lab = Lab::new("forwarding");
+            let nodes = lab.start(3);
+            let apps = nodes.iter().map(|node| {
+                let app = node.register("log").unwrap();
+                app.on_inline_message(drop).unwrap();
+                (node.clone(), app)
+            });
+            let apps = apps.collect();
+            *FORWARDER.nodes.lock().unwrap() = apps;
+            live(&lab, &nodes);
+            done.send(()).unwrap();
         });
-        let apps = apps.collect();
-        *FORWARDER.nodes.lock().unwrap() = apps;
-        live(&lab, &nodes);
-        done.send(()).unwrap();
+        let outcome = is_done.recv_timeout(2 * TIMEOUT);
+        let lines = FORWARDER.lines.lock().unwrap();
+        assert!(outcome.is_ok(), "{outcome:?} after {lines:#?}");
+        let quiche = lines.keys().filter(|(file, _)| file.contains("quiche"));
+        assert!(quiche.count() > 10, "{lines:#?}");
     });
-    let outcome = is_done.recv_timeout(2 * TIMEOUT);
-    let lines = FORWARDER.lines.lock().unwrap();
-    assert!(outcome.is_ok(), "{outcome:?} after {lines:#?}");
-    let quiche = lines.keys().filter(|(file, _)| file.contains("quiche"));
-    assert!(quiche.count() > 10, "{lines:#?}");
 }

@@ -13,21 +13,20 @@
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
 use std::{
-    fs,
     net::{SocketAddr, UdpSocket},
-    sync::{
-        Mutex, Once, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use kit::{
+    logs,
     nodes::{Lab, full_mesh, id},
+    path::Path,
     ports::free_addr,
-    relay::Relay,
+    resources::{dropped_datagrams, resident_bytes},
     wait::{TIMEOUT, eventually},
 };
+use log::{Level, LevelFilter};
 use nodosum::{
     App, BootId, CommandError, ConnectionState, Events, MemberStatus, Node, NodeId, Profile, Side,
     unversioned::{Rng, trust::Header},
@@ -35,83 +34,33 @@ use nodosum::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Makes the tests run one after the other, because they measure the whole process.
-static ALONE: Mutex<()> = Mutex::new(());
-
 /// The number of panics in threads of nodes, even if the node survived them.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-/// The log lines at level INFO and above.
-static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-/// A logger that keeps the lines at level INFO and above. It also formats all other lines, because
-/// a panic during formatting would be a bug too.
-struct Capture;
-
-impl log::Log for Capture {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        struct Fields(String);
-        impl<'kvs> log::kv::VisitSource<'kvs> for Fields {
-            fn visit_pair(
-                &mut self,
-                key: log::kv::Key<'kvs>,
-                value: log::kv::Value<'kvs>,
-            ) -> Result<(), log::kv::Error> {
-                self.0 += &format!(" {key}={value}");
-                Ok(())
-            }
-        }
-        let mut fields = Fields(String::new());
-        record.key_values().visit(&mut fields).unwrap();
-        let line = format!("{} {}{}", record.level(), record.args(), fields.0);
-        if record.level() <= log::Level::Info {
-            LINES.lock().unwrap().push(line);
-        }
-    }
-
-    fn flush(&self) {}
-}
-
 fn watch_the_process() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        log::set_logger(&Capture).unwrap();
-        log::set_max_level(log::LevelFilter::Trace);
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            let thread = std::thread::current();
-            if thread.name().is_some_and(|name| name.starts_with("nd-")) {
-                PANICS.fetch_add(1, Relaxed);
-            }
-            before(panic);
-        }));
-    });
-}
+    logs::capture_and_format_all(LevelFilter::Info);
 
-fn resident_bytes() -> usize {
-    let statm = fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: Option<usize> = statm
-        .split_whitespace()
-        .nth(1)
-        .and_then(|pages| pages.parse().ok());
-    pages.unwrap() * rustix::param::page_size()
+    let before = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let thread = std::thread::current();
+        if thread.name().is_some_and(|name| name.starts_with("nd-")) {
+            PANICS.fetch_add(1, Relaxed);
+        }
+        before(panic);
+    }));
 }
 
 /// A node whose two ports are each behind a relay.
 struct Relayed {
     node: Node,
     app: App,
-    quic: Relay,
-    gossip: Relay,
+    quic: Path,
+    gossip: Path,
 }
 
 impl Relayed {
     fn start(lab: &Lab, name: &str, seed: Option<SocketAddr>) -> Self {
-        let (quic, gossip) = (Relay::to(free_addr()), Relay::to(free_addr()));
+        let (quic, gossip) = (Path::recording(free_addr()), Path::recording(free_addr()));
         let node = lab
             .builder(name)
             // The garbage keeps the machine busy, so answers can be late. This profile waits longer
@@ -171,7 +120,8 @@ fn relayed_cluster(lab: &Lab, count: usize) -> Vec<Relayed> {
         }
     }
     eventually("gossip was recorded", || {
-        all.iter().all(|relayed| relayed.gossip.has_seen(6))
+        all.iter()
+            .all(|relayed| relayed.gossip.recorded_inbound().len() >= 6)
     });
     all
 }
@@ -219,7 +169,7 @@ impl Watch {
     fn begin(all: &[Relayed]) -> Self {
         // Waits until the nodes have reported the events that led to the current state.
         all.iter().for_each(Relayed::turn);
-        LINES.lock().unwrap().clear();
+        logs::clear();
         Self {
             states: all.iter().map(|relayed| State::of(&relayed.node)).collect(),
             events: all.iter().map(|relayed| relayed.node.events()).collect(),
@@ -240,11 +190,11 @@ impl Watch {
             );
         }
         assert_eq!(PANICS.load(Relaxed), 0);
-        let lines = LINES.lock().unwrap();
+        let lines = logs::lines(|_| true);
         let most = self.since.elapsed().as_secs() as usize + 1;
         assert!(lines.len() <= most, "{} lines: {lines:#?}", lines.len());
-        for line in &*lines {
-            assert!(!line.starts_with("ERROR"), "{line}");
+        for line in &lines {
+            assert_ne!(line.level, Level::Error, "{line:?}");
         }
     }
 }
@@ -402,168 +352,173 @@ fn quic_garbage(rng: &mut Rng, quic: &[Vec<u8>], gossip: &[Vec<u8>]) -> Vec<u8> 
 
 #[test]
 fn a_hundred_thousand_datagrams_of_garbage_change_nothing() {
-    const DATAGRAMS: usize = 100_000;
-    const MAX_GROWTH_BYTES: usize = 8 << 20;
-    /// After this many datagrams to each port, the test waits until the nodes have read them. So
-    /// the datagrams always fit into the socket's buffer.
-    const BURST: usize = 64;
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    watch_the_process();
-    let lab = Lab::new("garbage");
-    let all = relayed_cluster(&lab, 2);
-    let recorded = |relay: fn(&Relayed) -> &Relay| -> Vec<Vec<u8>> {
-        all.iter().flat_map(|r| relay(r).recorded()).collect()
-    };
-    let (quic, gossip) = (recorded(|r| &r.quic), recorded(|r| &r.gossip));
-    assert!(quic.iter().any(|datagram| datagram[0] & 0x80 != 0));
-    let strangers: Vec<UdpSocket> = (0..4)
-        .map(|_| {
-            let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-            socket.set_nonblocking(true).unwrap();
-            socket
-        })
-        .collect();
-    let watch = Watch::begin(&all);
-    let seed = 0x006e_6f64_6f73_756d;
-    let mut rng = Rng::new(seed);
-    let mut sent = 0;
-    let mut resident = None;
-    while sent < DATAGRAMS {
-        for _ in 0..BURST {
-            for relayed in &all {
-                let for_gossip = gossip_garbage(&mut rng, &gossip, &quic);
-                let for_quic = quic_garbage(&mut rng, &quic, &gossip);
-                let stranger = &strangers[rng.index(strangers.len())];
-                // One in eight datagrams goes through the relay, so it seems to come from the peer.
-                for (relay, datagram) in [(&relayed.gossip, for_gossip), (&relayed.quic, for_quic)]
-                {
-                    if rng.below(8) == 0 {
-                        relay.inject(&datagram);
-                    } else {
-                        let _ = stranger.send_to(&datagram, relay.target);
+    kit::alone(|| {
+        const DATAGRAMS: usize = 100_000;
+        const MAX_GROWTH_BYTES: usize = 8 << 20;
+        /// After this many datagrams to each port, the test waits until the nodes have read them. So
+        /// the datagrams always fit into the socket's buffer.
+        const BURST: usize = 64;
+        watch_the_process();
+        let lab = Lab::new("garbage");
+        let all = relayed_cluster(&lab, 2);
+        let recorded = |relay: fn(&Relayed) -> &Path| -> Vec<Vec<u8>> {
+            all.iter().flat_map(|r| relay(r).recorded()).collect()
+        };
+        let (quic, gossip) = (recorded(|r| &r.quic), recorded(|r| &r.gossip));
+        assert!(quic.iter().any(|datagram| datagram[0] & 0x80 != 0));
+        let strangers: Vec<UdpSocket> = (0..4)
+            .map(|_| {
+                let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+                socket.set_nonblocking(true).unwrap();
+                socket
+            })
+            .collect();
+        let watch = Watch::begin(&all);
+        let seed = 0x006e_6f64_6f73_756d;
+        let mut rng = Rng::new(seed);
+        let mut sent = 0;
+        let mut resident = None;
+        while sent < DATAGRAMS {
+            for _ in 0..BURST {
+                for relayed in &all {
+                    let for_gossip = gossip_garbage(&mut rng, &gossip, &quic);
+                    let for_quic = quic_garbage(&mut rng, &quic, &gossip);
+                    let stranger = &strangers[rng.index(strangers.len())];
+                    // One in eight datagrams goes through the relay, so it seems to come from the peer.
+                    for (relay, datagram) in
+                        [(&relayed.gossip, for_gossip), (&relayed.quic, for_quic)]
+                    {
+                        if rng.below(8) == 0 {
+                            relay.inject(&datagram);
+                        } else {
+                            let _ = stranger.send_to(&datagram, relay.target);
+                        }
+                        sent += 1;
                     }
-                    sent += 1;
                 }
             }
+            // Drops the answers, because they would fill the buffers.
+            for stranger in &strangers {
+                while stranger.recv(&mut [0; 2_048]).is_ok() {}
+            }
+            for relayed in &all {
+                relayed.turn();
+                relayed.turn();
+            }
+            all[0].request(&all[1].node);
+            all[1].request(&all[0].node);
+            if sent >= DATAGRAMS / 10 {
+                // By now, all tables have been full once, so the memory must not grow any more.
+                resident.get_or_insert_with(resident_bytes);
+            }
         }
-        // Drops the answers, because they would fill the buffers.
-        for stranger in &strangers {
-            while stranger.recv(&mut [0; 2_048]).is_ok() {}
-        }
-        for relayed in &all {
-            relayed.turn();
-            relayed.turn();
-        }
+        let took = watch.since.elapsed();
+        let resident = resident.unwrap();
+        let grown = resident_bytes().saturating_sub(resident);
+        eprintln!(
+            "{sent} datagrams in {took:?}; {resident} bytes resident, {grown} more at the end"
+        );
+        assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");
+        let relays = all.iter().flat_map(|r| [&r.gossip, &r.quic]);
+        let dropped: u64 = relays.map(|relay| dropped_datagrams(relay.target)).sum();
+        assert!(
+            dropped < DATAGRAMS as u64 / 100,
+            "{dropped} were never seen by a node"
+        );
+        // Some garbage looked like the beginning of a handshake. The nodes must give up these
+        // handshakes without reporting an event.
+        eventually("no handshake is left", || {
+            all.iter()
+                .all(|relayed| relayed.node.connections().len() == 1)
+        });
         all[0].request(&all[1].node);
         all[1].request(&all[0].node);
-        if sent >= DATAGRAMS / 10 {
-            // By now, all tables have been full once, so the memory must not grow any more.
-            resident.get_or_insert_with(resident_bytes);
+        watch.end(&all);
+        for relayed in &all {
+            let report = relayed.node.shutdown(10 * SECOND);
+            assert_eq!(report.threads_stuck, Vec::<String>::new());
         }
-    }
-    let took = watch.since.elapsed();
-    let resident = resident.unwrap();
-    let grown = resident_bytes().saturating_sub(resident);
-    eprintln!("{sent} datagrams in {took:?}; {resident} bytes resident, {grown} more at the end");
-    assert!(grown < MAX_GROWTH_BYTES, "grew by {grown} bytes");
-    let relays = all.iter().flat_map(|r| [&r.gossip, &r.quic]);
-    let dropped: u64 = relays.map(Relay::dropped).sum();
-    assert!(
-        dropped < DATAGRAMS as u64 / 100,
-        "{dropped} were never seen by a node"
-    );
-    // Some garbage looked like the beginning of a handshake. The nodes must give up these
-    // handshakes without reporting an event.
-    eventually("no handshake is left", || {
-        all.iter()
-            .all(|relayed| relayed.node.connections().len() == 1)
     });
-    all[0].request(&all[1].node);
-    all[1].request(&all[0].node);
-    watch.end(&all);
-    for relayed in &all {
-        let report = relayed.node.shutdown(10 * SECOND);
-        assert_eq!(report.threads_stuck, Vec::<String>::new());
-    }
 }
 
 #[test]
 fn recorded_gossip_that_is_sent_again_changes_nothing_and_revives_nobody() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    watch_the_process();
-    let lab = Lab::new("replay");
-    let mut all = relayed_cluster(&lab, 3);
-    let replay = |all: &[Relayed], recorded: &[Vec<u8>]| {
-        let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-        for chunk in recorded.chunks(64) {
-            for datagram in chunk {
+    kit::alone(|| {
+        watch_the_process();
+        let lab = Lab::new("replay");
+        let mut all = relayed_cluster(&lab, 3);
+        let replay = |all: &[Relayed], recorded: &[Vec<u8>]| {
+            let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+            for chunk in recorded.chunks(64) {
+                for datagram in chunk {
+                    for relayed in all {
+                        stranger.send_to(datagram, relayed.gossip.target).unwrap();
+                        relayed.gossip.inject(datagram);
+                    }
+                }
                 for relayed in all {
-                    stranger.send_to(datagram, relayed.gossip.target).unwrap();
-                    relayed.gossip.inject(datagram);
+                    relayed.turn();
+                    relayed.turn();
                 }
             }
-            for relayed in all {
-                relayed.turn();
-                relayed.turn();
-            }
+        };
+        let all_recorded = |all: &[Relayed]| -> Vec<Vec<u8>> {
+            let each = all.iter().map(|relayed| &relayed.gossip);
+            each.flat_map(Path::recorded).collect()
+        };
+        let before = all_recorded(&all);
+        let watch = Watch::begin(&all);
+        for _ in 0..10 {
+            replay(&all, &before);
         }
-    };
-    let all_recorded = |all: &[Relayed]| -> Vec<Vec<u8>> {
-        let each = all.iter().map(|relayed| &relayed.gossip);
-        each.flat_map(Relay::recorded).collect()
-    };
-    let before = all_recorded(&all);
-    let watch = Watch::begin(&all);
-    for _ in 0..10 {
-        replay(&all, &before);
-    }
-    watch.end(&all);
+        watch.end(&all);
 
-    // n3 leaves. Datagrams from its time in the cluster must not bring it back.
-    let leaver = all.pop().unwrap();
-    let before = [before, leaver.gossip.recorded(), all_recorded(&all)].concat();
-    assert!(leaver.node.shutdown(10 * SECOND).left);
-    let status = |node: &Node| {
-        let members = node.members().into_iter();
-        let mut status = members.filter(|m| m.node == id("n3")).map(|m| m.status);
-        status.next()
-    };
-    eventually("n3 has left and is disconnected", || {
-        all.iter().all(|relayed| {
-            status(&relayed.node) == Some(MemberStatus::Left)
-                && relayed.node.connections().len() == 1
-        })
-    });
-    drop(leaver);
-    let watch = Watch::begin(&all);
-    for _ in 0..10 {
-        replay(&all, &before);
-    }
-    watch.end(&all);
+        // n3 leaves. Datagrams from its time in the cluster must not bring it back.
+        let leaver = all.pop().unwrap();
+        let before = [before, leaver.gossip.recorded(), all_recorded(&all)].concat();
+        assert!(leaver.node.shutdown(10 * SECOND).left);
+        let status = |node: &Node| {
+            let members = node.members().into_iter();
+            let mut status = members.filter(|m| m.node == id("n3")).map(|m| m.status);
+            status.next()
+        };
+        eventually("n3 has left and is disconnected", || {
+            all.iter().all(|relayed| {
+                status(&relayed.node) == Some(MemberStatus::Left)
+                    && relayed.node.connections().len() == 1
+            })
+        });
+        drop(leaver);
+        let watch = Watch::begin(&all);
+        for _ in 0..10 {
+            replay(&all, &before);
+        }
+        watch.end(&all);
 
-    // n3 returns as a new process. Datagrams of its old process must not affect the new one.
-    let seed = all[0].quic.addr;
-    all.push(Relayed::start(&lab, "n3", Some(seed)));
-    let nodes: Vec<Node> = all.iter().map(|relayed| relayed.node.clone()).collect();
-    full_mesh(&nodes, TIMEOUT);
-    eventually("it has settled", || {
-        all.iter().all(|relayed| {
-            let state = State::of(&relayed.node);
-            state.connections.len() == 2
-                && relayed.node.connections().len() == 2
-                && nodes.iter().all(|node| {
-                    let known = state.members.iter().find(|m| m.0 == *node.id());
-                    let own = State::of(node).members;
-                    known.is_some() && known == own.iter().find(|m| m.0 == *node.id())
-                })
-        })
+        // n3 returns as a new process. Datagrams of its old process must not affect the new one.
+        let seed = all[0].quic.addr;
+        all.push(Relayed::start(&lab, "n3", Some(seed)));
+        let nodes: Vec<Node> = all.iter().map(|relayed| relayed.node.clone()).collect();
+        full_mesh(&nodes, TIMEOUT);
+        eventually("it has settled", || {
+            all.iter().all(|relayed| {
+                let state = State::of(&relayed.node);
+                state.connections.len() == 2
+                    && relayed.node.connections().len() == 2
+                    && nodes.iter().all(|node| {
+                        let known = state.members.iter().find(|m| m.0 == *node.id());
+                        let own = State::of(node).members;
+                        known.is_some() && known == own.iter().find(|m| m.0 == *node.id())
+                    })
+            })
+        });
+        let watch = Watch::begin(&all);
+        for _ in 0..10 {
+            replay(&all, &before);
+        }
+        watch.end(&all);
+        for relayed in &all {
+            relayed.node.shutdown(10 * SECOND);
+        }
     });
-    let watch = Watch::begin(&all);
-    for _ in 0..10 {
-        replay(&all, &before);
-    }
-    watch.end(&all);
-    for relayed in &all {
-        relayed.node.shutdown(10 * SECOND);
-    }
 }

@@ -1,6 +1,6 @@
 //! Fills the limits of SECURITY with the smallest items, and compares them with what the heap really holds.
 //!
-//! The allocator counts for the whole process, so this is one test, and each figure covers both nodes.
+//! The allocator counts for the whole process, so each figure covers both nodes.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start has failed")]
 
@@ -129,30 +129,32 @@ fn shared_state() -> (usize, usize) {
 
 #[test]
 fn the_smallest_items_take_what_the_manual_says() {
-    let (state, counted) = shared_state();
-    assert!(state > counted / 2, "the test has not seen the map go");
+    kit::alone(|| {
+        let (state, counted) = shared_state();
+        assert!(state > counted / 2, "the test has not seen the map go");
 
-    let rows = [
-        ("shared state", state, counted),
-        // The queue, the window and the inbox.
-        ("unread messages", unread_messages(), 4 * MIB),
-        // The requests in flight, and those that wait for room.
-        ("unanswered requests", unanswered_requests(), 5 * MIB),
-        (
-            "a stream of 1 KiB pieces",
-            unread_stream(1_024),
-            2 * WINDOW_BYTES,
-        ),
-        (
-            "a stream of 32 B pieces",
-            unread_stream(32),
-            10 * WINDOW_BYTES,
-        ),
-    ];
-    for (what, bytes, limit) in rows {
-        println!("{what}: {} KiB of {}", bytes >> 10, limit >> 10);
-    }
-    for (what, bytes, limit) in rows {
-        assert!(bytes <= limit, "{what}: {bytes} bytes instead of {limit}");
-    }
+        let rows = [
+            ("shared state", state, counted),
+            // The queue, the window and the inbox.
+            ("unread messages", unread_messages(), 4 * MIB),
+            // The requests in flight, and those that wait for room.
+            ("unanswered requests", unanswered_requests(), 5 * MIB),
+            (
+                "a stream of 1 KiB pieces",
+                unread_stream(1_024),
+                2 * WINDOW_BYTES,
+            ),
+            (
+                "a stream of 32 B pieces",
+                unread_stream(32),
+                10 * WINDOW_BYTES,
+            ),
+        ];
+        for (what, bytes, limit) in rows {
+            println!("{what}: {} KiB of {}", bytes >> 10, limit >> 10);
+        }
+        for (what, bytes, limit) in rows {
+            assert!(bytes <= limit, "{what}: {bytes} bytes instead of {limit}");
+        }
+    });
 }

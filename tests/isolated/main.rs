@@ -1,5 +1,7 @@
-//! Tests that count the threads, descriptors, memory, CPU time or log lines of their process.
+//! Tests that count the threads, descriptors, memory, CPU time or log lines of their process. Each of them runs in a
+//! process of its own, through `kit::alone`.
 
+mod alone;
 mod closing;
 mod cluster;
 mod endurance;

@@ -20,18 +20,18 @@
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, UdpSocket},
-    sync::Mutex,
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use boring::{hash::MessageDigest, pkey::PKey, sign::Signer};
 use kit::{
-    nodes::{Chatter, Lab, full_mesh, id},
+    nodes::{Chatter, Lab, full_mesh, id, raise_descriptor_limit},
+    path::Path,
     ports::free_addr,
     raw_quic::{
         ALPN, CONTROL, Certificate, End, Raw, config, control, hello, preamble, request, unit,
     },
-    relay::Relay,
     wait::{TIMEOUT, eventually},
 };
 use nodosum::{
@@ -60,9 +60,12 @@ const BURST: usize = 64;
 const PROTOCOL: u64 = 3;
 const OVERLOADED: u64 = 5;
 
-/// Makes the tests run one after the other. Each test keeps the machine busy, so the nodes of a parallel test would be
-/// too slow.
-static ALONE: Mutex<()> = Mutex::new(());
+/// Makes the tests of this module run one after the other. Each keeps the machine busy, so the nodes of a second one
+/// would be too slow. A process of its own would not help with that.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 // ---- what must not change
 
@@ -486,9 +489,7 @@ fn shut_down(nodes: &[Node]) {
 
 #[test]
 fn an_outsider_with_every_public_name_and_a_key_of_its_own_is_refused_and_counted() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("outsider");
     let nodes = lab.start(3);
     // The outsider could read these names and ids on the network. Asking a node is simpler here.
@@ -529,12 +530,13 @@ fn an_outsider_with_every_public_name_and_a_key_of_its_own_is_refused_and_counte
 
 #[test]
 fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("recorded");
     let targets: Vec<SocketAddr> = (0..3).map(|_| free_addr()).collect();
-    let relays: Vec<Relay> = targets.iter().map(|target| Relay::to(*target)).collect();
+    let relays: Vec<Path> = targets
+        .iter()
+        .map(|target| Path::recording(*target))
+        .collect();
     let start = |i: usize, seed: Option<SocketAddr>| {
         let builder = lab.builder(&format!("n{}", i + 1));
         builder
@@ -549,9 +551,11 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
     nodes.extend([start(1, Some(seed)), start(2, Some(seed))]);
     full_mesh(&nodes, TIMEOUT);
     eventually("ten seconds' worth of gossip was recorded", || {
-        relays.iter().all(|relay| relay.has_seen(60))
+        relays
+            .iter()
+            .all(|relay| relay.recorded_inbound().len() >= 60)
     });
-    let recorded: Vec<Vec<Vec<u8>>> = relays.iter().map(Relay::recorded_inbound).collect();
+    let recorded: Vec<Vec<Vec<u8>>> = relays.iter().map(Path::recorded_inbound).collect();
     let everything = recorded.concat();
     let socket = stranger();
     let replay = |nodes: &[Node], datagrams: &[Vec<u8>]| {
@@ -612,7 +616,7 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
             .iter()
             .all(|node| member(node, &id("n3")).status == MemberStatus::Left)
     });
-    let recorded: Vec<Vec<Vec<u8>>> = relays.iter().map(Relay::recorded_inbound).collect();
+    let recorded: Vec<Vec<Vec<u8>>> = relays.iter().map(Path::recorded_inbound).collect();
     let left: Vec<MemberInfo> = nodes.iter().map(|node| member(node, &id("n3"))).collect();
     for node in &nodes {
         let before = node.status().refused.gossip;
@@ -634,9 +638,7 @@ fn recorded_gossip_opens_at_no_other_receiver_and_in_no_other_life_of_its_own() 
 
 #[test]
 fn a_thief_of_the_gossip_key_can_neither_move_nor_rename_nor_retire_nor_revive_anybody() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("thief");
     let nodes = lab.start(3);
     let mut insider = Insider::dial(&lab, "n9", &nodes[0]);
@@ -732,9 +734,7 @@ fn a_thief_of_the_gossip_key_can_neither_move_nor_rename_nor_retire_nor_revive_a
 
 #[test]
 fn events_are_neither_forged_in_the_name_of_others_nor_played_again() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("events");
     let mut nodes = lab.start(3);
     let listeners: Vec<_> = nodes.iter().map(Node::events).collect();
@@ -871,9 +871,7 @@ fn events_are_neither_forged_in_the_name_of_others_nor_played_again() {
 #[test]
 fn a_thousand_forged_deaths_a_second_kill_nobody_and_are_refuted() {
     const SECONDS: u64 = 5;
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("deaths");
     let nodes = lab.start(5);
     let mut thief = Insider::dial(&lab, "n9", &nodes[0]).loot();
@@ -908,9 +906,7 @@ fn a_thousand_forged_deaths_a_second_kill_nobody_and_are_refuted() {
 #[test]
 fn probes_and_requests_for_probes_are_answered_to_the_recorded_address_only() {
     const REQUESTS: usize = 2_000;
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("reflector");
     let nodes = lab.start(3);
     let mut thief = Insider::dial(&lab, "n9", &nodes[0]).loot();
@@ -984,9 +980,7 @@ fn keyring(generation: u32, floor: Option<u32>) -> Vec<u8> {
 
 #[test]
 fn an_insider_lies_about_others_in_vain() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("insider");
     let nodes = lab.start(3);
     let mut insider = Insider::dial(&lab, "n9", &nodes[0]);
@@ -1154,9 +1148,7 @@ fn an_insider_lies_about_others_in_vain() {
 
 #[test]
 fn an_insider_that_rotates_without_end_is_slowed_down() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("rings");
     let nodes = lab.start(2);
     let mut insider = Insider::dial(&lab, "n9", &nodes[0]);
@@ -1184,9 +1176,7 @@ fn an_insider_that_rotates_without_end_is_slowed_down() {
 
 #[test]
 fn syncs_without_end_or_without_a_reader_are_cut_off() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let lab = Lab::new("syncs");
     let nodes = lab.start(2);
     let watch = Watch::begin(&nodes);
@@ -1248,9 +1238,7 @@ fn talking(name: &str) -> (Lab, Vec<Node>, Chatter) {
 
 #[test]
 fn an_insider_that_breaks_a_limit_of_streams_is_closed_with_the_reason() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let (lab, nodes, chatter) = talking("abuse");
     let messages = preamble(StreamKind::Messages, "talk");
     // The largest length that a message can announce.
@@ -1308,9 +1296,7 @@ fn an_insider_that_breaks_a_limit_of_streams_is_closed_with_the_reason() {
 
 #[test]
 fn an_insider_that_stays_within_its_limits_gets_no_more_than_them() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
     let (lab, nodes, chatter) = talking("greed");
     let mut insider = Insider::dial(&lab, "n9", &nodes[0]);
     // Opens streams and aborts them before the first message, as fast as the node allows.
@@ -1360,9 +1346,9 @@ fn an_insider_that_stays_within_its_limits_gets_no_more_than_them() {
 
 #[test]
 fn handshakes_that_are_begun_and_left_take_no_more_than_their_share() {
-    let _alone = ALONE
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = take_turn();
+    // The flood needs 512 sockets, beside those of other tests.
+    raise_descriptor_limit();
     let (lab, mut nodes, chatter) = talking("begun");
     let mut datagram = [0; 1_350];
     let mut sent = 0;

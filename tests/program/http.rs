@@ -11,30 +11,18 @@ use std::{
     net::{SocketAddr, TcpStream},
     path::Path,
     process::{Command, Stdio},
-    sync::{PoisonError, RwLock},
     time::{Duration, Instant},
 };
 
 use kit::{
     nodes::{Lab, await_event, full_mesh, id},
+    resources::threads,
     wait::{TIMEOUT, eventually},
     web::{Answer, connect, get, get_with, read_one, say},
 };
 use nodosum::{EventKind, Node};
 
 const ANY: &str = "127.0.0.1:0";
-
-/// Tests that count threads or measure time take the write lock and run alone. The others run
-/// together.
-static TURN: RwLock<()> = RwLock::new(());
-
-fn together() -> impl Drop {
-    TURN.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn alone() -> impl Drop {
-    TURN.write().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Starts `n1` with an HTTP server and other nodes without one, and connects them all.
 fn cluster(lab: &Lab, count: usize) -> (Vec<Node>, SocketAddr) {
@@ -60,7 +48,6 @@ fn stop(nodes: Vec<Node>) {
 
 #[test]
 fn every_path_answers_and_what_is_wrong_is_refused() {
-    let _turn = together();
     let lab = Lab::new("paths");
     let (nodes, http) = cluster(&lab, 3);
 
@@ -192,60 +179,53 @@ fn every_path_answers_and_what_is_wrong_is_refused() {
     assert!(TcpStream::connect(http).is_err(), "the server goes on");
 }
 
-/// Returns how many threads of this process have a name that begins with `prefix`.
-fn threads(prefix: &str) -> usize {
-    let tasks = fs::read_dir("/proc/self/task").unwrap();
-    let names = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
-    names.filter(|name| name.starts_with(prefix)).count()
-}
-
 #[test]
 fn slow_clients_hold_nobody_up_and_are_dropped() {
-    let _turn = alone();
-    let lab = Lab::new("slow");
-    let (nodes, http) = cluster(&lab, 1);
-    // `threads` finds threads by their names, and a thread sets its name only when it first runs.
-    // So the test waits until all threads have their names.
-    eventually("every thread of the server runs", || {
-        threads("nd-http") == 1
+    kit::alone(|| {
+        let lab = Lab::new("slow");
+        let (nodes, http) = cluster(&lab, 1);
+        // `threads` finds threads by their names, and a thread sets its name only when it first runs.
+        // So the test waits until all threads have their names.
+        eventually("every thread of the server runs", || {
+            threads("nd-http").len() == 1
+        });
+        let began = Instant::now();
+        // Opens more connections than the server accepts. So it must close some of them at once.
+        let mut slow: Vec<TcpStream> = (0..200).map(|_| connect(http)).collect();
+        for stream in &mut slow {
+            let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nHo");
+        }
+        let mut took: Vec<Duration> = (0..20)
+            .map(|_| {
+                let asked = Instant::now();
+                assert_eq!(get(http, "/livez").status, 200);
+                asked.elapsed()
+            })
+            .collect();
+        took.sort_unstable();
+        // The median shows the server's speed. Single slow answers can come from other work on this
+        // machine.
+        assert!(
+            took[took.len() / 2] < Duration::from_millis(100),
+            "{took:?}"
+        );
+        assert_eq!(threads("nd-http").len(), 1, "clients cost threads");
+        let mut rest = Vec::new();
+        for mut stream in slow {
+            // The client never completes its request. After some seconds, the server closes the
+            // connection without an answer.
+            let _ = stream.read_to_end(&mut rest);
+        }
+        assert!(rest.is_empty(), "{}", String::from_utf8_lossy(&rest));
+        let lasted = began.elapsed();
+        assert!(lasted >= Duration::from_secs(4), "closed after {lasted:?}");
+        assert!(lasted < Duration::from_secs(25), "closed after {lasted:?}");
+        stop(nodes);
     });
-    let began = Instant::now();
-    // Opens more connections than the server accepts. So it must close some of them at once.
-    let mut slow: Vec<TcpStream> = (0..200).map(|_| connect(http)).collect();
-    for stream in &mut slow {
-        let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nHo");
-    }
-    let mut took: Vec<Duration> = (0..20)
-        .map(|_| {
-            let asked = Instant::now();
-            assert_eq!(get(http, "/livez").status, 200);
-            asked.elapsed()
-        })
-        .collect();
-    took.sort_unstable();
-    // The median shows the server's speed. Single slow answers can come from other work on this
-    // machine.
-    assert!(
-        took[took.len() / 2] < Duration::from_millis(100),
-        "{took:?}"
-    );
-    assert_eq!(threads("nd-http"), 1, "clients cost threads");
-    let mut rest = Vec::new();
-    for mut stream in slow {
-        // The client never completes its request. After some seconds, the server closes the
-        // connection without an answer.
-        let _ = stream.read_to_end(&mut rest);
-    }
-    assert!(rest.is_empty(), "{}", String::from_utf8_lossy(&rest));
-    let lasted = began.elapsed();
-    assert!(lasted >= Duration::from_secs(4), "closed after {lasted:?}");
-    assert!(lasted < Duration::from_secs(25), "closed after {lasted:?}");
-    stop(nodes);
 }
 
 #[test]
 fn a_client_that_does_not_take_its_answer_is_dropped() {
-    let _turn = together();
     let lab = Lab::new("taker");
     let (nodes, http) = cluster(&lab, 1);
     let mut stream = connect(http);
@@ -260,12 +240,10 @@ fn a_client_that_does_not_take_its_answer_is_dropped() {
         asked += 1;
     }
     assert!(asked < 100_000, "it was always read");
-    let deadline = Instant::now() + TIMEOUT;
     // After the server has closed the connection, writing fails.
-    while stream.write_all(b"G").is_ok_and(|()| true) || is_timeout(&stream) {
-        assert!(Instant::now() < deadline, "it was not dropped");
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    eventually("the client is dropped", || {
+        stream.write_all(b"G").is_err() && !is_timeout(&stream)
+    });
     assert_eq!(get(http, "/livez").status, 200);
     stop(nodes);
 }
@@ -279,7 +257,6 @@ fn is_timeout(stream: &TcpStream) -> bool {
 
 #[test]
 fn readiness_can_wait_until_a_voter_votes() {
-    let _turn = together();
     let lab = Lab::new("voting");
     let start = |name, voter, lease_time| {
         let builder = lab.builder(name).voters([voter]).lease_time(lease_time);
@@ -310,7 +287,6 @@ fn readiness_can_wait_until_a_voter_votes() {
 
 #[test]
 fn readiness_can_require_contact_with_the_cluster() {
-    let _turn = together();
     let lab = Lab::new("contact");
     let (nodes, http) = cluster(&lab, 2);
     eventually("the node is in contact", || {
@@ -331,7 +307,6 @@ fn readiness_can_require_contact_with_the_cluster() {
 
 #[test]
 fn a_node_is_not_ready_as_soon_as_it_leaves() {
-    let _turn = together();
     let lab = Lab::new("leaving");
     let (mut nodes, http) = cluster(&lab, 2);
     let events = nodes[0].events();
@@ -356,7 +331,6 @@ fn a_node_is_not_ready_as_soon_as_it_leaves() {
 
 #[test]
 fn an_address_that_is_taken_is_an_error_of_start() {
-    let _turn = together();
     let lab = Lab::new("taken");
     let (nodes, http) = cluster(&lab, 1);
     let error = lab.builder("n2").http(http).start().unwrap_err();
@@ -366,7 +340,6 @@ fn an_address_that_is_taken_is_an_error_of_start() {
 
 #[test]
 fn a_dead_peer_holds_no_page_up_and_is_told_with_its_reasons() {
-    let _turn = together();
     let lab = Lab::new("dead");
     let (mut nodes, http) = cluster(&lab, 3);
     get(http, "/debug/quic");
@@ -404,7 +377,6 @@ fn a_dead_peer_holds_no_page_up_and_is_told_with_its_reasons() {
 
 #[test]
 fn the_filter_finds_members_beyond_the_rows_that_a_table_shows() {
-    let _turn = alone();
     let lab = Lab::new("long");
     let (nodes, http) = cluster(&lab, 1);
     for i in 2..=210 {
@@ -428,7 +400,6 @@ fn the_filter_finds_members_beyond_the_rows_that_a_table_shows() {
 
 #[test]
 fn what_peers_say_is_shown_as_text() {
-    let _turn = together();
     let hostile =
         "<script>alert(1)</script>\"><img src=x onerror=alert(2)> \u{202e}olleh \u{1b}[31m";
     assert!(
@@ -472,7 +443,6 @@ fn what_peers_say_is_shown_as_text() {
 
 #[test]
 fn whatever_is_sent_the_server_goes_on() {
-    let _turn = together();
     let lab = Lab::new("garbage");
     let (nodes, http) = cluster(&lab, 1);
     let whole = format!("GET /debug/quic?part HTTP/1.1\r\nHost: {http}\r\nAccept: */*\r\n\r\n");
@@ -523,7 +493,6 @@ fn shape(value: &serde_json::Value) -> String {
 
 #[test]
 fn the_program_serves_the_objects_that_its_commands_print() {
-    let _turn = together();
     let lab = kit::processes::Site::new(crate::PROGRAM, "objects");
     let flags = [
         "--http",
@@ -677,7 +646,6 @@ fn busy_cluster(lab: &Lab) -> (Vec<Node>, SocketAddr) {
 
 #[test]
 fn every_metric_has_samples_and_promtool_and_the_dashboard_agree() {
-    let _turn = together();
     let lab = Lab::new("metrics");
     let (nodes, http) = busy_cluster(&lab);
     // Prometheus sends this header.
@@ -788,7 +756,6 @@ fn every_metric_of_the_documents_is_there(scrape: &Answer) {
 
 #[test]
 fn no_counter_runs_backwards_when_connections_are_replaced() {
-    let _turn = together();
     let lab = Lab::new("backwards");
     let (mut nodes, http) = cluster(&lab, 2);
     let seed = nodes[0].quic_addr().to_string();

@@ -148,47 +148,49 @@ fn await_repair(members: &[Member]) {
 
 #[test]
 fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
-    raise_descriptor_limit();
-    let seed = setting("NODOSUM_SEED", 1);
     let duration = Duration::from_secs(setting("NODOSUM_SOAK_SECONDS", 0));
-    eprintln!("NODOSUM_SEED={seed}");
+    kit::alone_within(duration + 10 * TIMEOUT, || {
+        raise_descriptor_limit();
+        let seed = setting("NODOSUM_SEED", 1);
+        eprintln!("NODOSUM_SEED={seed}");
 
-    let mut rng = Rng::new(seed);
-    let ledger = Arc::new(Ledger::default());
-    let lab = Lab::new("soak");
-    let (members, paths) = start(&lab, &ledger, &mut rng);
+        let mut rng = Rng::new(seed);
+        let ledger = Arc::new(Ledger::default());
+        let lab = Lab::new("soak");
+        let (members, paths) = start(&lab, &ledger, &mut rng);
 
-    let began = Instant::now();
-    let mut heaps = Vec::new();
-    while heaps.len() < MIN_ROUNDS || began.elapsed() < duration {
-        let breaks = heaps.len() % 3 == 1;
-        play_round(&members, &paths, breaks, &mut rng);
-        await_repair(&members);
-        ledger.close_round(&members, breaks);
-        eventually("the cluster is at rest", || members.iter().all(is_at_rest));
-        heaps.push(heap_bytes());
-    }
+        let began = Instant::now();
+        let mut heaps = Vec::new();
+        while heaps.len() < MIN_ROUNDS || began.elapsed() < duration {
+            let breaks = heaps.len() % 3 == 1;
+            play_round(&members, &paths, breaks, &mut rng);
+            await_repair(&members);
+            ledger.close_round(&members, breaks);
+            eventually("the cluster is at rest", || members.iter().all(is_at_rest));
+            heaps.push(heap_bytes());
+        }
 
-    let totals = ledger.totals();
-    let closed = |kind| -> u64 {
-        let figures = members.iter().map(|it| it.node.stats().connections.closed);
-        figures.filter_map(|closed| closed.get(kind).copied()).sum()
-    };
-    // Single rounds vary, so this compares the lowest values of the two halves.
-    let (early, late) = heaps.split_at(heaps.len() / 2);
-    let [early, late] = [early, late].map(|half| *half.iter().min().unwrap());
-    eprintln!(
-        "{} rounds in {:.0?}: {totals:?}, {} evictions, {} replacements, heap {} KiB then {} KiB",
-        heaps.len(),
-        began.elapsed(),
-        closed("evicted") / 2,
-        closed("duplicate") / 2,
-        early >> 10,
-        late >> 10,
-    );
+        let totals = ledger.totals();
+        let closed = |kind| -> u64 {
+            let figures = members.iter().map(|it| it.node.stats().connections.closed);
+            figures.filter_map(|closed| closed.get(kind).copied()).sum()
+        };
+        // Single rounds vary, so this compares the lowest values of the two halves.
+        let (early, late) = heaps.split_at(heaps.len() / 2);
+        let [early, late] = [early, late].map(|half| *half.iter().min().unwrap());
+        eprintln!(
+            "{} rounds in {:.0?}: {totals:?}, {} evictions, {} replacements, heap {} KiB then {} KiB",
+            heaps.len(),
+            began.elapsed(),
+            closed("evicted") / 2,
+            closed("duplicate") / 2,
+            early >> 10,
+            late >> 10,
+        );
 
-    totals.assert_everything_happened();
-    assert!(closed("evicted") > 0);
-    assert!(late < early + MAX_GROWTH_BYTES, "{heaps:?}");
-    members.into_iter().for_each(Member::shut_down);
+        totals.assert_everything_happened();
+        assert!(closed("evicted") > 0);
+        assert!(late < early + MAX_GROWTH_BYTES, "{heaps:?}");
+        members.into_iter().for_each(Member::shut_down);
+    });
 }

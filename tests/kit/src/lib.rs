@@ -16,9 +16,13 @@ pub mod report;
 
 // Real nodes and processes.
 #[cfg(feature = "clusters")]
+mod alone;
+#[cfg(feature = "clusters")]
 pub mod certificates;
 #[cfg(all(feature = "clusters", target_os = "linux"))]
 pub mod chaos;
+#[cfg(feature = "clusters")]
+pub mod logs;
 #[cfg(feature = "clusters")]
 pub mod nodes;
 #[cfg(all(feature = "clusters", unix))]
@@ -29,12 +33,15 @@ pub mod ports;
 pub mod processes;
 #[cfg(feature = "clusters")]
 pub mod raw_quic;
-#[cfg(all(feature = "clusters", unix))]
-pub mod relay;
+#[cfg(feature = "clusters")]
+pub mod resources;
 #[cfg(feature = "clusters")]
 pub mod wait;
 #[cfg(feature = "clusters")]
 pub mod web;
+
+#[cfg(feature = "clusters")]
+pub use alone::{alone, alone_within};
 
 // Virtual time and generated input.
 #[cfg(feature = "clusters")]
