@@ -1,4 +1,5 @@
-//! What happens to containers, and what must follow. Each case has a network of its own, and returns what it has measured.
+//! What happens to containers, and what must follow. Each case has a network of its own, and returns what it has
+//! measured.
 
 use std::{
     thread,
@@ -9,9 +10,13 @@ use serde_json::Value;
 
 use crate::{
     Length, asker,
-    engine::{Cluster, Image, Outcome, docker, eventually, must, run, user},
+    engine::{Cluster, Image, Outcome, docker, must, run, user},
 };
-use kit::{ports::free_addr, processes::Site, wait::TIMEOUT};
+use kit::{
+    ports::free_addr,
+    processes::Site,
+    wait::{TIMEOUT, retry},
+};
 
 pub(crate) struct Case {
     pub(crate) name: &'static str,
@@ -130,7 +135,7 @@ fn take_addresses(cluster: &Cluster<'_>, image: &Image, count: usize) -> Outcome
 /// Waits until `node` knows this address of another one.
 fn knows(cluster: &Cluster<'_>, node: &str, other: &str, timeout: Duration) -> Outcome<()> {
     let addr = format!("{}:7946", cluster.address(other)?);
-    eventually(timeout, || {
+    retry(timeout, || {
         let row = cluster.member(node, other)?;
         let is_right = row["quic_addr"] == addr.as_str() && row["status"] == "alive";
         must(is_right, || {
@@ -328,7 +333,7 @@ fn bad_volumes(image: &Image, _: Length) -> Outcome<String> {
     ];
     docker(&[&run_it[..], &[&image.name, "-c", fill]].concat())?;
     let is_full = "! echo x 2>/dev/null >/var/lib/nodosum/more && rm /var/lib/nodosum/more";
-    eventually(TIMEOUT, || docker(&["exec", &filler, "sh", "-c", is_full]))?;
+    retry(TIMEOUT, || docker(&["exec", &filler, "sh", "-c", is_full]))?;
     let read_only = format!("{}-ro:/var/lib/nodosum:ro", cluster.name);
     // Docker gives a new directory of the host to root.
     let foreign = format!(
@@ -349,7 +354,7 @@ fn bad_volumes(image: &Image, _: Length) -> Outcome<String> {
             &cluster.of(what),
         ];
         let is_ready = || cluster.ask(what, &["wait", "--ready", "--timeout", "1s"]);
-        let outcome = eventually(SECOND * 15, || {
+        let outcome = retry(SECOND * 15, || -> Outcome<String> {
             let log = cluster.log(what)?;
             if docker(&state)? == "false" && log.contains("hint: ") {
                 return Ok(log.replace('\n', "; "));
@@ -404,7 +409,7 @@ fn logs(image: &Image, _: Length) -> Outcome<String> {
     cluster.start("n2", &flags)?;
     cluster.whole(&["n1", "n2"].map(str::to_owned), TIMEOUT)?;
     let filter = format!("CONTAINER_NAME={}", cluster.of("n2"));
-    let text = eventually(TIMEOUT, || {
+    let text = retry(TIMEOUT, || -> Outcome<String> {
         let text = run("journalctl", &["-o", "json", &filter], "")?;
         must(text.contains("WARN"), || {
             format!("no warning in the journal: {text}")
@@ -480,7 +485,7 @@ fn rolling_update(image: &Image, length: Length) -> Outcome<String> {
     words.push(asker::FLAG);
     words.extend(names.iter().map(String::as_str));
     docker(&words)?;
-    eventually(TIMEOUT, || {
+    retry(TIMEOUT, || {
         let log = cluster.log("asker")?;
         must(log.contains("asking"), || format!("it does not ask: {log}"))
     })?;
@@ -606,7 +611,7 @@ fn pod(image: &Image, _: Length) -> Outcome<String> {
             format!("{command:?} took {took:?}")
         })?;
     }
-    eventually(TIMEOUT, || {
+    retry(TIMEOUT, || {
         let format = "--format={{.State.Health.Status}}";
         let health = docker(&["inspect", format, &cluster.of("nodosum-0")])?;
         must(health == "healthy", || {

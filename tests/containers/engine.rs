@@ -7,7 +7,6 @@ use std::{
     os::unix::fs::chown,
     path::Path,
     process::{Command, Stdio},
-    thread,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -16,7 +15,7 @@ use serde_json::Value;
 
 use kit::{
     processes::{Site, time},
-    wait::TIMEOUT,
+    wait::{TIMEOUT, retry},
 };
 
 /// The user in the image.
@@ -253,7 +252,7 @@ impl<'a> Cluster<'a> {
         about: &str,
         timeout: Duration,
     ) -> Outcome<Duration> {
-        eventually(timeout, || {
+        retry(timeout, || {
             let text = self.ask(node, &["events", "-o", "jsonl"])?;
             let events = text
                 .lines()
@@ -307,18 +306,6 @@ impl Drop for Cluster<'_> {
             for one in all.lines() {
                 let _ = docker(&[what, "rm", one]);
             }
-        }
-    }
-}
-
-/// Tries until `look` succeeds. After `timeout`, returns its last error.
-pub(crate) fn eventually<T>(timeout: Duration, mut look: impl FnMut() -> Outcome<T>) -> Outcome<T> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        match look() {
-            Err(why) if Instant::now() >= deadline => return Err(why),
-            Err(_) => thread::park_timeout(Duration::from_millis(100)),
-            found => return found,
         }
     }
 }

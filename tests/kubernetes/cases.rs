@@ -1,14 +1,16 @@
-//! The life of one installation of `statefulset.yaml` and `deployment.yaml`. Only the job of the application is replaced.
+//! The life of one installation of `statefulset.yaml` and `deployment.yaml`. Only the job of the application is
+//! replaced.
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
 
+use kit::wait::retry;
 use serde_json::{Value, json};
 
 use crate::{
-    kubectl::{Namespace, Outcome, Pod, eventually, run},
+    kubectl::{Namespace, Outcome, Pod, TIMEOUT, run},
     witnesses::{self, Term},
 };
 
@@ -91,7 +93,7 @@ impl Installation {
 
     /// Waits until the first voter counts exactly the pods that exist as alive. Returns their number.
     fn await_agreement(&self) -> Outcome<usize> {
-        eventually(|| {
+        retry(TIMEOUT, || {
             let mut expected = Vec::new();
             for app in ["asker", "nodosum", "web"] {
                 let pods = self.namespace.pods(app)?;
@@ -109,7 +111,7 @@ impl Installation {
     fn await_leader(&self) -> Outcome<Term> {
         let pods = self.namespace.pods("web")?;
         let mut seen_at = None;
-        eventually(|| {
+        retry(TIMEOUT, || {
             let term = witnesses::terms(&self.namespace)?.pop();
             let term = term.ok_or("nobody has led")?;
             let earlier = seen_at.replace(term.last_at);
@@ -147,7 +149,7 @@ impl Installation {
         let new = self.namespace.await_ready(app, 3, &old)?;
         let took = begun.elapsed().as_secs_f64();
 
-        let lines = eventually(|| {
+        let lines = retry(TIMEOUT, || {
             let lines = witnesses::asker_lines(&self.namespace)?.split_off(asked_before);
             let has_answered = |pod: &Pod| lines.contains(&format!("{} answered", pod.name));
             if !new.iter().all(has_answered) {
@@ -188,7 +190,7 @@ fn application(it: &Installation) -> Outcome<String> {
     it.namespace
         .apply(&[deployment.clone(), witnesses::recorder(&it.image)])?;
     let shipped = it.namespace.await_ready("web", 3, &[])?;
-    eventually(|| {
+    retry(TIMEOUT, || {
         let leader = it.namespace.nodosum("nodosum-0", &["leases", "leader"])?;
         let log = it
             .namespace
@@ -296,7 +298,7 @@ fn bad_update(it: &Installation) -> Outcome<String> {
     it.namespace
         .kubectl(&["patch", "statefulset/nodosum", "--patch", &patch])?;
 
-    let bad = eventually(|| {
+    let bad = retry(TIMEOUT, || {
         let mut pods = it.namespace.pods("nodosum")?;
         pods.retain(|pod| pod.is_running && old.iter().all(|old| old.uid != pod.uid));
         pods.pop().ok_or_else(|| "no new pod runs".to_owned())

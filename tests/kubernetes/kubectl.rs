@@ -3,19 +3,16 @@
 use std::{
     io::Write as _,
     process::{self, Command, Stdio},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use kit::wait::retry;
 use serde_json::{Deserializer, Value, json};
 
 pub(crate) type Outcome<T> = Result<T, String>;
 
 /// The limit for every wait. On a quiet machine the longest one, for an update of all voters, takes a quarter of it.
-const TIMEOUT: Duration = Duration::from_secs(240);
-
-/// The pause between two looks. Each starts `kubectl`, which takes CPU time from the cluster.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Runs a program in the root of the project. Returns its output, or what it has said on standard error.
 pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Outcome<String> {
@@ -39,17 +36,6 @@ pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Outcome<String> 
         return Err(format!("{program} {}: {}", args.join(" "), error.trim()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
-/// Tries until `look` succeeds. After [`TIMEOUT`], returns its last error.
-pub(crate) fn eventually<T>(mut look: impl FnMut() -> Outcome<T>) -> Outcome<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match look() {
-            Err(_) if Instant::now() < deadline => thread::sleep(LOOK_INTERVAL),
-            outcome => return outcome,
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +87,9 @@ impl Namespace {
         let policy = "pod-security.kubernetes.io/enforce=restricted";
         namespace.kubectl(&["label", "namespace", &namespace.name, policy])?;
         // Kubernetes refuses pods until it has made this account.
-        eventually(|| namespace.kubectl(&["get", "serviceaccount", "default"]))?;
+        retry(TIMEOUT, || {
+            namespace.kubectl(&["get", "serviceaccount", "default"])
+        })?;
         Ok(namespace)
     }
 
@@ -140,7 +128,7 @@ impl Namespace {
 
     /// Waits until an app has exactly `count` pods, all are ready, and none is one of the `old`.
     pub(crate) fn await_ready(&self, app: &str, count: usize, old: &[Pod]) -> Outcome<Vec<Pod>> {
-        eventually(|| {
+        retry(TIMEOUT, || {
             let pods = self.pods(app)?;
             let has_old = pods
                 .iter()

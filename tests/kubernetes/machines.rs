@@ -1,12 +1,14 @@
-//! Shows the scheduler further machines, to see where it puts the voters. No kubelet is behind them, so no pod runs there.
+//! Shows the scheduler further machines, to see where it puts the voters. No kubelet is behind them, so no pod runs
+//! there.
 
 use std::collections::BTreeSet;
 
+use kit::wait::retry;
 use serde_json::json;
 
 use crate::{
     cases::Installation,
-    kubectl::{Namespace, Outcome, eventually},
+    kubectl::{Namespace, Outcome, TIMEOUT},
 };
 
 pub(crate) fn spread_voters(image: &str) -> Outcome<String> {
@@ -17,7 +19,7 @@ pub(crate) fn spread_voters(image: &str) -> Outcome<String> {
     }
     installation.apply_voters()?;
 
-    let machines: Vec<String> = eventually(|| {
+    let machines: Vec<String> = retry(TIMEOUT, || {
         let pods = namespace.pods("nodosum")?;
         let machines = Vec::from_iter(pods.into_iter().filter_map(|pod| pod.machine));
         if machines.len() < 3 {
