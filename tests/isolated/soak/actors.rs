@@ -1,4 +1,4 @@
-//! What the programs on each node do. Every call and everything that arrives goes into the ledger.
+//! What the programs on each node do. Every call and everything that arrives goes into the books.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -7,13 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nodosum::{App, Builder, Events, Node, NodeId, Stream, unversioned::Rng};
+use nodosum::{App, Builder, Events, Message, Node, NodeId, Request, Stream, unversioned::Rng};
 
-use super::ledger::{Accepted, Ledger, ReadEnd, WriteEnd};
-use kit::wait::TIMEOUT;
+use super::books::{Books, ReadEnd, WriteEnd};
+use kit::{ledger::Sent, wait::TIMEOUT};
 
 /// The longest time for which a reader or a handler pauses.
-pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Each payload begins with its number and its length.
 const HEAD_BYTES: usize = 16;
@@ -29,18 +29,14 @@ fn payload(number: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
-fn head_of(bytes: &[u8]) -> (u64, usize) {
-    let word = |at: usize| u64::from_be_bytes(bytes[at..at + 8].try_into().unwrap());
-    (word(0), word(8) as usize)
+/// Returns the number at the head of a payload.
+fn number_of(bytes: &[u8]) -> u64 {
+    u64::from_be_bytes(bytes[..8].try_into().unwrap())
 }
 
-/// Returns the number of a payload, and whether the payload is undamaged.
-fn open(bytes: &[u8]) -> (u64, bool) {
-    let (number, length) = head_of(bytes);
-    (
-        number,
-        length == bytes.len() && bytes == payload(number, length),
-    )
+/// Returns whether the bytes are the whole payload that their head announces.
+fn is_intact(bytes: &[u8]) -> bool {
+    bytes == payload(number_of(bytes), bytes.len())
 }
 
 fn draw_length(rng: &mut Rng) -> usize {
@@ -66,41 +62,38 @@ fn dawdle(number: u64, rarity: u64) {
     }
 }
 
-pub(crate) struct Member {
-    pub(crate) node: Node,
-    pub(crate) app: App,
-    pub(crate) events: Events,
-    ledger: Arc<Ledger>,
+pub(super) struct Member {
+    pub(super) node: Node,
+    pub(super) app: App,
+    pub(super) events: Events,
+    books: Arc<Books>,
     acceptor: JoinHandle<()>,
 }
 
 impl Member {
-    pub(crate) fn start(builder: Builder, ledger: &Arc<Ledger>) -> Self {
+    pub(super) fn start(builder: Builder, books: &Arc<Books>) -> Self {
         let app = builder.register("soak").unwrap();
         let node = builder.start().unwrap();
 
-        let (book, here) = (Arc::clone(ledger), node.id().clone());
-        let on_message = move |message: nodosum::Message| {
-            let (number, is_intact) = open(&message.payload);
-            book.message_arrived(&message.from, &here, number, is_intact);
-            dawdle(number, 400);
-        };
-        app.on_message(1, on_message).unwrap();
+        let message_books = Arc::clone(books);
+        let here = node.id().clone();
+        app.on_message(1, move |message| {
+            handle_message(&message, &here, &message_books)
+        })
+        .unwrap();
 
-        let book = Arc::clone(ledger);
-        let on_request = move |request: &nodosum::Request| {
-            let (number, is_intact) = open(&request.payload);
-            book.request_ran(number, is_intact);
-            dawdle(number, 100);
-            Ok(request.payload.clone())
-        };
-        app.on_request(2, on_request).unwrap();
+        let request_books = Arc::clone(books);
+        app.on_request(2, move |request| {
+            Ok(handle_request(request, &request_books))
+        })
+        .unwrap();
 
-        let (book, streams) = (Arc::clone(ledger), app.streams().clone());
+        let stream_books = Arc::clone(books);
+        let streams = app.streams().clone();
         let acceptor = thread::spawn(move || {
             for stream in streams {
-                let book = Arc::clone(&book);
-                thread::spawn(move || read_stream(stream, &book));
+                let books = Arc::clone(&stream_books);
+                thread::spawn(move || read_stream(stream, &books));
             }
         });
 
@@ -108,13 +101,13 @@ impl Member {
             events: node.events(),
             node,
             app,
-            ledger: Arc::clone(ledger),
+            books: Arc::clone(books),
             acceptor,
         }
     }
 
     /// Starts one thread each for messages, requests and streams. They begin new calls until `until`.
-    pub(crate) fn begin_round<'scope>(
+    pub(super) fn begin_round<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,
         members: &'scope [Self],
@@ -137,44 +130,58 @@ impl Member {
     }
 
     fn send_messages(&self, to: &NodeId, rng: &mut Rng) {
-        let from = self.node.id();
         for _ in 0..=rng.index(8) {
-            let number = self.ledger.next_number();
+            let number = self.books.next_number();
             let bytes = payload(number, draw_length(rng));
             let timeout = draw_timeout(rng);
-            let note = |to: &NodeId, accepted| self.ledger.message_sent(from, to, number, accepted);
 
             match rng.index(20) {
-                0 => {
-                    let delivery = self.app.broadcast(&bytes, timeout);
-                    let listed = delivery.ok.len() + delivery.failed.len();
-                    assert_eq!(listed, super::NODES - 1, "{delivery:?}");
-                    delivery.ok.iter().for_each(|to| note(to, Accepted::Yes));
-                    for (to, error) in &delivery.failed {
-                        self.ledger.call_failed(timeout, error);
-                        note(to, Accepted::No);
-                    }
-                }
-                1 | 2 => match self.app.send_confirmed(to, bytes, timeout) {
-                    Ok(()) => note(to, Accepted::Confirmed),
-                    Err(error) => {
-                        self.ledger.call_failed(timeout, &error.kind);
-                        note(to, Accepted::Perhaps);
-                    }
-                },
-                _ => match self.app.send(to, bytes, timeout) {
-                    Ok(()) => note(to, Accepted::Yes),
-                    Err(error) => {
-                        self.ledger.call_failed(timeout, &error.kind);
-                        note(to, Accepted::No);
-                    }
-                },
+                0 => self.broadcast(number, &bytes, timeout),
+                1 | 2 => self.send_confirmed(to, number, bytes, timeout),
+                _ => self.send(to, number, bytes, timeout),
             }
         }
     }
 
+    fn broadcast(&self, number: u64, bytes: &[u8], timeout: Duration) {
+        let delivery = self.app.broadcast(bytes, timeout);
+        let listed = delivery.ok.len() + delivery.failed.len();
+        assert_eq!(listed, super::NODES - 1, "{delivery:?}");
+
+        let from = self.node.id();
+        for to in &delivery.ok {
+            self.books.message_sent(from, to, number, Sent::Accepted);
+        }
+        for (to, error) in &delivery.failed {
+            self.books.call_failed(timeout, error);
+            self.books.message_sent(from, to, number, Sent::Refused);
+        }
+    }
+
+    fn send_confirmed(&self, to: &NodeId, number: u64, bytes: Vec<u8>, timeout: Duration) {
+        let sent = match self.app.send_confirmed(to, bytes, timeout) {
+            Ok(()) => Sent::Acknowledged,
+            Err(error) => {
+                self.books.call_failed(timeout, &error.kind);
+                Sent::Unknown
+            }
+        };
+        self.books.message_sent(self.node.id(), to, number, sent);
+    }
+
+    fn send(&self, to: &NodeId, number: u64, bytes: Vec<u8>, timeout: Duration) {
+        let sent = match self.app.send(to, bytes, timeout) {
+            Ok(()) => Sent::Accepted,
+            Err(error) => {
+                self.books.call_failed(timeout, &error.kind);
+                Sent::Refused
+            }
+        };
+        self.books.message_sent(self.node.id(), to, number, sent);
+    }
+
     fn request(&self, to: &NodeId, rng: &mut Rng) {
-        let number = self.ledger.next_number();
+        let number = self.books.next_number();
         let bytes = payload(number, draw_length(rng));
         let timeout = draw_timeout(rng);
 
@@ -192,18 +199,18 @@ impl Member {
 
         match &outcome {
             Ok(reply) => assert!(*reply == bytes, "the reply to {number} is damaged"),
-            Err(error) => self.ledger.call_failed(timeout, error),
+            Err(error) => self.books.call_failed(timeout, error),
         }
-        self.ledger.request_ended(number, outcome.map(drop));
+        self.books.request_ended(number, outcome.map(drop));
     }
 
     fn write_stream(&self, to: &NodeId, rng: &mut Rng) {
         let mut stream = match self.app.open_stream(to, TIMEOUT) {
             Ok(stream) => stream,
-            Err(error) => return self.ledger.call_failed(TIMEOUT, &error),
+            Err(error) => return self.books.call_failed(TIMEOUT, &error),
         };
         stream.set_write_timeout(Some(TIMEOUT));
-        let number = self.ledger.next_number();
+        let number = self.books.next_number();
         let bytes = payload(number, 2 * draw_length(rng));
 
         let written = stream.write_all(&bytes);
@@ -216,42 +223,66 @@ impl Member {
             stream.finish();
             WriteEnd::Finished
         };
-        self.ledger.stream_written(number, end);
+        self.books.stream_written(number, end);
     }
 
-    pub(crate) fn shut_down(self) {
+    pub(super) fn shut_down(self) {
         let report = self.node.shutdown(TIMEOUT);
         assert!(report.threads_stuck.is_empty(), "{report:?}");
         self.acceptor.join().unwrap();
     }
 }
 
-fn read_stream(mut stream: Stream, ledger: &Ledger) {
-    let reading = ledger.begin_reading();
+fn handle_message(message: &Message, here: &NodeId, books: &Books) {
+    let number = number_of(&message.payload);
+    if !is_intact(&message.payload) {
+        books.violation(format!(
+            "message {number} from {} to {here} is damaged",
+            message.from
+        ));
+    }
+
+    books.message_arrived(&message.from, here, number);
+    dawdle(number, 400);
+}
+
+fn handle_request(request: &Request, books: &Books) -> Vec<u8> {
+    let number = number_of(&request.payload);
+    if !is_intact(&request.payload) {
+        books.violation(format!("request {number} is damaged"));
+    }
+
+    books.request_ran(number);
+    dawdle(number, 100);
+    request.payload.clone()
+}
+
+fn read_stream(mut stream: Stream, books: &Books) {
+    let reading = books.begin_reading();
     stream.set_read_timeout(Some(TIMEOUT / 2));
 
     let mut bytes = vec![0; HEAD_BYTES];
     if let Err(error) = stream.read_exact(&mut bytes) {
         // No writer finishes a stream before its head.
         if !is_abort(&error) {
-            ledger.violation(format!("a stream ended before its head: {error}"));
+            books.violation(format!("a stream ended before its head: {error}"));
         }
         return;
     }
 
-    let (number, _) = head_of(&bytes);
+    let number = number_of(&bytes);
     dawdle(number, 100);
-    let end = if number % 7 == 0 {
+    let end = if number.is_multiple_of(7) {
         ReadEnd::Dropped
     } else {
         match stream.read_to_end(&mut bytes) {
-            Ok(_) if open(&bytes).1 => ReadEnd::Complete,
+            Ok(_) if is_intact(&bytes) => ReadEnd::Complete,
             Ok(_) => ReadEnd::Wrong(format!("a clean end after {} bytes", bytes.len())),
             Err(error) if is_abort(&error) => ReadEnd::Failed,
             Err(error) => ReadEnd::Wrong(error.to_string()),
         }
     };
-    ledger.stream_read(number, end);
+    books.stream_read(number, end);
     drop(reading);
 }
 

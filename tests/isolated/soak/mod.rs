@@ -16,7 +16,7 @@
 #![cfg(all(feature = "ca", target_os = "linux"))]
 
 mod actors;
-mod ledger;
+mod books;
 
 use std::{
     collections::BTreeSet,
@@ -26,13 +26,13 @@ use std::{
 };
 
 use actors::Member;
+use books::Books;
 use kit::{
     nodes::{Lab, raise_descriptor_limit},
     path::Path,
     ports::free_addr,
     wait::{TIMEOUT, eventually},
 };
-use ledger::Ledger;
 use nodosum::{ConnectionState, Profile, Ready, transport::Config, unversioned::Rng};
 
 use crate::ALLOCATOR;
@@ -59,7 +59,7 @@ fn heap_bytes() -> usize {
     stats.bytes_allocated - stats.bytes_deallocated
 }
 
-fn start(lab: &Lab, ledger: &Arc<Ledger>, rng: &mut Rng) -> (Vec<Member>, Vec<Path>) {
+fn start(lab: &Lab, books: &Arc<Books>, rng: &mut Rng) -> (Vec<Member>, Vec<Path>) {
     let mut members = Vec::new();
     let mut paths: Vec<Path> = Vec::new();
     for index in 0..NODES {
@@ -82,7 +82,7 @@ fn start(lab: &Lab, ledger: &Arc<Ledger>, rng: &mut Rng) -> (Vec<Member>, Vec<Pa
             .bind(bound)
             .advertise(path.addr)
             .seeds(paths.first().map(|first| first.addr.to_string()));
-        members.push(Member::start(builder, ledger));
+        members.push(Member::start(builder, books));
         paths.push(path);
     }
 
@@ -155,9 +155,9 @@ fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
         eprintln!("NODOSUM_SEED={seed}");
 
         let mut rng = Rng::new(seed);
-        let ledger = Arc::new(Ledger::default());
+        let books = Arc::new(Books::default());
         let lab = Lab::new("soak");
-        let (members, paths) = start(&lab, &ledger, &mut rng);
+        let (members, paths) = start(&lab, &books, &mut rng);
 
         let began = Instant::now();
         let mut heaps = Vec::new();
@@ -165,12 +165,12 @@ fn the_guarantees_hold_under_loss_eviction_aborts_timeouts_and_slow_readers() {
             let breaks = heaps.len() % 3 == 1;
             play_round(&members, &paths, breaks, &mut rng);
             await_repair(&members);
-            ledger.close_round(&members, breaks);
+            books.close_round(&members, breaks);
             eventually("the cluster is at rest", || members.iter().all(is_at_rest));
             heaps.push(heap_bytes());
         }
 
-        let totals = ledger.totals();
+        let totals = books.totals();
         let closed = |kind| -> u64 {
             let figures = members.iter().map(|it| it.node.stats().connections.closed);
             figures.filter_map(|closed| closed.get(kind).copied()).sum()

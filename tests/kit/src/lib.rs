@@ -22,6 +22,8 @@ pub mod certificates;
 #[cfg(all(feature = "clusters", target_os = "linux"))]
 pub mod chaos;
 #[cfg(feature = "clusters")]
+pub mod ledger;
+#[cfg(feature = "clusters")]
 pub mod logs;
 #[cfg(feature = "clusters")]
 pub mod nodes;

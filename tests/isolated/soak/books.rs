@@ -1,4 +1,4 @@
-//! Compares what the senders were told with what has arrived.
+//! Records the calls and arrivals of each round, and judges them.
 //!
 //! In a round in which no connection breaks, nothing may be lost, and a call with a long timeout may not fail. In the
 //! other rounds, a lost message must be reported at both ends. Order, duplicates and damage are checked in all rounds.
@@ -6,38 +6,31 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
+    mem,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use nodosum::{EventKind, NodeId, RequestError};
 use parking_lot::Mutex;
 
 use super::actors::Member;
-use kit::wait::TIMEOUT;
-
-/// What the sender of a message was told.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Accepted {
-    No,
-    /// `send_confirmed` has failed, so the message may have arrived.
-    Perhaps,
-    Yes,
-    Confirmed,
-}
+use kit::{
+    ledger::{Arrival, Ledger, Sent},
+    wait::{TIMEOUT, retry},
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WriteEnd {
+pub(super) enum WriteEnd {
     Finished,
     Aborted,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ReadEnd {
+pub(super) enum ReadEnd {
     Complete,
     Failed,
     /// The reader has not read the stream to its end.
@@ -50,7 +43,7 @@ type Pair = (NodeId, NodeId);
 
 /// How often each thing has happened in all rounds.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Totals {
+pub(super) struct Totals {
     messages: usize,
     messages_lost: usize,
     requests: usize,
@@ -61,7 +54,7 @@ pub(crate) struct Totals {
 
 impl Totals {
     /// Fails if the test has not tried what it claims to.
-    pub(crate) fn assert_everything_happened(&self) {
+    pub(super) fn assert_everything_happened(&self) {
         let counts = [
             self.messages,
             self.requests,
@@ -76,10 +69,10 @@ impl Totals {
 /// The entries of one round.
 #[derive(Default)]
 struct Round {
-    sent: BTreeMap<(Pair, u64), Accepted>,
-    arrived: BTreeSet<(Pair, u64)>,
-    requests: BTreeMap<u64, Result<(), RequestError>>,
-    ran: BTreeSet<u64>,
+    messages: Ledger<Pair>,
+    /// Requests may overtake each other, so they are all in one flow whose order does not matter.
+    requests: Ledger<()>,
+    request_outcomes: BTreeMap<u64, Result<(), RequestError>>,
     written: BTreeMap<u64, WriteEnd>,
     read: BTreeMap<u64, ReadEnd>,
     /// The errors of calls that had plenty of time.
@@ -92,103 +85,119 @@ struct Round {
 }
 
 #[derive(Default)]
-pub(crate) struct Ledger {
+pub(super) struct Books {
     last_number: AtomicU64,
     round: Mutex<Round>,
-    last_arrived: Mutex<BTreeMap<Pair, u64>>,
     /// Each thread that reads a stream holds a clone.
     readers: Arc<()>,
     totals: Mutex<Totals>,
 }
 
-impl Ledger {
-    pub(crate) fn next_number(&self) -> u64 {
+impl Books {
+    pub(super) fn next_number(&self) -> u64 {
         self.last_number.fetch_add(1, Relaxed) + 1
     }
 
-    pub(crate) fn totals(&self) -> Totals {
+    pub(super) fn totals(&self) -> Totals {
         *self.totals.lock()
     }
 
-    pub(crate) fn violation(&self, what: String) {
+    pub(super) fn violation(&self, what: String) {
         self.round.lock().violations.push(what);
     }
 
-    pub(crate) fn call_failed(&self, timeout: Duration, error: &impl Debug) {
+    pub(super) fn call_failed(&self, timeout: Duration, error: &impl Debug) {
         if timeout == TIMEOUT {
             self.round.lock().failed_calls.push(format!("{error:?}"));
         }
     }
 
-    pub(crate) fn message_sent(&self, from: &NodeId, to: &NodeId, number: u64, accepted: Accepted) {
+    pub(super) fn message_sent(&self, from: &NodeId, to: &NodeId, number: u64, sent: Sent) {
         let pair = (from.clone(), to.clone());
-        self.round.lock().sent.insert((pair, number), accepted);
+        self.round.lock().messages.record_sent(pair, number, sent);
     }
 
-    pub(crate) fn message_arrived(&self, from: &NodeId, to: &NodeId, number: u64, is_intact: bool) {
+    pub(super) fn message_arrived(&self, from: &NodeId, to: &NodeId, number: u64) {
         let pair = (from.clone(), to.clone());
-        let last = self.last_arrived.lock().insert(pair.clone(), number);
-        if last >= Some(number) || !is_intact {
-            self.violation(format!(
-                "{pair:?}: message {number} after {last:?}, intact: {is_intact}"
-            ));
-        }
-        self.round.lock().arrived.insert((pair, number));
-    }
-
-    pub(crate) fn request_ran(&self, number: u64, is_intact: bool) {
-        let is_first = self.round.lock().ran.insert(number);
-        if !is_first || !is_intact {
-            self.violation(format!("request {number} ran twice or is damaged"));
+        let arrival = self.round.lock().messages.record_arrival(pair, number);
+        if arrival != Arrival::InOrder {
+            self.violation(format!("message {number} from {from} to {to}: {arrival:?}"));
         }
     }
 
-    pub(crate) fn request_ended(&self, number: u64, outcome: Result<(), RequestError>) {
-        self.round.lock().requests.insert(number, outcome);
+    pub(super) fn request_ran(&self, number: u64) {
+        let arrival = self.round.lock().requests.record_arrival((), number);
+        if arrival == Arrival::Duplicate {
+            self.violation(format!("request {number} ran twice"));
+        }
     }
 
-    pub(crate) fn stream_written(&self, number: u64, end: WriteEnd) {
+    pub(super) fn request_ended(&self, number: u64, outcome: Result<(), RequestError>) {
+        let sent = match &outcome {
+            Ok(()) => Sent::Acknowledged,
+            Err(error) if error.may_have_run() => Sent::Unknown,
+            Err(_) => Sent::Refused,
+        };
+
+        let mut round = self.round.lock();
+        round.requests.record_sent((), number, sent);
+        round.request_outcomes.insert(number, outcome);
+    }
+
+    pub(super) fn stream_written(&self, number: u64, end: WriteEnd) {
         self.round.lock().written.insert(number, end);
     }
 
     /// Returns a value that the reader of a stream keeps until it is done. The round does not close before that.
-    pub(crate) fn begin_reading(&self) -> Arc<()> {
+    pub(super) fn begin_reading(&self) -> Arc<()> {
         Arc::clone(&self.readers)
     }
 
-    pub(crate) fn stream_read(&self, number: u64, end: ReadEnd) {
+    pub(super) fn stream_read(&self, number: u64, end: ReadEnd) {
         self.round.lock().read.insert(number, end);
     }
 
     /// Waits until everything that must arrive has arrived, checks the round, and begins the next one.
-    pub(crate) fn close_round(&self, members: &[Member], has_broken: bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut missing;
-        loop {
-            let is_quiet = Arc::strong_count(&self.readers) == 1
-                && members.iter().all(|it| it.app.inbox_bytes() == 0);
+    pub(super) fn close_round(&self, members: &[Member], has_broken: bool) {
+        let settled = retry(TIMEOUT, || {
+            let is_quiet = self.is_quiet(members);
             let mut round = self.round.lock();
-            members.iter().for_each(|it| round.take_events(it));
-            missing = round.missing(has_broken);
-            drop(round);
-
-            if (is_quiet && missing.is_empty()) || Instant::now() > deadline {
-                break;
+            for member in members {
+                round.take_events(member);
             }
-            thread::sleep(Duration::from_millis(10));
-        }
 
-        let round = std::mem::take(&mut *self.round.lock());
-        let violations = [missing, round.wrong(has_broken)].concat();
+            let missing = round.missing(has_broken);
+            if !is_quiet || !missing.is_empty() {
+                return Err(missing);
+            }
+            Ok(())
+        });
+
+        let round = self.round.lock().take();
+        let mut violations = settled.err().unwrap_or_default();
+        violations.extend(round.wrong(has_broken));
         assert!(
             violations.is_empty(),
             "broken: {has_broken}, {violations:#?}"
         );
         round.add_to(&mut self.totals.lock());
     }
+
+    /// Returns whether no stream is being read and all inboxes are empty.
+    fn is_quiet(&self, members: &[Member]) -> bool {
+        Arc::strong_count(&self.readers) == 1 && members.iter().all(|it| it.app.inbox_bytes() == 0)
+    }
 }
 
 impl Round {
+    /// Returns the entries and leaves an empty round, whose messages must continue the order of the old ones.
+    fn take(&mut self) -> Self {
+        let mut closed = mem::take(self);
+        self.messages = closed.messages;
+        closed.messages = self.messages.take_entries();
+        closed
+    }
+
     fn take_events(&mut self, member: &Member) {
         let here = member.node.id();
         while let Ok(event) = member.events.receiver().try_recv() {
@@ -210,31 +219,23 @@ impl Round {
         }
     }
 
-    /// Returns the messages that their senders take for accepted, but that have not arrived.
-    fn lost(&self) -> impl Iterator<Item = (&Pair, u64, Accepted)> {
-        let lost = self.sent.iter().filter(|(key, accepted)| {
-            matches!(accepted, Accepted::Yes | Accepted::Confirmed) && !self.arrived.contains(key)
-        });
-        lost.map(|((pair, number), accepted)| (pair, *number, *accepted))
-    }
-
     /// Returns what must still arrive or be reported.
     fn missing(&self, has_broken: bool) -> Vec<String> {
         let mut missing = Vec::new();
-        let mut lost: BTreeMap<&Pair, u64> = BTreeMap::new();
-        for (pair, number, accepted) in self.lost() {
-            *lost.entry(pair).or_default() += 1;
-            if !has_broken || accepted == Accepted::Confirmed {
-                missing.push(format!("{pair:?}: message {number} ({accepted:?}) is lost"));
+        let mut losses: BTreeMap<&Pair, u64> = BTreeMap::new();
+        for lost in self.messages.missing() {
+            *losses.entry(&lost.flow).or_default() += 1;
+            if !has_broken || lost.sent == Sent::Acknowledged {
+                missing.push(format!(
+                    "{:?}: message {} ({:?}) is lost",
+                    lost.flow, lost.number, lost.sent
+                ));
             }
         }
 
-        for (pair, count) in lost {
-            if self
-                .unacknowledged
-                .get(pair)
-                .is_none_or(|reported| *reported < count)
-            {
+        for (pair, count) in losses {
+            let reported = self.unacknowledged.get(pair).copied().unwrap_or(0);
+            if reported < count {
                 missing.push(format!(
                     "{pair:?}: the sender does not know of {count} losses"
                 ));
@@ -266,21 +267,21 @@ impl Round {
             );
         }
 
-        for key in &self.arrived {
-            if self.sent.get(key) == Some(&Accepted::No) {
-                wrong.push(format!("{key:?} has arrived, although its call failed"));
-            }
+        for (pair, number) in self.messages.refused_but_arrived() {
+            wrong.push(format!(
+                "{pair:?}: message {number} has arrived, although its call failed"
+            ));
         }
 
-        for (number, outcome) in &self.requests {
-            let has_run = self.ran.contains(number);
-            let is_right = match outcome {
-                Ok(()) => has_run,
-                Err(error) => error.may_have_run() || !has_run,
-            };
-            if !is_right {
-                wrong.push(format!("request {number}: {outcome:?}, has run: {has_run}"));
-            }
+        for answered in self.requests.missing() {
+            wrong.push(format!(
+                "request {} has a reply, but has not run",
+                answered.number
+            ));
+        }
+        for ((), number) in self.requests.refused_but_arrived() {
+            let outcome = &self.request_outcomes[&number];
+            wrong.push(format!("request {number} has run, in spite of {outcome:?}"));
         }
 
         for (number, read) in &self.read {
@@ -301,12 +302,20 @@ impl Round {
     }
 
     fn add_to(&self, totals: &mut Totals) {
-        let streams = |end| self.written.values().filter(|it| **it == end).count();
-        totals.messages += self.arrived.len();
-        totals.messages_lost += self.lost().count();
-        totals.requests += self.requests.len();
-        totals.requests_failed += self.requests.values().filter(|it| it.is_err()).count();
-        totals.streams_finished += streams(WriteEnd::Finished);
-        totals.streams_aborted += streams(WriteEnd::Aborted);
+        totals.messages += self.messages.arrivals();
+        totals.messages_lost += self.messages.missing().count();
+        totals.requests += self.request_outcomes.len();
+        totals.requests_failed += self
+            .request_outcomes
+            .values()
+            .filter(|it| it.is_err())
+            .count();
+
+        for end in self.written.values() {
+            match end {
+                WriteEnd::Finished => totals.streams_finished += 1,
+                WriteEnd::Aborted => totals.streams_aborted += 1,
+            }
+        }
     }
 }
