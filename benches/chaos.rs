@@ -11,6 +11,7 @@
 )]
 
 use std::{
+    env,
     process::ExitCode,
     sync::{
         Arc,
@@ -20,13 +21,17 @@ use std::{
     time::Duration,
 };
 
-use kit::chaos::{
-    cluster::INTERRUPTED,
-    matrix::{ROWS, Row, Terms, missing},
-    member, nemesis, network,
-    report::{Entry, Report, play},
+use kit::{
+    chaos::{self, INTERRUPTED, ROWS, Report, Row, Settings, member, nemesis},
+    processes::Program,
 };
 use parking_lot::Mutex;
+use signal_hook::consts::SIGINT;
+
+const PROGRAM: Program = Program {
+    path: env!("CARGO_BIN_EXE_nodosum"),
+    scratch: env!("CARGO_TARGET_TMPDIR"),
+};
 
 const USAGE: &str = "\
 usage: ./run bench chaos [OPTIONS]
@@ -56,120 +61,160 @@ static NEMESIS: Row = Row {
     name: "nemesis",
     fault: "one fault after the other",
     required: "everything as before, less than 1 MiB of memory more an hour",
-    play: |terms| nemesis::play(terms, 0, |line| eprintln!("{line}")),
+    plan: nemesis::PLAN,
+    act: |trial| nemesis::act(trial, 0, |line| eprintln!("{line}")),
 };
 
-#[derive(Default)]
-struct Arguments {
-    rows: Vec<&'static Row>,
-    list: bool,
-    jobs: usize,
-    terms: Terms,
-    json: bool,
+enum Action {
+    Play,
+    List,
+    Help,
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+struct Arguments {
+    action: Action,
+    rows: Vec<&'static Row>,
+    jobs: usize,
+    settings: Settings,
+    is_json: bool,
+}
+
+impl Arguments {
+    fn parse(mut args: impl Iterator<Item = String>) -> Result<Self, String> {
+        let mut parsed = Self {
+            action: Action::Play,
+            rows: Vec::new(),
+            jobs: 1,
+            settings: Settings {
+                program: PROGRAM,
+                seed: chaos::time_of_day() % 1_000_000,
+                length: None,
+                hosts: None,
+            },
+            is_json: false,
+        };
+
+        while let Some(flag) = args.next() {
+            let mut value = || args.next().ok_or_else(|| format!("{flag} wants a value"));
+            match flag.as_str() {
+                "--matrix" => parsed.rows.extend(ROWS),
+                "--leases" => parsed.rows.push(find_row("leases")?),
+                "--row" => parsed.rows.push(find_row(&value()?)?),
+                "--rows" => parsed.action = Action::List,
+                "--seed" => parsed.settings.seed = parse_number(&value()?)?,
+                "--for" => parsed.settings.length = Some(parse_duration(&value()?)?),
+                "--nodes" => {
+                    parsed.settings.hosts = Some(parse_number(&value()?)?.clamp(5, 100) as usize)
+                }
+                "--jobs" => parsed.jobs = parse_number(&value()?)? as usize,
+                "-o" => parsed.is_json = value()? == "json",
+                // `cargo bench` adds this argument.
+                "--bench" => {}
+                "--help" | "-h" => {
+                    parsed.action = Action::Help;
+                    break;
+                }
+                other => return Err(format!("unknown argument {other:?}")),
+            }
+        }
+
+        if parsed.rows.is_empty() {
+            parsed.rows.push(&NEMESIS);
+        }
+        Ok(parsed)
+    }
+}
+
+fn find_row(name: &str) -> Result<&'static Row, String> {
+    ROWS.iter()
+        .find(|row| row.name == name)
+        .ok_or_else(|| format!("there is no row {name:?}"))
+}
+
+fn parse_number(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_| format!("{text:?} is no number"))
+}
+
+fn parse_duration(text: &str) -> Result<Duration, String> {
     text.parse::<jiff::SignedDuration>()
         .ok()
         .and_then(|duration| Duration::try_from(duration).ok())
         .ok_or_else(|| format!("{text:?} is no duration such as 90s, 10m or 2h"))
 }
 
-fn arguments() -> Result<Arguments, String> {
-    let mut out = Arguments::default();
-    out.terms.seed = member::time_of_day() % 1_000_000;
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or_else(|| format!("{word} wants a value"));
-        let number = |text: String| {
-            let wrong = |_| format!("{text:?} is no number");
-            text.parse::<u64>().map_err(wrong)
-        };
-        match word.as_str() {
-            "--matrix" => out.rows.extend(ROWS),
-            "--leases" => out
-                .rows
-                .extend(ROWS.iter().filter(|row| row.name == "leases")),
-            "--row" => {
-                let name = value()?;
-                let row = ROWS.iter().find(|row| row.name == name);
-                out.rows
-                    .push(row.ok_or_else(|| format!("there is no row {name:?}"))?);
-            }
-            "--rows" => out.list = true,
-            "--seed" => out.terms.seed = number(value()?)?,
-            "--for" => out.terms.length = Some(duration(&value()?)?),
-            "--nodes" => out.terms.hosts = Some(number(value()?)?.clamp(5, 100) as usize),
-            "--jobs" => out.jobs = number(value()?)? as usize,
-            "-o" => out.json = value()? == "json",
-            // `cargo bench` adds this argument.
-            "--bench" => {}
-            "--help" | "-h" => return Err(String::new()),
-            other => return Err(format!("unknown argument {other:?}")),
-        }
-    }
-    Ok(out)
-}
-
 fn main() -> ExitCode {
-    kit::chaos::PROGRAM.get_or_init(|| PROGRAM);
-    if std::env::args().nth(1).as_deref() == Some(member::FLAG) {
-        return member::main(std::env::args().skip(2));
+    if env::args().nth(1).as_deref() == Some(member::FLAG) {
+        return member::main(env::args().skip(2));
     }
-    let arguments = match arguments() {
+    let arguments = match Arguments::parse(env::args().skip(1)) {
         Ok(arguments) => arguments,
-        Err(why) if why.is_empty() => {
-            print!("{USAGE}");
-            return ExitCode::SUCCESS;
-        }
         Err(why) => {
             eprintln!("{why}\n\n{USAGE}");
             return ExitCode::from(2);
         }
     };
-    if arguments.list {
-        for row in ROWS {
-            println!("{:<15} {}; {}", row.name, row.fault, row.required);
+
+    match arguments.action {
+        Action::Play => return play(&arguments),
+        Action::List => {
+            for row in ROWS {
+                println!("{:<15} {}; {}", row.name, row.fault, row.required);
+            }
         }
-        return ExitCode::SUCCESS;
+        Action::Help => print!("{USAGE}"),
     }
-    let mut lacking = missing(&arguments.rows);
-    lacking.extend(network::available().err());
+    ExitCode::SUCCESS
+}
+
+fn play(arguments: &Arguments) -> ExitCode {
+    let mut lacking: Vec<String> = arguments
+        .rows
+        .iter()
+        .filter_map(|row| row.check_supported().err())
+        .collect();
+    lacking.extend(chaos::check_namespaces().err());
     if !lacking.is_empty() {
         eprintln!("CANNOT RUN HERE: {}", lacking.join("\n  "));
         return ExitCode::from(5);
     }
-    let interrupted = Arc::clone(&INTERRUPTED);
-    if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGINT, interrupted) {
+
+    if let Err(why) = chaos::check_priority() {
+        eprintln!("{why}");
+    }
+    if let Err(error) = signal_hook::flag::register(SIGINT, Arc::clone(&INTERRUPTED)) {
         eprintln!("Ctrl-C will leave network namespaces behind: {error}");
     }
-    let rows = if arguments.rows.is_empty() {
-        vec![&NEMESIS]
-    } else {
-        arguments.rows.clone()
-    };
-    let report = play_all(&rows, &arguments);
-    if !arguments.json {
+
+    let report = play_rows(arguments);
+    if !arguments.is_json {
         print!("{}", report.table());
     }
-    finish(&report, &arguments.terms)
+
+    let mut code = ExitCode::SUCCESS;
+    for entry in report.failed() {
+        eprintln!("again: {}", entry.command(arguments.settings));
+        code = ExitCode::FAILURE;
+    }
+    code
 }
 
 /// Plays the rows in their order, `jobs` of them at the same time, and reports each row when it ends.
-fn play_all(rows: &[&'static Row], arguments: &Arguments) -> Report {
+fn play_rows(arguments: &Arguments) -> Report {
     let next = AtomicUsize::new(0);
     let report = Mutex::new(Report::default());
+
     thread::scope(|scope| {
-        for _ in 0..arguments.jobs.clamp(1, rows.len()) {
+        for _ in 0..arguments.jobs.clamp(1, arguments.rows.len()) {
             scope.spawn(|| {
                 while !INTERRUPTED.load(Relaxed)
-                    && let Some(row) = rows.get(next.fetch_add(1, Relaxed))
+                    && let Some(row) = arguments.rows.get(next.fetch_add(1, Relaxed))
                 {
                     eprintln!("== {}: {}", row.name, row.fault);
-                    let entry = play(row, &arguments.terms);
+                    let entry = row.play(arguments.settings);
+
                     eprintln!("{}", entry.line());
-                    if arguments.json {
-                        println!("{}", entry.json(arguments.terms.seed));
+                    if arguments.is_json {
+                        println!("{}", entry.json(arguments.settings.seed));
                     }
                     report.lock().add(entry);
                 }
@@ -178,20 +223,3 @@ fn play_all(rows: &[&'static Row], arguments: &Arguments) -> Report {
     });
     report.into_inner()
 }
-
-fn finish(report: &Report, terms: &Terms) -> ExitCode {
-    let failed: Vec<&Entry> = report.failed().collect();
-    for entry in &failed {
-        eprintln!("again: {}", entry.command(terms));
-    }
-    if failed.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
-}
-
-const PROGRAM: kit::processes::Program = kit::processes::Program {
-    path: env!("CARGO_BIN_EXE_nodosum"),
-    scratch: env!("CARGO_TARGET_TMPDIR"),
-};

@@ -8,12 +8,21 @@
 
 #![expect(clippy::print_stderr, reason = "what was seen is worth reading")]
 
-use std::{process::ExitCode, thread, time::Duration};
+use std::{env, process::ExitCode, thread, time::Duration};
 
-use kit::chaos::{
-    matrix::{ROWS, Row, Terms, missing},
-    member, network,
-    report::{Entry, play},
+use kit::{
+    chaos::{self, Entry, ROWS, Row, Settings, member},
+    processes::Program,
+};
+
+const SETTINGS: Settings = Settings {
+    program: Program {
+        path: env!("CARGO_BIN_EXE_nodosum"),
+        scratch: env!("CARGO_TARGET_TMPDIR"),
+    },
+    seed: 1,
+    length: Some(Duration::from_secs(5)),
+    hosts: None,
 };
 
 const SHORT: &[&str] = &["crash", "leave", "rejoin", "corrupt", "threads"];
@@ -29,60 +38,67 @@ const WITH_VALUE: &[&str] = &[
 ];
 
 fn main() -> ExitCode {
-    kit::chaos::PROGRAM.get_or_init(|| PROGRAM);
-    if std::env::args().nth(1).as_deref() == Some(member::FLAG) {
-        return member::main(std::env::args().skip(2));
+    if env::args().nth(1).as_deref() == Some(member::FLAG) {
+        return member::main(env::args().skip(2));
     }
-    // Runs only the tests whose names are given, as `cargo test NAME` does. Options of the test harness are ignored.
-    let mut names = Vec::new();
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        if WITH_VALUE.contains(&word.as_str()) {
-            words.next();
-        } else if !word.starts_with('-') {
-            names.push(word);
-        }
-    }
-    let is_wanted = |row: &&Row| {
-        SHORT.contains(&row.name)
-            && (names.is_empty() || names.iter().any(|name| row.name.contains(name.as_str())))
-    };
-    let rows: Vec<&'static Row> = ROWS.iter().filter(is_wanted).collect();
-    if let Err(why) = network::available() {
+    if let Err(why) = chaos::check_namespaces() {
         eprintln!("SKIPPED: chaos: {why}");
         return ExitCode::SUCCESS;
     }
-    let lacking = missing(&rows);
-    for why in &lacking {
-        eprintln!("SKIPPED: chaos: {why}");
+    if let Err(why) = chaos::check_priority() {
+        eprintln!("{why}");
     }
-    let terms = Terms {
-        seed: 1,
-        length: Some(Duration::from_secs(5)),
-        hosts: None,
-    };
-    let entries: Vec<_> = thread::scope(|scope| {
-        let playable = rows
-            .iter()
-            .filter(|row| !lacking.iter().any(|why| why.starts_with(row.name)));
-        let playing = playable.map(|row| scope.spawn(|| play(row, &terms)));
-        let playing: Vec<_> = playing.collect();
-        let entries = playing.into_iter().map(thread::ScopedJoinHandle::join);
-        entries
-            .map(|entry| entry.expect("what panics in a row is told by its entry"))
-            .collect()
-    });
+
+    let filters = filters();
+    let mut rows = Vec::new();
+    for row in ROWS.iter().filter(|row| is_wanted(row, &filters)) {
+        match row.check_supported() {
+            Ok(()) => rows.push(row),
+            Err(why) => eprintln!("SKIPPED: chaos: {why}"),
+        }
+    }
+
+    let entries = play_at_once(&rows);
     for entry in &entries {
         eprintln!("{}", entry.line());
     }
     eprintln!("{} rows of the fault matrix played", entries.len());
-    match entries.iter().all(Entry::is_ok) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+
+    if entries.iter().all(Entry::is_ok) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 
-const PROGRAM: kit::processes::Program = kit::processes::Program {
-    path: env!("CARGO_BIN_EXE_nodosum"),
-    scratch: env!("CARGO_TARGET_TMPDIR"),
-};
+/// Returns the names in `cargo test NAME`. Options of the test harness are ignored.
+fn filters() -> Vec<String> {
+    let mut filters = Vec::new();
+    let mut args = env::args().skip(1);
+    while let Some(arg) = args.next() {
+        if WITH_VALUE.contains(&arg.as_str()) {
+            args.next();
+        } else if !arg.starts_with('-') {
+            filters.push(arg);
+        }
+    }
+    filters
+}
+
+fn is_wanted(row: &Row, filters: &[String]) -> bool {
+    SHORT.contains(&row.name)
+        && (filters.is_empty() || filters.iter().any(|filter| row.name.contains(filter)))
+}
+
+fn play_at_once(rows: &[&'static Row]) -> Vec<Entry> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = rows
+            .iter()
+            .map(|&row| scope.spawn(|| row.play(SETTINGS)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a row reports its panic in its entry"))
+            .collect()
+    })
+}

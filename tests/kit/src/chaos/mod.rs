@@ -1,26 +1,41 @@
-//! Runs clusters of real processes in separate network namespaces. Tests can disturb the network in many ways and check
-//! from outside whether all is well.
+//! Runs clusters of real processes in separate network namespaces, causes faults, and checks from outside that all is
+//! well.
 //!
 //! - `network` creates the simulated hosts, and `switch` carries and disturbs their datagrams.
 //! - `member` is the application on the hosts, and `cluster` starts, stops and watches the processes.
-//! - `ledger` compares what was acknowledged with what arrived.
+//! - `books` and `tenures` record what the members report about their traffic and their leases.
 //! - `limits` takes resources away from processes, and `strangers` floods them.
-//! - `matrix` tests each kind of fault, and `nemesis` causes random faults for as long as the user wants.
+//! - `matrix` has a row for each kind of fault, and `nemesis` causes random faults for as long as the user wants.
+//! - `trial` plays a row, `checks` has what several rows require, and `report` prints the results.
 //!
-//! `./run bench chaos` causes random faults, and `./run bench chaos --matrix` tests each kind of fault. A few of these
-//! tests also run in a shorter version with `cargo test --test chaos`.
+//! `./run bench chaos` causes random faults, and `./run bench chaos --matrix` plays each row. A few rows also run in a
+//! shorter version with `cargo test --test chaos`.
 
-pub mod cluster;
-pub mod ledger;
-pub mod limits;
-pub mod matrix;
+mod books;
+mod checks;
+mod cluster;
+mod limits;
+mod matrix;
 pub mod member;
 pub mod nemesis;
-pub mod network;
-pub mod report;
+mod network;
+mod packet;
+mod report;
 mod strangers;
-pub mod switch;
+mod switch;
+mod tenures;
+mod time;
+mod trial;
 
-use crate::{namespaces, processes as process, raw_quic};
+pub use self::{
+    cluster::Plan,
+    matrix::ROWS,
+    network::check_namespaces,
+    report::{Entry, Report},
+    switch::check_priority,
+    time::{INTERRUPTED, time_of_day},
+    trial::{Row, Settings, Trial},
+};
 
-pub static PROGRAM: std::sync::OnceLock<process::Program> = std::sync::OnceLock::new();
+/// An error says which requirement was not met. The text of a success says what was seen.
+pub type Outcome<T = String> = Result<T, String>;

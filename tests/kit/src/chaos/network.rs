@@ -5,24 +5,22 @@
 //! removes its namespaces.
 
 use std::{
+    io,
     net::Ipv4Addr,
-    ops::Deref,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
 };
 
 use tappers::Tun;
 
-use super::{
-    namespaces::{has, ip, name_of, remove_stale, system},
-    switch::Switch,
-};
+use super::{Outcome, switch::Switch};
+use crate::namespaces::{has, ip, name_of, remove_stale, system};
 
 /// The number of packets that a network card stores while the switch is busy. With the default of 500, cards would drop
 /// packets during large transfers to several hosts. But packets may only be lost if a test wants this.
 const CARD_QUEUE: &str = "5000";
 
 /// Checks whether this system can create network namespaces. If not, returns what is missing and how to get it.
-pub fn available() -> Result<(), String> {
+pub fn check_namespaces() -> Outcome<()> {
     if !rustix::process::geteuid().is_root() {
         return Err("network namespaces need root".to_owned());
     }
@@ -33,91 +31,94 @@ pub fn available() -> Result<(), String> {
             ));
         }
     }
+
     let name = name_of("probe", "probe");
-    let made = system("ip", &["netns", "add", &name]);
-    if !made.status.success() {
-        let why = String::from_utf8_lossy(&made.stderr).into_owned();
+    let created = system("ip", &["netns", "add", &name]);
+    if !created.status.success() {
+        let why = String::from_utf8_lossy(&created.stderr);
         return Err(format!("no network namespace can be made: {why}"));
     }
     ip(&["netns", "delete", &name]);
-    Tun::new()
-        .map(drop)
-        .map_err(|error| format!("no TUN device can be made (/dev/net/tun): {error}"))
+
+    Tun::new().map_err(|error| format!("no TUN device can be made (/dev/net/tun): {error}"))?;
+    Ok(())
 }
 
 /// The hosts `n1` to `nN`, which have the numbers 0 to N − 1, and the switch between them.
-pub struct Network {
+pub(super) struct Network {
     name: String,
     hosts: usize,
     switch: Switch,
 }
 
-impl Deref for Network {
-    type Target = Switch;
-
-    fn deref(&self) -> &Switch {
-        &self.switch
-    }
-}
-
 impl Network {
-    pub fn new(hosts: usize, seed: u64) -> Result<Self, String> {
+    pub(super) fn new(hosts: usize, seed: u64) -> Outcome<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         remove_stale();
         let name = format!("chaos{}", NEXT.fetch_add(1, Relaxed));
-        let failed = |error: std::io::Error| format!("no network: {error}");
-        let mut cards = Vec::new();
-        for host in 0..hosts {
-            let namespace = name_of(&name, &name_of_host(host));
-            let mut card = Tun::new().map_err(failed)?;
-            card.set_nonblocking(true).map_err(failed)?;
-            let device = card
-                .name()
-                .map_err(failed)?
-                .name()
-                .to_string_lossy()
-                .into_owned();
-            ip(&["netns", "add", &namespace]);
-            ip(&["link", "set", &device, "netns", &namespace, "name", "eth0"]);
-            cards.push(card);
-        }
+
+        let switch = (0..hosts)
+            .map(|host| create_host(&name_of(&name, &name_of_host(host))))
+            .collect::<io::Result<Vec<Tun>>>()
+            .and_then(|cards| Switch::start(cards, seed))
+            .map_err(|error| format!("no network: {error}"))?;
         let network = Self {
             name,
             hosts,
-            switch: Switch::start(cards, seed).map_err(failed)?,
+            switch,
         };
+
         for host in 0..hosts {
-            let namespace = network.namespace(host);
-            ip(&["-n", &namespace, "link", "set", "lo", "up"]);
+            network.ip(host, &["link", "set", "lo", "up"]);
             network.add_address(host, address(host));
-            let card = ["-n", &namespace, "link", "set", "eth0", "up"];
-            ip(&[&card[..], &["mtu", "1500", "txqueuelen", CARD_QUEUE]].concat());
+            network.ip(
+                host,
+                &[
+                    "link",
+                    "set",
+                    "eth0",
+                    "up",
+                    "mtu",
+                    "1500",
+                    "txqueuelen",
+                    CARD_QUEUE,
+                ],
+            );
         }
         Ok(network)
     }
 
-    /// Returns a cluster name that no other cluster in this process has.
-    pub fn cluster_name(&self) -> String {
-        self.name.clone()
+    /// Returns a name that no other network in this process has.
+    pub(super) fn name(&self) -> &str {
+        &self.name
     }
 
-    pub fn namespace(&self, host: usize) -> String {
+    pub(super) fn switch(&self) -> &Switch {
+        &self.switch
+    }
+
+    pub(super) fn namespace(&self, host: usize) -> String {
         name_of(&self.name, &name_of_host(host))
     }
 
-    pub fn add_address(&self, host: usize, address: Ipv4Addr) {
-        let (namespace, with_mask) = (self.namespace(host), format!("{address}/16"));
-        ip(&[
-            "-n", &namespace, "address", "add", &with_mask, "dev", "eth0",
-        ]);
+    pub(super) fn add_address(&self, host: usize, address: Ipv4Addr) {
+        self.ip(
+            host,
+            &["address", "add", &format!("{address}/16"), "dev", "eth0"],
+        );
         self.switch.route(address, host);
     }
 
-    pub fn remove_address(&self, host: usize, address: Ipv4Addr) {
-        let (namespace, with_mask) = (self.namespace(host), format!("{address}/16"));
-        ip(&[
-            "-n", &namespace, "address", "del", &with_mask, "dev", "eth0",
-        ]);
+    pub(super) fn remove_address(&self, host: usize, address: Ipv4Addr) {
+        self.ip(
+            host,
+            &["address", "del", &format!("{address}/16"), "dev", "eth0"],
+        );
+    }
+
+    /// Runs the program `ip` in the namespace of a host.
+    fn ip(&self, host: usize, args: &[&str]) {
+        ip(&[&["-n", &self.namespace(host)], args].concat());
     }
 }
 
@@ -131,10 +132,28 @@ impl Drop for Network {
     }
 }
 
-pub fn name_of_host(host: usize) -> String {
+/// Creates a namespace, and returns its network card.
+fn create_host(namespace: &str) -> io::Result<Tun> {
+    let mut card = Tun::new()?;
+    card.set_nonblocking(true)?;
+    let device = card.name()?.name().to_string_lossy().into_owned();
+
+    ip(&["netns", "add", namespace]);
+    ip(&["link", "set", &device, "netns", namespace, "name", "eth0"]);
+    Ok(card)
+}
+
+pub(super) fn name_of_host(host: usize) -> String {
     format!("n{}", host + 1)
 }
 
-pub fn address(host: usize) -> Ipv4Addr {
+pub(super) fn host_named(name: &str) -> Option<usize> {
+    name.strip_prefix('n')?
+        .parse::<usize>()
+        .ok()?
+        .checked_sub(1)
+}
+
+pub(super) fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host as u8 + 1)
 }

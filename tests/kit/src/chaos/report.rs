@@ -1,41 +1,23 @@
-//! Reports the results of the fault tests as lines, as a table or as JSON.
+//! Reports the results of the rows as lines, as a table or as JSON.
 
-use std::{
-    fmt::Write as _,
-    panic::{AssertUnwindSafe, catch_unwind},
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::{
-    cluster::span,
-    matrix::{Outcome, ROWS, Row, Terms},
+    Outcome,
+    matrix::ROWS,
+    time::span,
+    trial::{Row, Settings},
 };
+use crate::report::Table;
 
-/// The result of one fault test. `Row` describes the test.
+/// The result of one row.
 pub struct Entry {
-    row: &'static Row,
-    injected: String,
-    outcome: Outcome,
-    took: Duration,
-}
-
-/// Runs a fault test. If the test panics, it has failed, and its result is the panic message.
-pub fn play(row: &'static Row, terms: &Terms) -> Entry {
-    let began = Instant::now();
-    let played = catch_unwind(AssertUnwindSafe(|| (row.play)(terms)));
-    let (injected, outcome) = played.unwrap_or_else(|panic| {
-        let why = panic.downcast_ref::<String>().cloned();
-        let why = why.unwrap_or_else(|| "a panic".to_owned());
-        (String::new(), Err(why))
-    });
-    Entry {
-        row,
-        injected,
-        outcome,
-        took: began.elapsed(),
-    }
+    pub(super) row: &'static Row,
+    pub(super) injected: String,
+    pub(super) outcome: Outcome,
+    pub(super) took: Duration,
 }
 
 impl Entry {
@@ -53,21 +35,30 @@ impl Entry {
         if self.is_ok() { "ok" } else { "NOT OK" }
     }
 
+    /// Returns the place of the row in the matrix. The row `nemesis` has none.
+    fn position(&self) -> Option<usize> {
+        ROWS.iter().position(|row| row.name == self.row.name)
+    }
+
     pub fn line(&self) -> String {
-        let (name, verdict, took) = (self.row.name, self.verdict(), span(self.took));
-        format!("-- {name}: {verdict}, {took}: {}", self.seen())
+        format!(
+            "-- {}: {}, {}: {}",
+            self.row.name,
+            self.verdict(),
+            span(self.took),
+            self.seen()
+        )
     }
 
     pub fn json(&self, seed: u64) -> String {
-        let row = self.row;
         let object = json!({
             "schema": 1,
             "bench": "chaos",
-            "row": row.name,
+            "row": self.row.name,
             "seed": seed,
-            "fault": row.fault,
+            "fault": self.row.fault,
             "injected": self.injected,
-            "required": row.required,
+            "required": self.row.required,
             "seen": self.seen(),
             "ok": self.is_ok(),
             "seconds": self.took.as_secs_f64(),
@@ -75,51 +66,56 @@ impl Entry {
         object.to_string()
     }
 
-    /// Returns the command that repeats this test.
-    pub fn command(&self, terms: &Terms) -> String {
+    /// Returns the command that repeats this row.
+    pub fn command(&self, settings: Settings) -> String {
         let mut command = "./run bench chaos".to_owned();
-        // The test `nemesis` is not in `ROWS`, so the option `--row` does not know it. Without this
-        // option, the command runs `nemesis`.
-        if ROWS.iter().any(|row| row.name == self.row.name) {
-            let _ = write!(command, " --row {}", self.row.name);
+        // Without the option `--row`, the command plays `nemesis`.
+        if self.position().is_some() {
+            command += &format!(" --row {}", self.row.name);
         }
-        let _ = write!(command, " --seed {}", terms.seed);
-        if let Some(length) = terms.length {
-            let _ = write!(command, " --for {}s", length.as_secs());
+
+        command += &format!(" --seed {}", settings.seed);
+        if let Some(length) = settings.length {
+            command += &format!(" --for {}s", length.as_secs());
         }
-        if let Some(hosts) = terms.hosts {
-            let _ = write!(command, " --nodes {hosts}");
+        if let Some(hosts) = settings.hosts {
+            command += &format!(" --nodes {hosts}");
         }
         command
     }
 }
 
 #[derive(Default)]
-pub struct Report(Vec<Entry>);
+pub struct Report {
+    entries: Vec<Entry>,
+}
 
 impl Report {
     pub fn add(&mut self, entry: Entry) {
-        self.0.push(entry);
+        self.entries.push(entry);
     }
 
     pub fn failed(&self) -> impl Iterator<Item = &Entry> {
-        self.0.iter().filter(|entry| !entry.is_ok())
+        self.entries.iter().filter(|entry| !entry.is_ok())
     }
 
     /// Formats the results as a Markdown table, which can be copied into a document.
     pub fn table(&self) -> String {
-        let mut out = "| row | fault | injected | required | seen | |\n|---|---|---|---|---|---|\n"
-            .to_owned();
-        let mut entries: Vec<&Entry> = self.0.iter().collect();
-        entries.sort_by_key(|entry| ROWS.iter().position(|row| row.name == entry.row.name));
+        let mut entries: Vec<&Entry> = self.entries.iter().collect();
+        entries.sort_by_key(|entry| entry.position());
+
+        let mut table = Table::new(["row", "fault", "injected", "required", "seen", ""]);
         for entry in entries {
-            let (row, seen, verdict) = (entry.row, entry.seen(), entry.verdict());
-            let _ = writeln!(
-                out,
-                "| {} | {} | {} | {} | {seen} | {verdict} |",
-                row.name, row.fault, entry.injected, row.required
-            );
+            let row = entry.row;
+            table.add_row([
+                row.name,
+                row.fault,
+                &entry.injected,
+                row.required,
+                entry.seen(),
+                entry.verdict(),
+            ]);
         }
-        out
+        table.markdown()
     }
 }
