@@ -4,5 +4,6 @@ pub(crate) mod arena;
 pub mod cluster;
 pub mod credentials;
 pub mod leases;
+mod random;
 pub mod state;
 pub mod transcript;

@@ -26,7 +26,7 @@ pub(super) enum Storage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Clock {
+pub(super) enum WallClock {
     Right,
     Ahead(Duration),
     Behind(Duration),
@@ -73,7 +73,7 @@ pub(super) struct Stop {
 pub(super) struct Host {
     pub(super) name: NodeId,
     pub(super) storage: Storage,
-    pub(super) clock: Clock,
+    pub(super) clock: WallClock,
     pub(super) disk: Disk,
     pub(super) process: Option<Process>,
     /// `None` while it runs, and before its first start.
@@ -89,7 +89,7 @@ impl Host {
         Self {
             name,
             storage,
-            clock: Clock::Right,
+            clock: WallClock::Right,
             disk,
             process: None,
             stop: None,
@@ -100,9 +100,9 @@ impl Host {
 
     pub(super) fn wall(&self, now: SystemTime) -> SystemTime {
         match self.clock {
-            Clock::Right => now,
-            Clock::Ahead(offset) => now + offset,
-            Clock::Behind(offset) => now - offset,
+            WallClock::Right => now,
+            WallClock::Ahead(offset) => now + offset,
+            WallClock::Behind(offset) => now - offset,
         }
     }
 
@@ -176,14 +176,16 @@ impl Process {
         self.renewal.handle_installed(now, is_new);
     }
 
+    pub(super) fn warns_of_ca_expiry(&self) -> bool {
+        self.warnings
+            .iter()
+            .any(|warning| matches!(warning, Warning::CaExpires(_)))
+    }
+
     /// Returns whether the log or `doctor` says now that the next start may fail.
     pub(super) fn warns(&self, wall: SystemTime) -> bool {
         let status = self.renewal.status(&self.own);
-        let is_ca_due = self
-            .warnings
-            .iter()
-            .any(|warning| matches!(warning, Warning::CaExpires(_)));
-        is_ca_due
+        self.warns_of_ca_expiry()
             || self.reload_error.is_some()
             || status.save_error.is_some()
             || wall >= self.own.identity().renewal_due()

@@ -4,34 +4,37 @@
 //! replaces CAs and secrets by the manual, one host at a time, with mistakes, and at times never finishes. Thieves try
 //! all that was locked out.
 //!
-//! - `pki` makes CAs and hand-made certificates at any date.
-//! - `host` is a disk and a process. It does what the program and the reactor do around the core.
-//! - `world` connects the hosts, and `events` is what happens to them.
-//! - `rotation` has the three rounds.
-//! - `check` has the rules.
+//! - `pki` makes CAs and hand-made certificates at any date, and `time` is the calendar.
+//! - `host` is a disk and a process. `startup` and `nodes` do what the program and the reactor do around the core.
+//! - `faults` is what happens to the hosts, and `rotation` has the three rounds.
+//! - `invariants` is what must hold.
 //!
 //! Keys are random, but no decision depends on their bits. So a seed repeats its run.
 
-mod check;
-mod events;
+mod faults;
 mod host;
+mod invariants;
+mod nodes;
 mod pki;
 mod rotation;
-mod world;
+mod startup;
+mod time;
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    thread,
+use std::{fmt, rc::Rc, slice, time::Duration};
+
+use nodosum::{CaId, JoinToken, Secret, TokenScope, trust::Policy, unversioned::Rng};
+
+use self::{
+    host::{Disk, Host, List, Storage},
+    invariants::Outsider,
+    pki::{Ca, CaDir, DAY},
+    rotation::Rotation,
+    time::{MAX_STEP, Step, Time},
 };
+use super::random::Draw as _;
+use crate::sim::{self, Coverage, Group, Outcome, Seeded, World};
 
-use world::World;
-
-/// What must happen in a campaign, so that it has tested everything.
-const KINDS: [&str; 20] = [
+const REQUIRED_COUNTS: &[&str] = &[
     "ca_warnings",
     "closed_tokens",
     "denials",
@@ -54,77 +57,210 @@ const KINDS: [&str; 20] = [
     "wrong_clocks",
 ];
 
-/// The result of many runs.
-#[derive(Debug, Default)]
-pub(crate) struct Report {
-    pub(crate) violations: BTreeMap<u64, String>,
-    pub(crate) tally: BTreeMap<&'static str, u64>,
-}
-
-impl Report {
-    /// Returns the kinds of events that never happened.
-    pub(crate) fn missing(&self) -> Vec<&'static str> {
-        let mut kinds = KINDS.to_vec();
-        kinds.retain(|kind| !self.tally.contains_key(kind));
-        kinds
-    }
-}
-
-/// Plays the runs of many seeds on several threads.
-pub(crate) fn campaign(from: u64, seeds: u64, threads: usize, stop_at_first: bool) -> Report {
-    let next = AtomicU64::new(from);
-    let report = Mutex::new(Report::default());
-    let play_seeds = || {
-        loop {
-            let seed = next.fetch_add(1, Relaxed);
-            if seed >= from + seeds {
-                return;
-            }
-            let mut world = World::new(seed);
-            let outcome = world.play();
-
-            let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
-            for (what, count) in world.tally {
-                *report.tally.entry(what).or_default() += count;
-            }
-            if let Err(why) = outcome {
-                report.violations.insert(seed, why);
-                if stop_at_first {
-                    next.store(from + seeds, Relaxed);
-                }
-            }
-        }
-    };
-
-    thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(play_seeds);
-        }
-    });
-    report.into_inner().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub struct CredentialsWorld;
 
-impl crate::sim::World for CredentialsWorld {
-    type Script = crate::sim::Seeded;
+impl World for CredentialsWorld {
+    type Script = Seeded;
+
     const NAME: &'static str = "credentials";
-    const COVERAGE: crate::sim::Coverage = crate::sim::Coverage {
+    const COVERAGE: Coverage = Coverage {
         min_seeds: 100,
-        required: &[(crate::sim::Group::Counts, &KINDS)],
+        required: &[(Group::Counts, REQUIRED_COUNTS)],
     };
 
-    fn generate(&self, seed: u64) -> Self::Script {
-        crate::sim::Seeded::new(seed, 0)
+    /// Each step of time has one fault.
+    fn generate(&self, seed: u64) -> Seeded {
+        Seeded::new(seed, time::steps(seed).len())
     }
 
-    fn run(&self, script: &Self::Script, _verbose: bool) -> crate::sim::Outcome {
-        let report = campaign(script.seed, 1, 1, false);
-        let mut outcome = crate::sim::Outcome::default();
-        outcome.violation = report.violations.into_values().next();
-        for (name, number) in report.tally {
-            outcome.tally.add(crate::sim::Group::Counts, name, number);
+    fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
+        let mut simulation = Simulation::new(script.seed, verbose);
+        if let Err(why) = simulation.run(script) {
+            let day = simulation.time.day();
+            simulation.outcome.violate(format!("day {day}: {why}"));
         }
-        outcome
+        simulation.outcome
     }
+}
+
+/// The error names the invariant that is broken.
+type Verdict = Result<(), String>;
+
+/// What a cluster's certificates come from.
+#[derive(Clone)]
+enum Root {
+    Secret(Secret),
+    Ca(Rc<Ca>),
+}
+
+impl Root {
+    fn id(&self) -> CaId {
+        match self {
+            Self::Secret(secret) => secret.ca().unwrap().ids()[0],
+            Self::Ca(ca) => ca.id,
+        }
+    }
+}
+
+struct Simulation {
+    rng: Rng,
+    time: Time,
+    policy: Policy,
+    hosts: Vec<Host>,
+    /// Also counts those that were given up, so that no name is used twice.
+    hosts_added: usize,
+    root: Root,
+    rotation: Option<Rotation>,
+    list: List,
+    /// The directory from which the operator makes tokens.
+    token_dir: Option<CaDir>,
+    /// The token that new hosts get.
+    token: Option<JoinToken>,
+    outsiders: Vec<Outsider>,
+    /// The CAs and secrets whose round 3 is complete.
+    removed: Vec<CaId>,
+    outcome: Outcome,
+    verbose: bool,
+}
+
+impl Simulation {
+    fn new(seed: u64, verbose: bool) -> Self {
+        let mut rng = Rng::new(seed);
+        let time = Time::new(seed);
+        let policy = Policy {
+            lifetime: DAY * (240 + rng.below(125) as u32),
+            grace: DAY * (100 + rng.below(265) as u32),
+        };
+
+        let root = if rng.one_in(5) {
+            Root::Secret(Secret::generate(&pki::cluster()).unwrap())
+        } else {
+            Root::Ca(Ca::new(time.now() - DAY, draw_ca_lifetime(&mut rng)))
+        };
+        let token_dir = match &root {
+            Root::Ca(ca) => Some(CaDir::new(slice::from_ref(ca))),
+            Root::Secret(_) => None,
+        };
+
+        Self {
+            rng,
+            time,
+            policy,
+            hosts: Vec::new(),
+            hosts_added: 0,
+            root,
+            rotation: None,
+            list: List::default(),
+            token_dir,
+            token: None,
+            outsiders: Vec::new(),
+            removed: Vec::new(),
+            outcome: Outcome::default(),
+            verbose,
+        }
+    }
+
+    fn run(&mut self, script: &Seeded) -> Verdict {
+        for _ in 0..self.rng.below(3) {
+            self.add_issuer()?;
+        }
+        while self.hosts.len() < 3 {
+            self.add_member()?;
+        }
+
+        while let Some(step) = self.time.advance() {
+            self.outcome.events += 1;
+            self.outcome.node_time += step.length * self.running().len() as u32;
+            self.step(script, step)?;
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, script: &Seeded, step: Step) -> Verdict {
+        self.rng = step.rng;
+        for index in 0..self.hosts.len() {
+            self.poll(index);
+        }
+        self.check_renewals()?;
+
+        if matches!(&self.root, Root::Ca(ca) if ca.not_after < self.time.now() + MAX_STEP) {
+            for index in self.running() {
+                self.reload(index);
+                self.check_warnings(index)?;
+            }
+        }
+
+        if let Some(rng) = script.fault_rng(step.number) {
+            self.inject(step.number, rng)?;
+        }
+        self.advance_rotation()?;
+        self.check_members()
+    }
+
+    /// So little happens in this world that a verbose run can show all of it.
+    fn count(&mut self, name: &'static str) {
+        self.outcome.tally.count(name);
+        self.log(format_args!("  {name}"));
+    }
+
+    fn log(&self, line: fmt::Arguments<'_>) {
+        if self.verbose {
+            sim::log(
+                self.time.elapsed(),
+                &format!("day {}: {line}", self.time.day()),
+            );
+        }
+    }
+
+    /// Adds a host, and returns its index.
+    fn add_host(&mut self, disk: Disk) -> usize {
+        self.hosts_added += 1;
+        let storages = [
+            Storage::Both,
+            Storage::Both,
+            Storage::State,
+            Storage::Nothing,
+        ];
+        let storage = self.rng.pick(&storages);
+        let name = format!("n{}", self.hosts_added).parse().unwrap();
+        self.hosts.push(Host::new(name, storage, disk));
+        self.hosts.len() - 1
+    }
+
+    /// Returns the token for new hosts, and makes one if the last has expired or is withdrawn.
+    fn current_token(&mut self) -> Option<JoinToken> {
+        if self
+            .token
+            .as_ref()
+            .is_none_or(|it| it.expires() <= self.time.now())
+        {
+            self.token = self.token_dir.as_ref().map(|dir| self.token_from(dir));
+        }
+        self.token.clone()
+    }
+
+    fn token_from(&self, dir: &CaDir) -> JoinToken {
+        let scope = TokenScope::Prefix("web".parse().unwrap());
+        dir.issuer
+            .join_token(&scope, 200 * DAY, self.time.now())
+            .unwrap()
+    }
+
+    fn running(&self) -> Vec<usize> {
+        (0..self.hosts.len())
+            .filter(|index| self.hosts[*index].process.is_some())
+            .collect()
+    }
+
+    /// Returns the running issuers, in random order.
+    fn issuers(&mut self) -> Vec<usize> {
+        let mut indices = self.running();
+        indices.retain(|index| self.hosts[*index].own().unwrap().issuer().is_some());
+        self.rng.shuffle(&mut indices);
+        indices
+    }
+}
+
+fn draw_ca_lifetime(rng: &mut Rng) -> Duration {
+    DAY * (400 + rng.below(3_000) as u32)
 }

@@ -1,10 +1,5 @@
 //! CAs and hand-made certificates, at any date.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a simulation that cannot sign has failed"
-)]
-
 use std::{
     rc::Rc,
     time::{Duration, SystemTime},

@@ -1,9 +1,7 @@
 //! The three rounds of the manual. The operator reaches only some hosts at a time, and goes on when the real check of
 //! the round names nobody.
 
-#![allow(clippy::unwrap_used, reason = "a broken invariant fails the run")]
-
-use std::{collections::BTreeMap, slice};
+use std::{collections::BTreeMap, mem, rc::Rc, slice};
 
 use nodosum::{
     Secret, Silence,
@@ -11,11 +9,12 @@ use nodosum::{
 };
 
 use super::{
-    check::Outsider,
-    host::{Clock, Disk, Storage},
+    Root, Simulation, Verdict, draw_ca_lifetime,
+    host::{Disk, Storage, WallClock},
+    invariants::Outsider,
     pki::{self, Ca, CaDir, DAY},
-    world::{Root, World},
 };
+use crate::worlds::random::Draw as _;
 
 #[derive(Clone)]
 pub(super) struct Rotation {
@@ -27,16 +26,16 @@ pub(super) struct Rotation {
     gives_up_at: Option<Round>,
 }
 
-impl World {
+impl Simulation {
     pub(super) fn begin_rotation(&mut self) {
         if self.rotation.is_some() {
             return;
         }
-        let new = if matches!(self.root, Root::Secret(_)) && self.rng.below(2) == 0 {
+        let new = if matches!(self.root, Root::Secret(_)) && self.rng.one_in(2) {
             Root::Secret(Secret::generate(&pki::cluster()).unwrap())
         } else {
-            let valid_for = DAY * (400 + self.rng.below(3_000) as u32);
-            Root::Ca(Ca::new(self.now - DAY, valid_for))
+            let valid_for = draw_ca_lifetime(&mut self.rng);
+            Root::Ca(Ca::new(self.time.now() - DAY, valid_for))
         };
 
         if let (Root::Ca(old), Root::Ca(new)) = (&self.root, &new) {
@@ -45,7 +44,7 @@ impl World {
         self.rotation = Some(Rotation {
             new,
             round: Round::Trust,
-            is_stolen: self.rng.below(3) == 0,
+            is_stolen: self.rng.one_in(3),
             gives_up_at: match self.rng.below(12) {
                 0 => Some(Round::Switch),
                 1 => Some(Round::Remove),
@@ -59,7 +58,7 @@ impl World {
         self.token = None;
     }
 
-    pub(super) fn advance_rotation(&mut self) -> Result<(), String> {
+    pub(super) fn advance_rotation(&mut self) -> Verdict {
         let Some(rotation) = self.rotation.clone() else {
             return Ok(());
         };
@@ -68,7 +67,7 @@ impl World {
         }
 
         let mut reached = self.lagging(&rotation);
-        reached.retain(|_| self.rng.below(5) != 0);
+        reached.retain(|_| !self.rng.one_in(5));
         // From the end, because a host may be given up.
         for index in reached.into_iter().rev() {
             self.do_round(index, &rotation)?;
@@ -83,7 +82,9 @@ impl World {
             Round::Switch => Round::Remove,
             Round::Remove => return self.end_rotation(rotation),
         };
-        if let (Round::Remove, Root::Ca(new)) = (round, &rotation.new) {
+        if round == Round::Remove
+            && let Root::Ca(new) = &rotation.new
+        {
             self.hand_out_token(CaDir::new(slice::from_ref(new)));
         }
         self.rotation = Some(Rotation { round, ..rotation });
@@ -106,12 +107,17 @@ impl World {
             parents: Vec::new(),
         };
         let lags = laggards(&reports, rotation.round, &target);
-        let mut indices: Vec<usize> = (0..self.hosts.len()).collect();
-        indices.retain(|index| lags.contains_key(&self.hosts[*index].name));
-        indices
+        (0..self.hosts.len())
+            .filter(|index| lags.contains_key(&self.hosts[*index].name))
+            .collect()
     }
 
-    fn do_round(&mut self, index: usize, rotation: &Rotation) -> Result<(), String> {
+    fn do_round(&mut self, index: usize, rotation: &Rotation) -> Verdict {
+        self.log(format_args!(
+            "round {:?} at {}",
+            rotation.round, self.hosts[index].name
+        ));
+
         let host = &mut self.hosts[index];
         let Some(process) = &host.process else {
             return self.start_or_replace(index);
@@ -119,7 +125,7 @@ impl World {
 
         // The operator mends what the command names.
         if process.reload_error.is_some() {
-            host.clock = Clock::Right;
+            host.clock = WallClock::Right;
             self.poll(index);
             self.reload(index);
             let process = self.hosts[index].process.as_ref().unwrap();
@@ -138,7 +144,7 @@ impl World {
             Round::Remove => {
                 // At first, the operator may forget an issuer's directory.
                 if let (Some(dir), Root::Ca(new)) = (&mut host.disk.ca, &rotation.new)
-                    && self.rng.below(3) != 0
+                    && !self.rng.one_in(3)
                 {
                     *dir = CaDir::new(slice::from_ref(new));
                 }
@@ -173,9 +179,11 @@ impl World {
         let is_issuer = self.hosts[index].disk.ca.is_some();
 
         // At first, the operator may take an issuer for an ordinary node.
-        if is_issuer && self.rng.below(4) != 0 {
+        if is_issuer && !self.rng.one_in(4) {
             let mut cas = vec![new.clone()];
-            if let (false, Root::Ca(old)) = (rotation.is_stolen, &self.root) {
+            if !rotation.is_stolen
+                && let Root::Ca(old) = &self.root
+            {
                 cas.push(old.clone());
             }
             self.hosts[index].disk.ca = Some(CaDir::new(&cas));
@@ -185,41 +193,40 @@ impl World {
             }
         }
 
-        if !is_issuer && !rotation.is_stolen && self.rng.below(4) != 0 && !self.issuers().is_empty()
-        {
+        if !is_issuer && !rotation.is_stolen && !self.rng.one_in(4) && !self.issuers().is_empty() {
             let process = self.hosts[index].process.as_mut().unwrap();
-            process.renewal.handle_request(self.instant);
+            process.renewal.handle_request(self.time.instant());
             return;
         }
         self.certify(index, new);
         self.reload(index);
     }
 
-    fn end_rotation(&mut self, rotation: Rotation) -> Result<(), String> {
+    fn end_rotation(&mut self, rotation: Rotation) -> Verdict {
         self.rotation = None;
-        let old = std::mem::replace(&mut self.root, rotation.new.clone());
+        let old = mem::replace(&mut self.root, rotation.new.clone());
         self.removed.push(old.id());
 
-        let (old, new) = match (old, rotation.new) {
-            (Root::Ca(old), Root::Ca(new)) => (old, new),
-            (Root::Secret(_), Root::Ca(_)) => {
-                self.count("moves_to_a_ca");
-                return Ok(());
+        match (old, rotation.new) {
+            (Root::Ca(old), Root::Ca(new)) => {
+                self.count(if rotation.is_stolen {
+                    "stolen_cas"
+                } else {
+                    "new_cas"
+                });
+                self.misuse_old_ca(old, new)?;
             }
-            (_, Root::Secret(_)) => {
-                self.count("new_secrets");
-                return Ok(());
-            }
-        };
-        self.count(if rotation.is_stolen {
-            "stolen_cas"
-        } else {
-            "new_cas"
-        });
+            (Root::Secret(_), Root::Ca(_)) => self.count("moves_to_a_ca"),
+            (_, Root::Secret(_)) => self.count("new_secrets"),
+        }
+        Ok(())
+    }
 
+    /// Tries the ways in which a removed CA could come back.
+    fn misuse_old_ca(&mut self, old: Rc<Ca>, new: Rc<Ca>) -> Verdict {
         let thief = "thief".parse().unwrap();
         self.outsiders.push(Outsider::Key {
-            proof: old.certify(&thief, &pki::new_key(), self.now, 1_000 * DAY),
+            proof: old.certify(&thief, &pki::new_key(), self.time.now(), 1_000 * DAY),
             witnesses: None,
         });
         let of_old = self.token_from(&CaDir::new(&[old.clone(), new.clone()]));
@@ -234,6 +241,7 @@ impl World {
             self.hosts[issuer].disk.ca = right;
             self.reload(issuer);
         }
+
         self.token = Some(self.token_from(&both));
         let index = self.add_host(Disk {
             token: self.token.clone(),

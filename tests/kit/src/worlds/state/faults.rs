@@ -1,14 +1,18 @@
 //! The writes and the faults of a run.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use nodosum::{
     Bytes,
     state::{self, Changes, Replica},
-    unversioned::{ConnectionId, record::Signed},
+    unversioned::{ConnectionId, Rng, record::Signed},
 };
 
-use super::world::{Event, Shape, Verdict, World, signature};
+use super::{Event, Simulation, Topology, Verdict, connections::Owner, nodes::signature};
+use crate::{
+    sim::network::{Effect, Hosts, Links},
+    worlds::random::Draw as _,
+};
 
 /// Few keys, so that the same ones are often removed and set again.
 const KEYS: u64 = 6;
@@ -16,41 +20,78 @@ const KEYS: u64 = 6;
 /// The longest duration of a fault. It is longer than the timeout of a fetch.
 const FAULT: Duration = Duration::from_secs(6);
 
-impl World {
-    /// Lets one random thing happen.
-    pub(super) fn act(&mut self) -> Verdict {
+/// What happens to a host. A number is another host.
+#[derive(Debug, Clone, Copy)]
+enum Act {
+    Write,
+    Crash,
+    Restart,
+    Partition,
+    Freeze,
+    BreakConnection,
+    StallConnection,
+    DeclareDead(usize),
+    Forget(usize),
+    LoseCertificate(usize),
+    ConnectAgain(usize),
+    ConnectLiar,
+}
+
+impl Simulation {
+    /// Lets one random thing happen, which `rng` chooses.
+    pub(super) fn inject(&mut self, number: usize, rng: Rng) -> Verdict {
+        let background = mem::replace(&mut self.rng, rng);
         let host = self.rng.index(self.hosts.len());
-        let other = (host + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
-        if self.hosts[host].process.is_none() {
-            return Ok(());
+        if self.hosts[host].process.is_some() {
+            let act = self.draw_act(host);
+            self.log(format_args!("fault {number}: {act:?} at n{host}"));
+            self.act(host, act)?;
         }
+        self.rng = background;
+        Ok(())
+    }
+
+    fn draw_act(&mut self, host: usize) -> Act {
+        let other = (host + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
+        let can_connect = self.topology != Topology::Holes && self.reaches(host, other);
 
         match self.rng.below(48) {
-            0 => self.crash(host),
-            1 => {
-                self.count("restarts");
-                self.end_process(host);
-                self.start(host);
-            }
-            2 => self.partition(),
-            3 => self.freeze(host),
-            4..=6 => self.break_one(),
-            7..=9 => self.stall_one(),
-            10..=13 => self.declare_dead(host, other)?,
-            14 => self.forget(host, other)?,
-            15 => self.lose_certificate(host, other),
-            16 | 17 if self.shape != Shape::Holes && self.reaches(host, other) => {
-                self.count("second_connections");
-                self.connect([Some(host.min(other)), Some(host.max(other))], false);
-            }
-            18 | 19 if self.has_liars => self.connect([Some(host), None], true),
-            _ => self.write(host)?,
+            0 => Act::Crash,
+            1 => Act::Restart,
+            2 => Act::Partition,
+            3 => Act::Freeze,
+            4..=6 => Act::BreakConnection,
+            7..=9 => Act::StallConnection,
+            10..=13 => Act::DeclareDead(other),
+            14 => Act::Forget(other),
+            15 => Act::LoseCertificate(other),
+            16 | 17 if can_connect => Act::ConnectAgain(other),
+            18 | 19 if self.has_liars => Act::ConnectLiar,
+            _ => Act::Write,
+        }
+    }
+
+    fn act(&mut self, host: usize, act: Act) -> Verdict {
+        match act {
+            Act::Write => self.write(host)?,
+            Act::Crash => self.crash(host),
+            Act::Restart => self.restart(host),
+            Act::Partition => self.partition(),
+            Act::Freeze => self.freeze(host),
+            Act::BreakConnection => self.break_one(),
+            Act::StallConnection => self.stall_one(),
+            Act::DeclareDead(other) => self.declare_dead(host, other)?,
+            Act::Forget(other) => self.forget(host, other)?,
+            Act::LoseCertificate(other) => self.lose_certificate(host, other),
+            Act::ConnectAgain(other) => self.connect_again(host, other),
+            Act::ConnectLiar => self.connect([self.owner(host), Owner::Liar], true),
         }
         Ok(())
     }
 
     /// Ends all faults. The liars stay.
     pub(super) fn calm_down(&mut self) {
+        self.log(format_args!("all faults end"));
         self.heal();
         for host in 0..self.hosts.len() {
             self.start(host);
@@ -58,25 +99,13 @@ impl World {
     }
 
     fn write(&mut self, host: usize) -> Verdict {
-        let mut changes = Changes::new();
-        for _ in 0..=self.rng.below(3) {
-            let key = format!("k{}", self.rng.below(KEYS));
-            let length = match self.rng.below(12) {
-                0..=3 => {
-                    self.count("removals");
-                    changes.insert(key, None);
-                    continue;
-                }
-                4 => self.large_bytes,
-                _ => self.rng.index(20),
-            };
-            let value = vec![self.rng.u64() as u8; length];
-            changes.insert(key, Some(Bytes::from(value)));
-        }
-
+        let changes = self.draw_changes();
         let name = self.hosts[host].name.clone();
-        let process = self.hosts[host].process.as_mut().expect("it runs");
-        let edit = process.own.prepare(changes).map_err(|it| it.to_string())?;
+        let process = self.hosts[host].running_mut();
+        let edit = process
+            .own
+            .prepare(changes)
+            .map_err(|error| error.to_string())?;
         if edit.is_empty() {
             return Ok(());
         }
@@ -92,116 +121,159 @@ impl World {
             },
         };
         process.core.publish(replica.clone());
+
+        self.log(format_args!(
+            "{name} publishes version {}",
+            replica.map.version()
+        ));
+        self.outcome.tally.count("updates");
         self.published
             .entry(replica.boot)
             .or_default()
             .push(replica);
-        self.count("updates");
         self.drive(host)
     }
 
-    fn crash(&mut self, host: usize) {
-        self.count("crashes");
-        self.end_process(host);
-        self.spread_news_of(host);
-        self.plan_within(FAULT, Event::Start(host));
-    }
-
-    fn end_process(&mut self, host: usize) {
-        self.hosts[host].process = None;
-        self.break_where(|_, hosts| hosts.contains(&Some(host)));
-    }
-
-    fn partition(&mut self) {
-        self.count("partitions");
-        for host in 0..self.hosts.len() {
-            self.hosts[host].is_cut_off = self.rng.below(2) == 0;
-            self.spread_news_of(host);
+    fn draw_changes(&mut self) -> Changes {
+        let mut changes = Changes::new();
+        for _ in 0..=self.rng.below(3) {
+            let key = format!("k{}", self.rng.below(KEYS));
+            let length = match self.rng.below(12) {
+                0..=3 => {
+                    self.outcome.tally.count("removals");
+                    changes.insert(key, None);
+                    continue;
+                }
+                4 => self.large_bytes,
+                _ => self.rng.index(20),
+            };
+            let value = vec![self.rng.u64() as u8; length];
+            changes.insert(key, Some(Bytes::from(value)));
         }
-        self.break_where(|world, hosts| match hosts {
-            [Some(one), Some(other)] => !world.reaches(one, other),
-            _ => false,
-        });
-        self.plan_within(FAULT, Event::Heal);
+        changes
     }
 
-    pub(super) fn heal(&mut self) {
-        for host in 0..self.hosts.len() {
-            if std::mem::take(&mut self.hosts[host].is_cut_off) {
-                self.spread_news_of(host);
+    fn crash(&mut self, host: usize) {
+        self.outcome.tally.count("crashes");
+        self.kill(host);
+        self.gossip_about(host);
+        self.schedule_within(FAULT, Event::Start(host));
+    }
+
+    fn restart(&mut self, host: usize) {
+        self.outcome.tally.count("restarts");
+        self.kill(host);
+        self.start(host);
+    }
+
+    fn kill(&mut self, host: usize) {
+        self.hosts[host].process = None;
+        for id in self.working_connections() {
+            if self.connections[&id].hosts().contains(&Some(host)) {
+                self.break_connection(id);
             }
         }
     }
 
-    fn break_where(&mut self, is_hit: impl Fn(&Self, [Option<usize>; 2]) -> bool) {
-        let hit: Vec<ConnectionId> = self
-            .connections
-            .iter()
-            .filter(|(_, connection)| is_hit(self, connection.hosts()))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in hit {
-            self.break_connection(id);
+    fn freeze(&mut self, host: usize) {
+        self.outcome.tally.count("frozen");
+        self.hosts[host].running_mut().frozen_until = self.clock.now() + self.rng.up_to(FAULT);
+    }
+
+    /// Replaces the partition that there may be already.
+    fn partition(&mut self) {
+        self.outcome.tally.count("partitions");
+        let (cut_off, rest): (Vec<_>, Vec<_>) =
+            (0..self.hosts.len()).partition(|_| self.rng.one_in(2));
+        self.log(format_args!("{cut_off:?} are cut off from {rest:?}"));
+
+        self.cut_off = Hosts::of(cut_off);
+        self.network.heal();
+        self.network.begin(
+            Links::BothWays(self.cut_off.clone(), Hosts::of(rest)),
+            Effect::Block,
+        );
+        self.schedule_within(FAULT, Event::Heal);
+
+        for host in 0..self.hosts.len() {
+            self.gossip_about(host);
         }
+        for id in self.working_connections() {
+            if let [Some(one), Some(other)] = self.connections[&id].hosts()
+                && !self.reaches(one, other)
+            {
+                self.break_connection(id);
+            }
+        }
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.log(format_args!("the network is whole"));
+        self.network.heal();
+        for host in mem::take(&mut self.cut_off).iter() {
+            self.gossip_about(host);
+        }
+    }
+
+    fn working_connections(&self) -> Vec<ConnectionId> {
+        self.connections
+            .iter()
+            .filter(|(_, connection)| !connection.is_broken)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns a connection that works, preferably one with something in flight.
     fn pick_connection(&mut self) -> Option<ConnectionId> {
-        let mut working = Vec::new();
-        let mut busy = Vec::new();
-        for (id, connection) in self.connections.iter().filter(|(_, it)| !it.is_broken) {
-            working.push(*id);
-            if connection.ends.iter().any(|end| !end.arriving.is_empty()) {
-                busy.push(*id);
-            }
+        let mut choices = self.working_connections();
+        if choices.iter().any(|id| self.connections[id].is_busy()) {
+            choices.retain(|id| self.connections[id].is_busy());
         }
-        let choice = if busy.is_empty() { working } else { busy };
-        choice.get(self.rng.index(choice.len())).copied()
+        choices.get(self.rng.index(choices.len())).copied()
     }
 
     fn break_one(&mut self) {
         if let Some(id) = self.pick_connection() {
-            self.count("broken_connections");
+            self.outcome.tally.count("broken_connections");
             self.break_connection(id);
         }
     }
 
     fn stall_one(&mut self) {
         if let Some(id) = self.pick_connection() {
-            self.count("stalls");
-            let until = self.time + self.rng.between(Duration::ZERO, FAULT);
-            self.connections.get_mut(&id).expect("picked").stalled_until = until;
+            self.outcome.tally.count("stalls");
+            let until = self.clock.now() + self.rng.up_to(FAULT);
+            self.connection(id).stalled_until = until;
+            self.log(format_args!("{id:?} stalls until {until:?}"));
         }
     }
 
-    fn freeze(&mut self, host: usize) {
-        self.count("frozen");
-        let until = self.time + self.rng.between(Duration::ZERO, FAULT);
-        self.hosts[host]
-            .process
-            .as_mut()
-            .expect("it runs")
-            .frozen_until = until;
+    fn connect_again(&mut self, host: usize, other: usize) {
+        self.outcome.tally.count("second_connections");
+        let owners = [self.owner(host.min(other)), self.owner(host.max(other))];
+        self.connect(owners, false);
     }
 
     fn declare_dead(&mut self, observer: usize, host: usize) -> Verdict {
-        self.count("false_deaths");
-        let now = self.now();
+        self.outcome.tally.count("false_deaths");
         let name = self.hosts[host].name.clone();
-        let process = self.hosts[observer].process.as_mut().expect("it runs");
+        let process = self.hosts[observer].running_mut();
         process.view.members.insert(name.clone(), None);
-        process.core.handle_member(now, &process.view, &name);
+        process
+            .core
+            .handle_member(self.clock.instant(), &process.view, &name);
 
-        let span = [FAULT, FAULT / 100][self.rng.index(2)];
-        self.plan_within(span, Event::Learn(observer, host));
+        let span = self.rng.pick(&[FAULT, FAULT / 100]);
+        self.learn_within(span, observer, host);
         self.drive(observer)
     }
 
     fn forget(&mut self, observer: usize, host: usize) -> Verdict {
         self.declare_dead(observer, host)?;
-        self.count("forgotten");
+
+        self.outcome.tally.count("forgotten");
         let name = self.hosts[host].name.clone();
-        let process = self.hosts[observer].process.as_mut().expect("it runs");
+        let process = self.hosts[observer].running_mut();
         process.view.members.remove(&name);
         process.core.forget(&name);
         // Nothing is promised about a member that a node has forgotten, which takes a day.
@@ -210,10 +282,13 @@ impl World {
     }
 
     fn lose_certificate(&mut self, observer: usize, host: usize) {
-        self.count("unknown_certificates");
+        self.outcome.tally.count("unknown_certificates");
         let name = self.hosts[host].name.clone();
-        let process = self.hosts[observer].process.as_mut().expect("it runs");
-        process.view.strangers.insert(name);
-        self.plan_within(FAULT, Event::Learn(observer, host));
+        self.hosts[observer]
+            .running_mut()
+            .view
+            .strangers
+            .insert(name);
+        self.learn_within(FAULT, observer, host);
     }
 }

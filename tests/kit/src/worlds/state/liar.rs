@@ -9,63 +9,50 @@ use nodosum::{
     wire::state::{Fetch, Offer, Part, StateFrame},
 };
 
-use super::world::{Item, Verdict, World, decode};
+use super::Simulation;
+use crate::worlds::random::Draw as _;
 
 const PART_BYTES: usize = 8_000;
 
-impl World {
-    /// Reacts to what has arrived at a liar. `victim` is the other end of the connection.
-    pub(super) fn lie(
-        &mut self,
-        connection: ConnectionId,
-        victim: usize,
-        item: Option<Item>,
-    ) -> Verdict {
-        let frame = match item {
-            Some(Item::Frame(bytes)) => decode(&bytes)?,
-            Some(Item::Up | Item::Down) | None => return Ok(()),
-        };
+impl Simulation {
+    /// Reacts to a frame that has arrived at a liar. `victim` is the other end of the connection.
+    pub(super) fn lie(&mut self, id: ConnectionId, victim: usize, frame: &StateFrame) {
         if !frame.has_content() {
-            return Ok(());
+            return;
         }
+        let reply = self.outbid(&frame.offers);
+        self.send(id, victim, reply);
 
-        // Outbids whatever the victim has.
+        // Every third liar never answers.
+        if id.0.is_multiple_of(3) {
+            return;
+        }
+        for fetch in &frame.fetches {
+            self.outcome.tally.count("lies");
+            let answer = self.false_answer(fetch);
+            for bytes in answer.chunks(PART_BYTES) {
+                self.send(id, victim, frame_with_part(bytes, false));
+            }
+            self.send(id, victim, frame_with_part(&[], true));
+        }
+    }
+
+    /// Returns a frame that offers any version and size of whatever the victim has.
+    fn outbid(&mut self, offers: &[Offer]) -> StateFrame {
         let mut reply = StateFrame {
             ends_first_offers: true,
             acknowledged: 1,
             ..StateFrame::default()
         };
-        for offer in frame.offers.iter().filter(|offer| offer.version > 0) {
+        for offer in offers.iter().filter(|offer| offer.version > 0) {
             let versions = [1, offer.version, offer.version.saturating_add(1), u64::MAX];
             reply.offers.push(Offer {
-                version: versions[self.rng.index(4)],
-                bytes: [0, offer.bytes, 1 << 20, u32::MAX][self.rng.index(4)],
+                version: self.rng.pick(&versions),
+                bytes: self.rng.pick(&[0, offer.bytes, 1 << 20, u32::MAX]),
                 ..offer.clone()
             });
         }
-        self.send(connection, victim, reply);
-
-        // Every third liar never answers.
-        if connection.0.is_multiple_of(3) {
-            return Ok(());
-        }
-        for fetch in frame.fetches {
-            self.count("lies");
-            let answer = self.false_answer(&fetch);
-            let mut parts: Vec<Part> = answer
-                .chunks(PART_BYTES)
-                .map(|it| part(it, false))
-                .collect();
-            parts.push(part(&[], true));
-            for part in parts {
-                let frame = StateFrame {
-                    parts: vec![part],
-                    ..StateFrame::default()
-                };
-                self.send(connection, victim, frame);
-            }
-        }
-        Ok(())
+        reply
     }
 
     fn false_answer(&mut self, fetch: &Fetch) -> Vec<u8> {
@@ -100,9 +87,12 @@ impl World {
     }
 }
 
-fn part(bytes: &[u8], is_last: bool) -> Part {
+fn frame_with_part(bytes: &[u8], is_last: bool) -> StateFrame {
     let bytes = bytes.to_vec();
-    Part { bytes, is_last }
+    StateFrame {
+        parts: vec![Part { bytes, is_last }],
+        ..StateFrame::default()
+    }
 }
 
 fn encode(replica: &Replica, base: u64) -> Vec<u8> {

@@ -1,31 +1,48 @@
 //! Simulates shared state: real replicators, with modelled connections and membership.
 //!
-//! Nodes write, crash, restart and freeze. Connections stall, break and come twice. The network splits. Each node learns
-//! of members late and at times wrongly, forgets them, and lacks their certificates for a while. Some nodes have little
-//! room, and some peers lie. The cluster is a full mesh, a mesh with missing connections, or a large cluster.
+//! Nodes write, crash, restart and freeze. Connections stall, break and come twice. The network splits. Each node
+//! learns of members late and at times wrongly, forgets them, and lacks their certificates for a while. Some nodes have
+//! little room, and some peers lie. The cluster is a full mesh, a mesh with missing connections, or a large cluster.
 //!
-//! - `world` has the processes and the connections, and `faults` what happens to them.
-//! - `liar` answers as a hostile member would.
-//! - `check` has the rules.
+//! - `nodes` has the processes, and `connections` what is between them.
+//! - `faults` is what happens to them, and `liar` answers as a hostile member would.
+//! - `invariants` is what must hold.
 
-mod check;
+mod connections;
 mod faults;
+mod invariants;
 mod liar;
-mod world;
+mod nodes;
 
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    thread,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
 };
 
-use world::World;
+use nodosum::{
+    BootId,
+    state::Replica,
+    unversioned::{ConnectionId, Rng},
+};
 
-/// What must happen in a campaign, so that it has tested everything.
-const KINDS: [&str; 17] = [
+use self::{connections::Connection, nodes::Host};
+use super::random::Draw as _;
+use crate::sim::{
+    self, Clock, Coverage, Group, Network, Outcome, Seeded, World,
+    network::{Hosts, Jitter},
+};
+
+/// The time during which writes and faults happen.
+const STORM: Duration = Duration::from_secs(16);
+
+/// The time after the storm in which all nodes must agree. It covers the longest backoff and two overdue fetches.
+const CALM: Duration = Duration::from_secs(90);
+
+/// The number of writes and faults in a whole script.
+const ACTS: usize = 80;
+
+const REQUIRED_COUNTS: &[&str] = &[
     "broken_connections",
     "crashes",
     "false_deaths",
@@ -45,77 +62,203 @@ const KINDS: [&str; 17] = [
     "versions_seen",
 ];
 
-/// The result of many runs.
-#[derive(Debug, Default)]
-pub(crate) struct Report {
-    pub(crate) violations: BTreeMap<u64, String>,
-    pub(crate) tally: BTreeMap<&'static str, u64>,
-}
+pub struct StateWorld;
 
-impl Report {
-    /// Returns the kinds of events that never happened.
-    pub(crate) fn missing(&self) -> Vec<&'static str> {
-        let mut kinds = KINDS.to_vec();
-        kinds.retain(|kind| !self.tally.contains_key(kind));
-        kinds
+impl World for StateWorld {
+    type Script = Seeded;
+
+    const NAME: &'static str = "state";
+    const COVERAGE: Coverage = Coverage {
+        min_seeds: 300,
+        required: &[(Group::Counts, REQUIRED_COUNTS)],
+    };
+
+    fn generate(&self, seed: u64) -> Seeded {
+        Seeded::new(seed, ACTS)
+    }
+
+    fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
+        let mut simulation = Simulation::new(script.seed, verbose);
+        simulation.schedule(script);
+        let verdict = simulation.run();
+
+        let mut outcome = simulation.outcome;
+        outcome.violation = verdict.err();
+        outcome.events = simulation.clock.played();
+        outcome.node_time = simulation.clock.now() * simulation.hosts.len() as u32;
+        outcome
     }
 }
 
-/// Plays the runs of many seeds on several threads.
-pub(crate) fn campaign(from: u64, seeds: u64, threads: usize, stop_at_first: bool) -> Report {
-    let next = AtomicU64::new(from);
-    let report = Mutex::new(Report::default());
-    let play_seeds = || {
-        loop {
-            let seed = next.fetch_add(1, Relaxed);
-            if seed >= from + seeds {
-                return;
-            }
-            let mut world = World::new(seed);
-            let outcome = world.play();
+/// The error names the invariant that is broken.
+type Verdict = Result<(), String>;
 
-            let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
-            for (what, count) in world.tally {
-                *report.tally.entry(what).or_default() += count;
-            }
-            if let Err(why) = outcome {
-                report.violations.insert(seed, why);
-                if stop_at_first {
-                    next.store(from + seeds, Relaxed);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Topology {
+    Mesh,
+    /// A full mesh in which only the neighbours on a ring are sure to reach each other.
+    Holes,
+    /// Each node keeps its neighbours on a ring, and has some on-demand connections.
+    Large,
+}
+
+impl Topology {
+    /// Draws the pairs of hosts that keep a connection, the lower one first.
+    fn draw_pairs(self, rng: &mut Rng, count: usize) -> BTreeSet<(usize, usize)> {
+        let mut pairs = BTreeSet::new();
+        for low in 0..count {
+            for high in low + 1..count {
+                let is_on_ring = high == low + 1 || (low == 0 && high == count - 1);
+                let is_kept = match self {
+                    Self::Mesh => true,
+                    Self::Holes => is_on_ring || rng.one_in(2),
+                    Self::Large => is_on_ring || rng.one_in(8),
+                };
+                if is_kept {
+                    pairs.insert((low, high));
                 }
             }
         }
-    };
-
-    thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(play_seeds);
-        }
-    });
-    report.into_inner().unwrap_or_else(PoisonError::into_inner)
+        pairs
+    }
 }
 
-pub struct StateWorld;
+enum Event {
+    /// A numbered write or fault of the script.
+    Act {
+        number: usize,
+        rng: Rng,
+    },
+    Calm,
+    Start(usize),
+    /// `observer` learns the truth about `host`.
+    Learn {
+        observer: usize,
+        host: usize,
+    },
+    Dial {
+        low: usize,
+        high: usize,
+    },
+    /// The next item of a connection arrives at one of its two ends.
+    Arrival {
+        id: ConnectionId,
+        end: usize,
+    },
+    Timer(usize),
+    Heal,
+}
 
-impl crate::sim::World for StateWorld {
-    type Script = crate::sim::Seeded;
-    const NAME: &'static str = "state";
-    const COVERAGE: crate::sim::Coverage = crate::sim::Coverage {
-        min_seeds: 300,
-        required: &[(crate::sim::Group::Counts, &KINDS)],
-    };
+struct Simulation {
+    rng: Rng,
+    clock: Clock<Event>,
+    network: Network,
+    topology: Topology,
+    hosts: Vec<Host>,
+    /// One side of the partition. Empty if there is none.
+    cut_off: Hosts,
+    /// The pairs of hosts that keep a connection, the lower one first.
+    pairs: BTreeSet<(usize, usize)>,
+    connections: BTreeMap<ConnectionId, Connection>,
+    /// Every version that a process has published.
+    published: BTreeMap<BootId, Vec<Replica>>,
+    /// The size of the largest values of this run.
+    large_bytes: usize,
+    has_liars: bool,
+    last_frame_at: Duration,
+    outcome: Outcome,
+    verbose: bool,
+}
 
-    fn generate(&self, seed: u64) -> Self::Script {
-        crate::sim::Seeded::new(seed, 0)
+impl Simulation {
+    fn new(seed: u64, verbose: bool) -> Self {
+        let mut rng = Rng::new(seed);
+        let topology = rng.pick(&[Topology::Mesh, Topology::Holes, Topology::Large]);
+        let count = match topology {
+            Topology::Mesh | Topology::Holes => 2 + rng.index(5),
+            Topology::Large => 4 + rng.index(9),
+        };
+        // Values that fill a window take most of the time of a campaign, so few runs have them.
+        let large_bytes = match rng.below(24) {
+            0 => 300_000,
+            1..=6 => 10_000,
+            _ => 100,
+        };
+
+        let mut hosts = Vec::new();
+        for host in 0..count {
+            // A node without room cannot relay, so only a full mesh works with one.
+            let capacity_bytes = if topology == Topology::Mesh && rng.one_in(4) {
+                1_000 + large_bytes
+            } else {
+                usize::MAX / 2
+            };
+            hosts.push(Host::new(host, capacity_bytes));
+        }
+
+        let pairs = topology.draw_pairs(&mut rng, count);
+        let max = Duration::from_millis(rng.pick(&[1, 20, 300]));
+        Self {
+            clock: Clock::new(),
+            network: Network::new(Duration::ZERO, Jitter::Uniform { max }),
+            topology,
+            hosts,
+            cut_off: Hosts::default(),
+            pairs,
+            connections: BTreeMap::new(),
+            published: BTreeMap::new(),
+            large_bytes,
+            has_liars: rng.one_in(3),
+            last_frame_at: Duration::ZERO,
+            outcome: Outcome::default(),
+            verbose,
+            rng,
+        }
     }
 
-    fn run(&self, script: &Self::Script, _verbose: bool) -> crate::sim::Outcome {
-        let report = campaign(script.seed, 1, 1, false);
-        let mut outcome = crate::sim::Outcome::default();
-        outcome.violation = report.violations.into_values().next();
-        for (name, number) in report.tally {
-            outcome.tally.add(crate::sim::Group::Counts, name, number);
+    fn schedule(&mut self, script: &Seeded) {
+        for host in 0..self.hosts.len() {
+            self.schedule_within(STORM / 4, Event::Start(host));
         }
-        outcome
+        for number in 0..ACTS {
+            if let Some(mut rng) = script.fault_rng(number) {
+                let at = rng.up_to(STORM);
+                self.clock.schedule_at(at, Event::Act { number, rng });
+            }
+        }
+        self.clock.schedule_at(STORM, Event::Calm);
+    }
+
+    fn schedule_within(&mut self, span: Duration, event: Event) {
+        let delay = self.rng.up_to(span);
+        self.clock.schedule_after(delay, event);
+    }
+
+    fn run(&mut self) -> Verdict {
+        while let Some(event) = self.clock.next_until(STORM + CALM) {
+            self.handle(event)
+                .map_err(|why| format!("at {:?}: {why}", self.clock.now()))?;
+        }
+        self.check_agreement()
+    }
+
+    fn handle(&mut self, event: Event) -> Verdict {
+        match event {
+            Event::Act { number, rng } => self.inject(number, rng)?,
+            Event::Calm => self.calm_down(),
+            Event::Start(host) => self.start(host),
+            Event::Learn { observer, host } => self.learn(observer, host)?,
+            Event::Dial { low, high } => self.dial(low, high),
+            Event::Arrival { id, end } => self.deliver(id, end)?,
+            Event::Timer(host) => self.fire_timer(host)?,
+            Event::Heal => self.heal(),
+        }
+        Ok(())
+    }
+
+    fn log(&self, line: fmt::Arguments<'_>) {
+        if self.verbose {
+            sim::log(self.clock.now(), &line.to_string());
+        }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) const NO_ANSWER: &str = "it does not answer";
 
 /// This node's attempt to get or keep one lease, and what the voters have answered.
 #[derive(Debug, Default)]
-pub(crate) struct Claimed {
+pub struct Claimed {
     claim: Claim,
     /// While this node waits for the lease, this is the current holder, if a voter has named one.
     pub(crate) holder: Option<NodeId>,
@@ -28,7 +28,7 @@ pub(crate) struct Claimed {
     pub(crate) until: u64,
     /// [`Core`] drops this value when the claim ends. The caller stores the sender of a channel here. Dropping the
     /// sender disconnects the channel, which tells the receiver that the lease has ended.
-    pub(crate) token: Option<Box<dyn Any + Send>>,
+    pub token: Option<Box<dyn Any + Send>>,
     /// For each voter that has voted for this claim, the time until which this node relies on the vote.
     votes: BTreeMap<NodeId, u64>,
 }
@@ -56,14 +56,14 @@ impl Core {
     }
 
     /// Asks the voters which leases are held. Their answers fill `seen`.
-    pub(crate) fn look(&mut self, now: Now) {
+    pub fn look(&mut self, now: Now) {
         self.answers.clear();
         self.seen.clear();
         self.ask(now, self.time, Vec::new());
     }
 
     /// Returns each voter, with the reason why it does not vote. The text is empty if the voter does vote.
-    pub(crate) fn voters(&self) -> impl Iterator<Item = (&NodeId, &str)> {
+    pub fn voters(&self) -> impl Iterator<Item = (&NodeId, &str)> {
         let answer = |voter| self.answers.get(voter).map_or(NO_ANSWER, String::as_str);
         self.voters.iter().map(move |voter| (voter, answer(voter)))
     }

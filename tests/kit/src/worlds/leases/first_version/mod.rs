@@ -12,11 +12,11 @@ use prost::Message as _;
 
 use nodosum::NodeId;
 
-use self::asker::Claimed;
+pub use self::asker::Claimed;
 
 /// What the clocks of a host show, in microseconds.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Now {
+pub struct Now {
     /// The monotonic time since the host booted, including the time while the host was suspended.
     pub(crate) uptime: u64,
     /// The wall-clock time since the Unix epoch.
@@ -72,7 +72,7 @@ pub(crate) struct Claim {
 
 /// The part of a node that decides about leases. It has no socket, clock, thread or lock.
 #[derive(Debug, Default)]
-pub(crate) struct Core {
+pub struct Core {
     /// A random number that distinguishes this process from earlier processes of the same node.
     process: u64,
     voters: BTreeSet<NodeId>,

@@ -1,4 +1,4 @@
-//! The rules.
+//! What must hold for certificates.
 //!
 //! - A node that has not warned starts again. With a healthy issuer, a new or an expired one gets its certificate.
 //! - A node warns when its CA is about to expire, and when its disk has an older certificate than it uses.
@@ -7,16 +7,17 @@
 //! - With a healthy issuer, no certificate comes near its expiry.
 //! - No member trusts what was removed, and no issuer signs for somebody who was locked out.
 
-#![allow(clippy::unwrap_used, reason = "a broken invariant fails the run")]
-
 use nodosum::{
     CaId, CertificateSource, Identity, JoinToken, NodeId, credentials::Warning, trust::Applicant,
 };
 
 use super::{
-    host::{Clock, Host, Storage},
-    world::{MAX_STEP, Refusal, Root, World},
+    Root, Simulation, Verdict,
+    host::{Host, Storage, WallClock},
+    startup::Refusal,
+    time::MAX_STEP,
 };
+use crate::worlds::random::Draw as _;
 
 /// What somebody holds who is locked out.
 pub(super) enum Outsider {
@@ -28,7 +29,7 @@ pub(super) enum Outsider {
     Token(JoinToken),
 }
 
-impl World {
+impl Simulation {
     /// Returns a running issuer that has the right time, and must serve the holders of proofs from `ca`.
     pub(super) fn healthy_issuer(&self, ca: CaId) -> Option<&Host> {
         self.hosts.iter().find(|host| {
@@ -40,13 +41,13 @@ impl World {
             let is_lasting = dir
                 .cas
                 .iter()
-                .all(|it| it.not_after > self.now + self.policy.lifetime);
-            host.clock == Clock::Right
+                .all(|it| it.not_after > self.time.now() + self.policy.lifetime);
+            host.clock == WallClock::Right
                 && own.signs_with() == Some(dir.cas[0].id)
                 && dir.has(ca)
                 && own.trusted().contains(&ca)
                 && is_lasting
-                && (identity.not_before()..identity.not_after()).contains(&self.now)
+                && (identity.not_before()..identity.not_after()).contains(&self.time.now())
         })
     }
 
@@ -55,24 +56,26 @@ impl World {
         index: usize,
         had_identity: bool,
         refusal: &Refusal,
-    ) -> Result<(), String> {
+    ) -> Verdict {
         let host = &self.hosts[index];
         let name = &host.name;
-        if !had_identity && host.disk.stored.is_some() && host.clock == Clock::Right {
+        if !had_identity && host.disk.stored.is_some() && host.clock == WallClock::Right {
             return Err(format!(
                 "{name} has saved an identity, and then {refusal:?}"
             ));
         }
-        if host.clock != Clock::Right || host.stop.is_some_and(|stop| stop.was_warned) {
+        if host.clock != WallClock::Right || host.stop.is_some_and(|stop| stop.was_warned) {
             return Ok(());
         }
 
         let next_root = self.rotation.as_ref().map(|rotation| &rotation.new);
         let is_ca_over = [Some(&self.root), next_root]
             .into_iter()
-            .any(|root| matches!(root, Some(Root::Ca(ca)) if ca.not_after <= self.now));
+            .any(|root| matches!(root, Some(Root::Ca(ca)) if ca.not_after <= self.time.now()));
         // Each warning comes at least this long before the trouble.
-        let is_soon = host.stop.is_some_and(|stop| self.now <= stop.at + MAX_STEP);
+        let is_soon = host
+            .stop
+            .is_some_and(|stop| self.time.now() <= stop.at + MAX_STEP);
         if had_identity && is_soon {
             return Err(format!(
                 "{name} does not start, and has not warned: {refusal:?}"
@@ -85,7 +88,7 @@ impl World {
             Refusal::NoCertificate(ca, why) => {
                 let is_in_grace = host
                     .stop
-                    .is_none_or(|it| self.now < it.at + self.policy.grace);
+                    .is_none_or(|it| self.time.now() < it.at + self.policy.grace);
                 match self.healthy_issuer(*ca) {
                     Some(issuer) if is_in_grace => Err(format!(
                         "{name} gets no certificate beside {}: {why}",
@@ -98,20 +101,19 @@ impl World {
     }
 
     /// Checks the warnings of a node that has just reviewed its settings.
-    pub(super) fn check_warnings(&self, index: usize) -> Result<(), String> {
+    pub(super) fn check_warnings(&self, index: usize) -> Verdict {
         let host = &self.hosts[index];
         let Some(process) = &host.process else {
             return Ok(());
         };
-        if host.clock != Clock::Right || process.reload_error.is_some() {
+        if host.clock != WallClock::Right || process.reload_error.is_some() {
             return Ok(());
         }
 
-        let is_warning = |warning| matches!(warning, &Warning::CaExpires(_));
         if let Root::Ca(ca) = &self.root
             && process.own.chain().contains(&ca.id)
-            && ca.not_after < self.now + MAX_STEP
-            && !process.warnings.iter().any(is_warning)
+            && ca.not_after < self.time.now() + MAX_STEP
+            && !process.warns_of_ca_expiry()
         {
             return Err(format!("{} does not warn of its CA's expiry", host.name));
         }
@@ -129,21 +131,21 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn check_renewals(&self) -> Result<(), String> {
+    pub(super) fn check_renewals(&self) -> Verdict {
         for host in &self.hosts {
             let Some(process) = &host.process else {
                 continue;
             };
             let identity = process.own.identity();
-            if host.clock != Clock::Right || identity.source() == CertificateSource::Secret {
+            if host.clock != WallClock::Right || identity.source() == CertificateSource::Secret {
                 continue;
             }
 
             // An issuer renews itself, whatever the others do.
             let is_served = process.own.issuer().is_none()
-                && self.now < identity.not_after() + self.policy.grace
+                && self.time.now() < identity.not_after() + self.policy.grace
                 && self.healthy_issuer(process.own.chain()[0]).is_some();
-            if is_served && self.now >= identity.renewal_due() {
+            if is_served && self.time.now() >= identity.renewal_due() {
                 let status = process.renewal.status(&process.own);
                 return Err(format!(
                     "{} is overdue: {:?}",
@@ -154,7 +156,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn check_members(&self) -> Result<(), String> {
+    pub(super) fn check_members(&self) -> Verdict {
         for host in &self.hosts {
             let Some(process) = &host.process else {
                 continue;
@@ -176,11 +178,11 @@ impl World {
     }
 
     /// Lets one of the outsiders ask one issuer, as a member without a deny-list would pass it on.
-    pub(super) fn try_outsider(&mut self) -> Result<(), String> {
+    pub(super) fn try_outsider(&mut self) -> Verdict {
         let Some(&issuer) = self.issuers().first() else {
             return Ok(());
         };
-        if self.outsiders.is_empty() || self.rng.below(2) == 0 {
+        if self.outsiders.is_empty() || self.rng.one_in(2) {
             return Ok(());
         }
 
@@ -188,7 +190,7 @@ impl World {
         self.check_outsider(outsider, issuer)
     }
 
-    pub(super) fn check_outsider(&mut self, outsider: usize, issuer: usize) -> Result<(), String> {
+    pub(super) fn check_outsider(&mut self, outsider: usize, issuer: usize) -> Verdict {
         let (applicant, witnesses) = match &self.outsiders[outsider] {
             Outsider::Key { proof, witnesses } => (Applicant::renew(proof), witnesses.clone()),
             Outsider::Token(token) => (Applicant::join(token, None, None), None),
@@ -210,8 +212,11 @@ impl World {
 
         self.reload(issuer);
         let process = self.hosts[issuer].process.as_ref().unwrap();
-        let is_warning = |warning| matches!(warning, &Warning::BareFingerprints(_));
-        if process.reload_error.is_none() && !process.warnings.iter().any(is_warning) {
+        let has_warned = process
+            .warnings
+            .iter()
+            .any(|warning| matches!(warning, Warning::BareFingerprints(_)));
+        if process.reload_error.is_none() && !has_warned {
             return Err(format!("{name} signs for a denied key without a warning"));
         }
         Ok(())

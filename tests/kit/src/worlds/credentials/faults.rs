@@ -1,52 +1,100 @@
 //! What happens to the hosts, and what the operator does outside a rotation.
 
-#![allow(clippy::unwrap_used, reason = "a broken invariant fails the run")]
+use std::{mem, slice};
 
-use std::slice;
-
-use nodosum::{CertificateSource, Fingerprint, Identity, Secret};
+use nodosum::{CertificateSource, Fingerprint, Identity, Secret, unversioned::Rng};
 
 use super::{
-    check::Outsider,
-    host::{Clock, Disk, Host, Storage},
+    Root, Simulation, Verdict,
+    host::{Disk, Host, Storage, WallClock},
+    invariants::Outsider,
     pki::{self, Ca, CaDir, DAY},
-    world::{Root, World},
 };
+use crate::worlds::random::Draw as _;
 
 /// More hosts would only take longer.
 const MAX_HOSTS: usize = 5;
 
-impl World {
-    pub(super) fn happen(&mut self) -> Result<(), String> {
+#[derive(Debug, Clone, Copy)]
+enum Act {
+    Restart,
+    Stop,
+    SetClock,
+    AddMember,
+    AddIssuer,
+    Join,
+    LoseVolume,
+    Deny,
+    CloseToken,
+    LendSecret,
+    MisplaceCa,
+    RenewByHand,
+    BeginRotation,
+}
+
+impl Act {
+    fn draw(rng: &mut Rng) -> Self {
+        match rng.below(20) {
+            0..=3 => Self::Restart,
+            4 => Self::Stop,
+            5 | 6 => Self::SetClock,
+            7 => Self::AddMember,
+            8 => Self::AddIssuer,
+            9 | 10 => Self::Join,
+            11 => Self::LoseVolume,
+            12 => Self::Deny,
+            13 => Self::CloseToken,
+            14 => Self::LendSecret,
+            15 => Self::MisplaceCa,
+            16 | 17 => Self::RenewByHand,
+            _ => Self::BeginRotation,
+        }
+    }
+}
+
+impl Simulation {
+    /// Lets one random thing happen, which `rng` chooses.
+    pub(super) fn inject(&mut self, number: usize, rng: Rng) -> Verdict {
+        let background = mem::replace(&mut self.rng, rng);
+        let verdict = self.act(number);
+        self.rng = background;
+        verdict
+    }
+
+    fn act(&mut self, number: usize) -> Verdict {
         if self.hosts.len() < 2 {
+            self.log(format_args!("fault {number}: AddMember"));
             return self.add_member();
         }
+
         let index = self.rng.index(self.hosts.len());
-        if self.hosts[index].process.is_none() && self.rng.below(2) == 0 {
+        let name = &self.hosts[index].name;
+        if self.hosts[index].process.is_none() && self.rng.one_in(2) {
+            self.log(format_args!("fault {number}: Start at {name}"));
             return self.start_or_replace(index);
         }
 
-        match self.rng.below(20) {
-            0..=3 => {
-                self.restart(index)?;
-            }
-            4 => self.stop(index),
-            5 | 6 => self.set_clock(index),
-            7 => self.add_member()?,
-            8 => self.add_issuer()?,
-            9 | 10 => self.join()?,
-            11 => self.lose_volume(index)?,
-            12 => self.deny(index),
-            13 => self.close_token(),
-            14 => self.lend_secret(index)?,
-            15 => self.misplace_ca(index)?,
-            16 | 17 => self.renew_by_hand(),
-            _ => self.begin_rotation(),
+        let act = Act::draw(&mut self.rng);
+        self.log(format_args!("fault {number}: {act:?} at {name}"));
+        match act {
+            Act::Restart => self.restart(index)?,
+            Act::Stop => self.stop(index),
+            Act::SetClock => self.set_clock(index),
+            Act::AddMember => self.add_member()?,
+            Act::AddIssuer => self.add_issuer()?,
+            Act::Join => self.join()?,
+            Act::LoseVolume => self.lose_volume(index)?,
+            Act::Deny => self.deny(index),
+            Act::CloseToken => self.close_token(),
+            Act::LendSecret => self.lend_secret(index)?,
+            Act::MisplaceCa => self.misplace_ca(index)?,
+            Act::RenewByHand => self.renew_by_hand(),
+            Act::BeginRotation => self.begin_rotation(),
         }
         self.try_outsider()
     }
 
-    fn restart(&mut self, index: usize) -> Result<(), String> {
+    fn restart(&mut self, index: usize) -> Verdict {
         self.count("restarts");
         self.reload(index);
         self.check_warnings(index)?;
@@ -69,7 +117,7 @@ impl World {
     }
 
     /// Starts a host. The operator gives up one that does not start.
-    pub(super) fn start_or_replace(&mut self, index: usize) -> Result<(), String> {
+    pub(super) fn start_or_replace(&mut self, index: usize) -> Verdict {
         if !self.start(index)? {
             self.hosts.remove(index);
         }
@@ -81,7 +129,7 @@ impl World {
         self.hosts.len() < MAX_HOSTS && self.rotation.is_none()
     }
 
-    pub(super) fn add_member(&mut self) -> Result<(), String> {
+    pub(super) fn add_member(&mut self) -> Verdict {
         if !self.may_add() {
             return Ok(());
         }
@@ -102,8 +150,8 @@ impl World {
         let key = pki::new_key();
         // Some tools renew a certificate for the same key.
         let lifetime = self.policy.lifetime;
-        host.earlier = Some(ca.certify(name, &key, self.now - lifetime, lifetime));
-        let mut identity = ca.certify(name, &key, self.now, lifetime);
+        host.earlier = Some(ca.certify(name, &key, self.time.now() - lifetime, lifetime));
+        let mut identity = ca.certify(name, &key, self.time.now(), lifetime);
 
         // The host keeps the CAs that it trusts.
         let running = host.own().map(|own| own.identity());
@@ -113,7 +161,7 @@ impl World {
         host.store(&identity);
     }
 
-    pub(super) fn add_issuer(&mut self) -> Result<(), String> {
+    pub(super) fn add_issuer(&mut self) -> Verdict {
         let Root::Ca(ca) = &self.root else {
             return Ok(());
         };
@@ -127,7 +175,7 @@ impl World {
         self.start_or_replace(index)
     }
 
-    pub(super) fn join(&mut self) -> Result<(), String> {
+    fn join(&mut self) -> Verdict {
         let Some(token) = self.current_token() else {
             return Ok(());
         };
@@ -142,10 +190,13 @@ impl World {
     }
 
     fn set_clock(&mut self, index: usize) {
-        if let Some(wrong) = self.hosts.iter_mut().find(|it| it.clock != Clock::Right)
-            && self.rng.below(2) == 0
+        if let Some(wrong) = self
+            .hosts
+            .iter_mut()
+            .find(|it| it.clock != WallClock::Right)
+            && self.rng.one_in(2)
         {
-            wrong.clock = Clock::Right;
+            wrong.clock = WallClock::Right;
             return;
         }
 
@@ -153,13 +204,13 @@ impl World {
         let index = self.issuers().first().copied().unwrap_or(index);
         self.count("wrong_clocks");
         self.hosts[index].clock = match self.rng.below(3) {
-            0 => Clock::Behind(self.rng.between(DAY / 24, 20 * DAY)),
-            1 => Clock::Ahead(self.rng.between(DAY / 24, DAY)),
-            _ => Clock::Ahead(self.rng.between(DAY, 500 * DAY)),
+            0 => WallClock::Behind(self.rng.between(DAY / 24, 20 * DAY)),
+            1 => WallClock::Ahead(self.rng.between(DAY / 24, DAY)),
+            _ => WallClock::Ahead(self.rng.between(DAY, 500 * DAY)),
         };
     }
 
-    fn lose_volume(&mut self, index: usize) -> Result<(), String> {
+    fn lose_volume(&mut self, index: usize) -> Verdict {
         if self.rotation.is_some() {
             return Ok(());
         }
@@ -167,7 +218,7 @@ impl World {
         self.stop(index);
 
         let host = &mut self.hosts[index];
-        if self.rng.below(2) == 0 {
+        if self.rng.one_in(2) {
             host.disk.stored = None;
             host.disk.trusted = None;
         } else {
@@ -232,15 +283,19 @@ impl World {
     }
 
     fn apply_list(&mut self) {
-        let known = self.hosts.iter().filter_map(Host::own);
-        let known: Vec<Identity> = known.map(|own| own.identity().clone()).collect();
+        let known: Vec<Identity> = self
+            .hosts
+            .iter()
+            .filter_map(Host::own)
+            .map(|own| own.identity().clone())
+            .collect();
         for host in &mut self.hosts {
             host.apply(&self.list, &known);
         }
     }
 
     /// A host trusts a secret for a moment, as after the move to a CA.
-    fn lend_secret(&mut self, index: usize) -> Result<(), String> {
+    fn lend_secret(&mut self, index: usize) -> Verdict {
         let host = &self.hosts[index];
         if host.process.is_none() || !host.disk.secrets.is_empty() || host.disk.ca.is_some() {
             return Ok(());
@@ -256,7 +311,7 @@ impl World {
     }
 
     /// The operator gives an issuer a new CA without round 1, and takes that back after a renewal and a restart.
-    fn misplace_ca(&mut self, index: usize) -> Result<(), String> {
+    fn misplace_ca(&mut self, index: usize) -> Verdict {
         let host = &mut self.hosts[index];
         let Some(right) = host.disk.ca.clone() else {
             return Ok(());
@@ -267,7 +322,7 @@ impl World {
         }
 
         let mut cas = right.cas.clone();
-        cas.insert(0, Ca::new(self.now, 3_000 * DAY));
+        cas.insert(0, Ca::new(self.time.now(), 3_000 * DAY));
         host.disk.ca = Some(CaDir::new(&cas));
         self.stop(index);
         if !self.start(index)? {
@@ -294,7 +349,7 @@ impl World {
             }
 
             let identity = host.own().unwrap().identity();
-            let is_due = self.now >= identity.renewal_due();
+            let is_due = self.time.now() >= identity.renewal_due();
             if is_due && identity.source() == CertificateSource::Manual && self.rotation.is_none() {
                 self.count("hand_renewals");
                 self.certify(index, &ca);

@@ -1,0 +1,45 @@
+//! The random choices that several worlds make.
+
+use std::time::Duration;
+
+use nodosum::unversioned::Rng;
+
+use crate::sim::Seeded;
+
+pub(super) trait Draw {
+    /// Returns true once in `times` calls, on average.
+    fn one_in(&mut self, times: u64) -> bool;
+
+    /// Returns one of `choices`. A choice that occurs twice is twice as likely.
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T;
+
+    /// Returns a uniformly distributed time.
+    fn up_to(&mut self, max: Duration) -> Duration;
+}
+
+impl Draw for Rng {
+    fn one_in(&mut self, times: u64) -> bool {
+        self.below(times) == 0
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.index(choices.len())]
+    }
+
+    fn up_to(&mut self, max: Duration) -> Duration {
+        self.between(Duration::ZERO, max)
+    }
+}
+
+impl Seeded {
+    /// Returns the generator for all choices of one fault, or `None` if the script lacks that fault.
+    ///
+    /// Each fault has its own generator, so that it stays the same when the shrinker removes others.
+    pub(super) fn fault_rng(&self, number: usize) -> Option<Rng> {
+        if !self.has_fault(number) {
+            return None;
+        }
+        let mut mixer = Rng::new(Rng::new(self.seed).u64() ^ number as u64);
+        Some(Rng::new(mixer.u64()))
+    }
+}
