@@ -1,20 +1,31 @@
-//! Plays transcripts of small clusters to test the membership code. Each test plays one transcript
-//! several times, with different random numbers.
+//! Tests membership with the transcripts of small clusters in `tests/scenarios/swim`.
 
-use kit::worlds::transcript;
+use std::fs;
 
-/// The number of times that each transcript is played. The random numbers differ each time. So a
-/// test cannot pass only because the events came in a lucky order.
+use kit::{
+    sim::campaign::{self, Plan},
+    worlds::transcript::Transcript,
+};
+
+/// Each transcript is played with this many seeds, so that it cannot pass by a lucky order of events.
 const SEEDS: u64 = 12;
 
-macro_rules! stories {
+#[track_caller]
+fn assert_passes(name: &str, text: &str) {
+    let report = campaign::run(&Transcript { name, text }, &Plan::new(0..SEEDS), &|_| {});
+    if let Some((seed, why)) = report.violations.first_key_value() {
+        panic!("seed {seed}: {why}");
+    }
+}
+
+/// Makes a test of each transcript, and one that finds transcripts which are missing from the list.
+macro_rules! transcripts {
     ($($name:ident)*) => {
         $(
             #[test]
             fn $name() {
-                let file = concat!(stringify!($name), ".txt");
                 let text = include_str!(concat!("../scenarios/swim/", stringify!($name), ".txt"));
-                (0..SEEDS).for_each(|seed| transcript::play(file, text, seed));
+                assert_passes(concat!(stringify!($name), ".txt"), text);
             }
         )*
 
@@ -22,7 +33,7 @@ macro_rules! stories {
         fn every_transcript_is_played() {
             let played = [$(concat!(stringify!($name), ".txt")),*];
             let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/swim");
-            for entry in std::fs::read_dir(directory).unwrap() {
+            for entry in fs::read_dir(directory).unwrap() {
                 let name = entry.unwrap().file_name().into_string().unwrap();
                 assert!(played.contains(&name.as_str()), "{name} is not played");
             }
@@ -30,7 +41,7 @@ macro_rules! stories {
     };
 }
 
-stories! {
+transcripts! {
     nodes_that_join_one_seed_see_each_other
     a_crash_is_known_everywhere_within_the_bound
     a_crash_among_ten_is_confirmed_and_known_soon
