@@ -1,4 +1,4 @@
-//! Transcripts of small clusters. The simulator in `tests/support/sim/leases` plays random faults.
+//! Transcripts of small clusters. The simulator in `tests/kit/src/worlds/leases` plays random faults.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tests for the limits, the counters and the answers of a single [`Swim`]. The tests in `tests/swim_scenarios.rs` do
+//! Tests for the limits, the counters and the answers of a single [`Swim`]. The tests in `tests/scenarios/swim` do
 //! not show these details.
 
 use std::net::SocketAddr;

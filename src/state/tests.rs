@@ -1,4 +1,4 @@
-//! Tests of maps and deltas, and transcripts of a replicator with hand-made peers. `tests/support/sim/state` plays
+//! Tests of maps and deltas, and transcripts of a replicator with hand-made peers. `tests/kit/src/worlds/state` plays
 //! whole clusters.
 
 #![expect(clippy::disallowed_methods, reason = "virtual time begins somewhere")]

@@ -1,4 +1,4 @@
-//! Transcripts of one node, `n1`, with hand-made peers. `tests/support/sim/completeness.rs` has the rules for whole
+//! Transcripts of one node, `n1`, with hand-made peers. `tests/kit/src/worlds/cluster` has the rules for whole
 //! clusters.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};

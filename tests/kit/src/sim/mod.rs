@@ -11,7 +11,6 @@ pub mod campaign;
 mod clock;
 pub(crate) mod network;
 pub mod planted;
-pub(crate) mod queue;
 pub mod shrink;
 pub(crate) mod signatures;
 mod tally;
