@@ -32,9 +32,9 @@ use nodosum::{
 use parking_lot::Mutex;
 
 use super::{
+    liveness::stopped,
     protocol::{AppCommand, Registration, Traffic, read_command, read_payload},
     replies::{Call, Reply},
-    watch::stopped,
 };
 use crate::print::{Deadline, Failure, cannot, clock::now};
 

@@ -24,7 +24,7 @@ use super::{
     holder::{self, VOTERS_TIMEOUT},
     jobs::Jobs,
     lock,
-    protocol::{self, Command, Envelope, LogChange},
+    protocol::{self, Command, Envelope, LogChange, duration},
     replies::{Delivery, Keys, NodeError, Owners, Reply, Tags},
     socket::is_gone,
     state::{self, HeldKeys},
@@ -36,7 +36,7 @@ use super::{
 use crate::{
     print::{Deadline, Exit, Failure, clock::dates},
     serve::{logging, settings},
-    values::{MAX_TIMEOUT, log_filter},
+    values::log_filter,
 };
 
 /// Executes the command of `request`, and writes the answer to the socket of `reader`. The outer error means that the command has
@@ -355,13 +355,6 @@ fn log(node: &Node) -> Result<Reply, Failure> {
         .ok_or_else(|| Failure::failed("this node has no logger"))
 }
 
-pub(super) fn duration(seconds: f64) -> Result<Duration, Failure> {
-    Duration::try_from_secs_f64(seconds)
-        .ok()
-        .filter(|duration| *duration <= MAX_TIMEOUT)
-        .ok_or_else(|| Failure::usage(format!("{seconds} is not a valid timeout in seconds")))
-}
-
 impl From<CommandError> for Failure {
     fn from(error: CommandError) -> Self {
         use CommandError as E;
@@ -420,17 +413,4 @@ fn set_log(change: LogChange) -> Result<(), Failure> {
         None => log::info!(target: "admin", "log filter reset"),
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_finite_time_outs_of_at_most_a_day_are_taken() {
-        assert_eq!(duration(0.25).unwrap(), Duration::from_millis(250));
-        for bad in [-1.0, f64::NAN, f64::INFINITY, 1e300, 86_401.0] {
-            assert!(duration(bad).is_err(), "{bad} was taken");
-        }
-    }
 }

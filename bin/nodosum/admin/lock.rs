@@ -9,13 +9,11 @@ use nodosum::{Lease, LeaseError, Node};
 use super::{
     jobs::{Jobs, Phase},
     lines::Lines,
+    liveness::has_stopped,
     protocol::{LockReply, LockRequest, RELEASE_TIMEOUT},
     socket::is_gone,
 };
-use crate::{
-    print::{Deadline, Failure, cannot, clock::uptime},
-    serve::run::has_stopped,
-};
+use crate::print::{Deadline, Failure, cannot, clock::uptime};
 
 /// How often the thread of a waiting client looks whether the client is still there, and what it waits for. A grant
 /// wakes the thread at once.

@@ -9,7 +9,8 @@
 //! - [`seats`] limits the number of clients.
 //! - [`commands`] executes the requests. [`lock`], [`holder`] and [`wait`] serve those that take long.
 //! - [`application`] makes a client an application of the node, [`watch`] follows members and user events, and
-//!   [`state`] serves the shared state.
+//!   [`state`] serves the shared state. [`views`] paces the clients that follow.
+//! - [`liveness`] notices that the node has stopped or left.
 //! - [`jobs`] lets the jobs of `nodosum lock` end before the node stops.
 //! - [`trust`] collects what the members say about their certificates.
 //! - [`waiting`] answers while the node has no certificate yet.
@@ -24,6 +25,7 @@ pub(crate) mod explanation;
 mod holder;
 mod jobs;
 pub(crate) mod lines;
+pub(crate) mod liveness;
 mod lock;
 pub(crate) mod protocol;
 pub(crate) mod replies;
@@ -33,6 +35,7 @@ pub(crate) mod socket;
 mod state;
 mod streams;
 pub(crate) mod trust;
+mod views;
 mod wait;
 pub(crate) mod waiting;
 mod watch;

@@ -26,7 +26,11 @@ use std::{
 use nodosum::{Node, NodeId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{args::Conditions, print::clock::Uptime};
+use crate::{
+    args::Conditions,
+    print::{Failure, clock::Uptime},
+    values::MAX_TIMEOUT,
+};
 
 pub(crate) const VERSION: u32 = 1;
 
@@ -419,9 +423,25 @@ fn too_long(longest: u64) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, why)
 }
 
+/// Converts a number of seconds in a request.
+pub(super) fn duration(seconds: f64) -> Result<Duration, Failure> {
+    Duration::try_from_secs_f64(seconds)
+        .ok()
+        .filter(|duration| *duration <= MAX_TIMEOUT)
+        .ok_or_else(|| Failure::usage(format!("{seconds} is not a valid timeout in seconds")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_finite_time_outs_of_at_most_a_day_are_taken() {
+        assert_eq!(duration(0.25).unwrap(), Duration::from_millis(250));
+        for bad in [-1.0, f64::NAN, f64::INFINITY, 1e300, 86_401.0] {
+            assert!(duration(bad).is_err(), "{bad} was taken");
+        }
+    }
 
     #[test]
     fn every_command_survives_the_line() {

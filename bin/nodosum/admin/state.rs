@@ -16,23 +16,17 @@ use parking_lot::{Condvar, Mutex};
 
 use super::{
     application::HANDOVER_TIMEOUT,
-    commands::duration,
-    protocol::{HoldCommand, StateEdit, StateSelection, read_command, read_payload},
+    liveness::{await_join, check_membership, stopped},
+    protocol::{HoldCommand, StateEdit, StateSelection, duration, read_command, read_payload},
     replies::{Entry, Reply},
     socket::is_gone,
     streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
-    watch::{MIN_VIEW_INTERVAL, await_join, check_membership, stopped},
+    views::{FLICKER_TIMEOUT, FOLLOWER_SYNC_TIMEOUT, MIN_VIEW_INTERVAL, in_steady_words},
 };
 use crate::print::{Deadline, Exit, Failure, cannot};
 
-/// How long a client waits for a complete view. After that, it gets what the node has. A follower acts on its first view,
-/// and so waits longer than a person does.
+/// How long a client that does not follow waits for a complete view. After that, it gets what the node has.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
-pub(super) const FOLLOWER_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long a follower's next view waits if it has become incomplete. That passes within a few round trips when a member
-/// joins, restarts or dies.
-pub(super) const FLICKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes the selected entries. With `follow`, also writes each change, until the node leaves or the client
 /// disconnects.
@@ -126,12 +120,6 @@ fn place_of(change: &StateChange) -> (&NodeId, &str) {
         StateChange::Set(entry) => (&entry.node, &entry.key),
         StateChange::Removed { node, key } => (node, key),
     }
-}
-
-/// Returns why a view is incomplete. An earlier reason keeps its words, because new ones would make a new view.
-pub(super) fn in_steady_words(earlier: Option<String>, now: Option<Incomplete>) -> Option<String> {
-    let why = now?;
-    Some(earlier.unwrap_or_else(|| why.to_string()))
 }
 
 fn write_changes(

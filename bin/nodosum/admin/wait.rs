@@ -4,11 +4,13 @@ use std::{os::unix::net::UnixStream, thread, time::Duration};
 
 use nodosum::{NoContact, Node, NotReady, Ready, VoterState};
 
-use super::socket::is_gone;
+use super::{
+    liveness::{has_stopped, stopped},
+    socket::is_gone,
+};
 use crate::{
     args::Conditions,
     print::{Deadline, Exit, Failure, duration, plural},
-    serve::run::has_stopped,
 };
 
 /// How often the node checks the conditions.
@@ -34,7 +36,7 @@ pub(super) fn wait(
         thread::sleep(CHECK_INTERVAL.min(deadline.remaining()));
         // If the client has disconnected, nobody reads the text.
         if has_stopped(node) || is_gone(client) {
-            return Err(Failure::unreachable("the node has stopped"));
+            return Err(stopped());
         }
     }
 }

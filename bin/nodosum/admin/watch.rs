@@ -4,24 +4,19 @@ use std::{io, os::unix::net::UnixStream, thread, time::Duration};
 
 use crossbeam_channel::RecvTimeoutError;
 use nodosum::{
-    EventKind, Events, Incomplete, NoContact, Node, NotReady, Ready,
+    EventKind, Events, Incomplete, NoContact, Node,
     program::json::{self, SCHEMA},
 };
 
 use super::{
+    liveness::{await_join, check_membership, stopped},
     protocol::Senders,
     replies::{MemberView, Reply, WatchedMember},
     socket::is_gone,
-    state::{FLICKER_TIMEOUT, FOLLOWER_SYNC_TIMEOUT, in_steady_words},
     streams::{DISCONNECT_CHECK_INTERVAL, write_reply},
+    views::{FLICKER_TIMEOUT, FOLLOWER_SYNC_TIMEOUT, MIN_VIEW_INTERVAL, in_steady_words},
 };
-use crate::{
-    print::{Deadline, Failure, cannot},
-    serve::run::has_stopped,
-};
-
-/// The shortest time between two views for one client. It bounds the work that a storm of changes causes.
-pub(super) const MIN_VIEW_INTERVAL: Duration = Duration::from_millis(10);
+use crate::print::{Deadline, Failure, cannot};
 
 /// Some changes of the members have no event, such as new tags of this node, or a dead member that is forgotten.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -140,32 +135,4 @@ fn subscribe(node: &Node) -> Result<Events, Failure> {
     check_membership(node)?;
     // The seats of followers are fewer than the subscribers that a node allows.
     Ok(node.events())
-}
-
-/// Waits until the node has tried to join. Until then it knows only itself, and a client that acted on that view would
-/// take all other members for gone.
-pub(super) fn await_join(node: &Node, client: &UnixStream) -> Result<(), Failure> {
-    loop {
-        match node.wait_ready(Ready::Started, DISCONNECT_CHECK_INTERVAL) {
-            Ok(()) => return Ok(()),
-            Err(NotReady::Timeout { .. }) if !is_gone(client) => {}
-            // If the client has disconnected, nobody reads the text.
-            Err(_) => return Err(stopped()),
-        }
-    }
-}
-
-/// Fails if the node is no longer a member. It then loses sight of the others, although they are still there.
-pub(super) fn check_membership(node: &Node) -> Result<(), Failure> {
-    if has_stopped(node) {
-        return Err(stopped());
-    }
-    if node.status().leaving {
-        return Err(Failure::unreachable("the node has left the cluster"));
-    }
-    Ok(())
-}
-
-pub(super) fn stopped() -> Failure {
-    Failure::unreachable("the node has stopped")
 }

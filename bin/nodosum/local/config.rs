@@ -13,10 +13,7 @@ use crate::{
     args::{Config, ConfigFormat, ConfigShow, Run},
     local::tls,
     print::{Exit, Failure, clean, join, note, print},
-    serve::{
-        config_file, configure, credentials, lists,
-        settings::{self, Setting},
-    },
+    serve::{config_file, configure, credentials, flags::Setting, hints, lists, settings},
 };
 
 pub(crate) fn run(args: &Config) -> Result<Exit, Failure> {
@@ -80,7 +77,7 @@ fn describe_identity(run: &Run) -> Result<String, Failure> {
     if let Plan::Start(own, Step::TryRenewal) = &decision.plan {
         own.identity()
             .check(Timestamp::now().into())
-            .map_err(|error| configure::start_failure(error.into()))?;
+            .map_err(|error| hints::start_failure(error.into()))?;
     }
     Ok(credentials::describe(&decision.plan))
 }

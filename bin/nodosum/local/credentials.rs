@@ -7,7 +7,10 @@ use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 use crate::{
     args::{self, TokenCreate},
-    local::tls::{self, ca_failure, load_authority},
+    local::{
+        authority::load_authority,
+        tls::{self, ca_failure},
+    },
     print::{Exit, Failure, cannot, join, note, print, until},
     serve::credentials::{date, enroll_failure},
 };

@@ -1,5 +1,6 @@
 //! Commands that need no running node.
 
+pub(crate) mod authority;
 pub(crate) mod bench;
 pub(crate) mod config;
 pub(crate) mod credentials;

@@ -15,13 +15,12 @@ use std::{
 use nodosum::{
     NodeId,
     ca::{CaError, CertificateAuthority},
-    program::{pem, read_file},
 };
 
 use crate::{
     args::{Ca, CaCreate, Cert, CertCreate, Tls},
     ask::trust,
-    local::inspect,
+    local::{authority::load_authority, inspect},
     print::{Exit, Failure, cannot, clean, note, print},
 };
 
@@ -65,30 +64,6 @@ fn create_certificate(args: &CertCreate) -> Result<Exit, Failure> {
         "hint: next 'nodosum run --tls-dir {out}'; to join other hosts, add --bind IP:PORT --seed HOST:PORT"
     ));
     Ok(Exit::Done)
-}
-
-pub(crate) fn load_authority(dir: &Path) -> Result<CertificateAuthority, Failure> {
-    let key_path = dir.join("ca.key");
-    let certificate_path = dir.join("ca.pem");
-    let key = read_pem(&key_path, true)?;
-    let certificate = read_pem(&certificate_path, false)?;
-
-    CertificateAuthority::from_pem(&certificate, &key).map_err(|error| {
-        let path = match error {
-            CaError::Malformed { what: "key", .. } => &key_path,
-            CaError::Malformed { .. } => &certificate_path,
-            _ => dir,
-        };
-        Failure::configuration(format!("{}: {error}", path.display()))
-            .hint("'nodosum tls inspect DIR' shows the CA; docs/IDENTITIES.md says what it needs, and how to replace it")
-    })
-}
-
-/// Reads a PEM file, and returns it in the strict form, which every version of nodosum reads completely.
-fn read_pem(path: &Path, is_key: bool) -> Result<String, Failure> {
-    let bytes = read_file(path, is_key).map_err(Failure::configuration)?;
-    pem::normalize(&bytes)
-        .map_err(|why| Failure::configuration(format!("{}: {why}", path.display())))
 }
 
 /// Issues a certificate for `node`. Writes the certificate, its key and the certificate of the authority to the

@@ -14,8 +14,8 @@ use crate::{
     args::{Run, variable},
     print::{Failure, clean, note},
     serve::{
+        flags::{Setting, check_values, flags, is_many},
         logging::between_lines,
-        settings::{Setting, check_values, flags, is_many},
     },
 };
 

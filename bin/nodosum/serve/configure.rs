@@ -1,54 +1,24 @@
-//! Passes the settings of `nodosum run` to a new node. Also adds hints to the errors that can occur when a node starts.
+//! Passes the settings of `nodosum run` to a new node.
 
-use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr};
+use std::{collections::BTreeSet, net::SocketAddr};
 
-use jiff::Timestamp;
 use nodosum::{
-    Builder, IdentityError, Node, NodeId, StartError,
+    Builder, Node, NodeId,
     credentials::{Credentials, Plan},
     program::is_here,
 };
-use rustix::process::geteuid;
 
 use crate::{
     args::Run,
-    local::tls::load_authority,
+    local::authority::load_authority,
     print::Failure,
     serve::{
         credentials,
+        hints::start_failure,
         lists::{denied_of, seeds_of},
     },
     values::check_tags,
 };
-
-pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
-                                          ('nodosum tls ca create' creates the CA), and put it there";
-
-/// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or key.
-pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
-    match error {
-        IdentityError::Read { source, .. } if source.kind() == ErrorKind::NotFound => {
-            NEW_CERTIFICATE
-        }
-        IdentityError::Read { .. } | IdentityError::KeyReadable { .. } => {
-            "give the files to the node's user, and node.key the mode 0600"
-        }
-        IdentityError::Validity { .. } => {
-            "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
-        }
-        IdentityError::Untrusted { .. } => {
-            "ca.pem needs the CA, and node.pem the intermediate certificates after its own; 'nodosum tls inspect FILE' \
-             shows the ids of the CAs; if the CA has been replaced, the node needs a new certificate"
-        }
-        IdentityError::Denied { .. } => {
-            "remove its line from denied_file, or give the node a new certificate with a new key"
-        }
-        IdentityError::Contradiction { .. } | IdentityError::OtherCluster { .. } => {
-            "correct the setting; or, to make this host another node, stop it and empty tls_dir and state_dir"
-        }
-        _ => "docs/IDENTITIES.md lists the requirements, under 'Certificates of another CA'",
-    }
-}
 
 /// Returns an error if two settings contradict each other. Also returns an error if the settings advertise an address
 /// that other nodes cannot reach, such as `0.0.0.0`. The whole cluster would otherwise learn the wrong address.
@@ -191,49 +161,6 @@ pub(crate) fn configure(
     Ok(builder.voters(voters).seeds(args.seeds.iter().chain(seeds)))
 }
 
-pub(crate) fn start_failure(error: StartError) -> Failure {
-    let message = error.to_string();
-    match error {
-        // The certificate has expired or is not valid yet, or the clock of this machine is wrong. The hint shows the
-        // time of the clock, so that the user can find the reason.
-        StartError::Identity(IdentityError::Validity { .. }) => {
-            let now = Timestamp::now();
-            let hint = format!(
-                "the clock here says {now:.3}: set it, or renew the certificate, by hand or through an issuer that runs"
-            );
-            Failure::configuration(message).hint(hint)
-        }
-        StartError::StateDir { .. } => Failure::configuration(message).hint(format!(
-            "choose another --state-dir DIR, where user {} can write, for this node alone",
-            geteuid().as_raw()
-        )),
-        StartError::Identity(_)
-        | StartError::Enroll(_)
-        | StartError::Config(_)
-        | StartError::Tls(_) => Failure::configuration(message),
-        StartError::Bind {
-            purpose, source, ..
-        } => {
-            let flag = match purpose {
-                "gossip" => "--gossip-bind",
-                "HTTP" => "--http",
-                _ => "--bind",
-            };
-            let why = match source.kind() {
-                ErrorKind::AddrInUse => "is another node running?",
-                ErrorKind::AddrNotAvailable => {
-                    "no interface of this host has this address (yet); 'ip address' lists them;"
-                }
-                ErrorKind::PermissionDenied => "ports below 1024 are for root;",
-                _ => "see 'nodosum doctor', or",
-            };
-            Failure::failed(message).hint(format!("{why} choose another {flag} IP:PORT"))
-        }
-        // The arm `_` also handles variants that later versions of the library add.
-        _ => Failure::failed(message),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
@@ -288,30 +215,6 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_answered_with_the_flag_that_chose_it() {
-        for (purpose, flag) in [
-            ("QUIC", "--bind"),
-            ("gossip", "--gossip-bind"),
-            ("HTTP", "--http"),
-        ] {
-            let addr = ([127, 0, 0, 1], 7_946).into();
-            for (kind, why) in [
-                (ErrorKind::AddrInUse, "is another node running? "),
-                (ErrorKind::AddrNotAvailable, "no interface of this host"),
-            ] {
-                let failure = start_failure(StartError::Bind {
-                    purpose,
-                    addr,
-                    source: kind.into(),
-                });
-                let hint = failure.hint.unwrap();
-                assert!(hint.starts_with(why), "{hint}");
-                assert!(hint.contains(&format!(" {flag} IP:PORT")), "{hint}");
-            }
-        }
-    }
-
-    #[test]
     fn an_address_that_others_cannot_use_is_named_if_there_are_others() {
         let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
         let (loopback, elsewhere) = (addr("127.0.0.1:7946"), addr("192.0.2.1:7946"));
@@ -324,31 +227,5 @@ mod tests {
         // Behind NAT, the advertised address need not be an address of this host.
         assert_eq!(mend(addr("0.0.0.0:7946"), elsewhere, elsewhere), "");
         assert!(mend(elsewhere, elsewhere, elsewhere).starts_with("bring the address back"));
-    }
-
-    #[test]
-    fn only_a_certificate_that_is_missing_has_to_be_made() {
-        let hint = |kind: ErrorKind| {
-            let path = "node.key".to_owned();
-            identity_hint(&IdentityError::Read {
-                path,
-                source: kind.into(),
-            })
-        };
-        assert!(hint(ErrorKind::NotFound).starts_with("create one"));
-        assert!(hint(ErrorKind::PermissionDenied).starts_with("give the files"));
-    }
-
-    #[test]
-    fn a_clock_that_is_behind_is_told_and_the_unit_tries_again() {
-        let failure = start_failure(StartError::Identity(IdentityError::Validity {
-            name: "n1".to_owned(),
-            problem: "is not valid before noon".to_owned(),
-        }));
-        assert_eq!(failure.exit, Exit::Configuration);
-        let hint = failure.hint.unwrap();
-        assert!(hint.starts_with("the clock here says 20"), "{hint}");
-        let unit = include_str!("../../../docs/deployment/nodosum.service");
-        assert!(unit.contains("\nRestart=on-failure\n") && !unit.contains("RestartPrevent"));
     }
 }

@@ -25,10 +25,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     admin::socket::shared_group,
     args::Run,
-    local::tls::load_authority,
+    local::authority::load_authority,
     print::{Failure, until},
     serve::{
-        configure::{NEW_CERTIFICATE, identity_hint, start_failure},
+        hints::{NEW_CERTIFICATE, identity_hint, start_failure},
         lists::deny_list_of,
     },
 };

@@ -3,6 +3,8 @@
 pub(crate) mod config_file;
 pub(crate) mod configure;
 pub(crate) mod credentials;
+pub(crate) mod flags;
+pub(crate) mod hints;
 pub(crate) mod limits;
 pub(crate) mod lists;
 pub(crate) mod log_writer;

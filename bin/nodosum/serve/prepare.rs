@@ -18,8 +18,9 @@ use crate::{
     args::Run,
     print::{Deadline, Failure},
     serve::{
-        configure::{check_combination, configure, start_failure},
+        configure::{check_combination, configure},
         credentials::{self, dir_for_new, enroll_failure},
+        hints::start_failure,
         lists::seeds_of,
         notify::Notify,
         settings::{self, Settings},

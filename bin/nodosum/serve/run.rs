@@ -17,18 +17,17 @@
 //! [`upkeep`](crate::serve::upkeep). When the user stops the command, the node leaves the cluster and shuts down. If
 //! the node stops by itself, the command fails.
 
-use std::{fs, net::SocketAddr, path::Path, time::Duration};
+use std::{fs, net::SocketAddr, path::Path};
 
 use crossbeam_channel::{after, select};
 use jiff::Timestamp;
-use nodosum::{
-    App, Builder, Node, NodeId, NotReady, Ready, RegisterError, StartError, program::json,
-};
+use nodosum::{App, Builder, Node, NodeId, RegisterError, StartError, program::json};
 use serde::Serialize;
 use signal_hook::consts::signal::SIGHUP;
 
 use crate::{
     admin::{
+        liveness::has_stopped,
         server::Server,
         socket::{Bound, bind, place},
     },
@@ -36,7 +35,7 @@ use crate::{
     ask::status,
     print::{Exit, Failure, cannot},
     serve::{
-        configure::start_failure,
+        hints::start_failure,
         logging,
         notify::Notify,
         prepare::{Prepared, prepare},
@@ -197,12 +196,6 @@ fn run_until_stopped(node: &Node, signals: &Signals, upkeep: &mut Upkeep) -> Exi
     }
     log::error!(target: "node", node:% = node.id(); "the node stopped unexpectedly");
     Exit::Failed
-}
-
-/// Returns true if the node has stopped, by itself or because somebody has stopped it.
-pub(crate) fn has_stopped(node: &Node) -> bool {
-    let started = node.wait_ready(Ready::Started, Duration::ZERO);
-    matches!(started, Err(NotReady::Failed(_) | NotReady::Stopped))
 }
 
 /// Forbids core dumps of this process, because its memory contains keys.

@@ -27,8 +27,7 @@ use std::{
 };
 
 use clap::{
-    Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, builder::ValueParser,
-    parser::ValueSource,
+    Arg, ArgMatches, Command, FromArgMatches as _, builder::ValueParser, parser::ValueSource,
 };
 
 use nodosum::program::redact;
@@ -38,7 +37,13 @@ use serde::{Deserialize, Serialize};
 use crate::{
     args::{self, Run},
     print::Failure,
-    serve::{config_file, credentials::Concern, limits::Limits, logging, variables},
+    serve::{
+        config_file,
+        credentials::Concern,
+        flags::{Setting, check_values, flags, is_many, reason},
+        limits::Limits,
+        logging, variables,
+    },
 };
 
 /// All settings of a node. `run` contains the parsed values, and `rows` contains the same values as text. The rows have
@@ -74,30 +79,6 @@ impl Settings {
             }
         }
         changed
-    }
-}
-
-/// One setting, as text. The same type holds the entries that are read from the configuration file and from environment
-/// variables.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Setting {
-    pub(crate) key: String,
-    pub(crate) values: Vec<String>,
-    /// True if the setting accepts several values.
-    pub(crate) many: bool,
-    /// The place where the value comes from, such as `--bind`, `NODOSUM_BIND`, `nodosum.toml:3` or `default`. `unset`
-    /// if the setting has no value.
-    pub(crate) origin: String,
-}
-
-impl Setting {
-    pub(crate) fn new(arg: &Arg, origin: String, values: Vec<String>) -> Self {
-        Self {
-            key: arg.get_id().to_string(),
-            values,
-            many: is_many(arg),
-            origin,
-        }
     }
 }
 
@@ -289,50 +270,6 @@ fn setting(arg: &Arg, matches: &ArgMatches, entries: &[Setting]) -> Setting {
 
 fn is_path(arg: &Arg) -> bool {
     arg.get_value_parser().type_id() == ValueParser::path_buf().type_id()
-}
-
-pub(crate) fn is_many(arg: &Arg) -> bool {
-    matches!(arg.get_action(), ArgAction::Append)
-}
-
-/// Returns the flags of all settings, in the order of the help text. The id of a flag is also its key in the
-/// configuration file: `gossip_bind` for `--gossip-bind`, and `seeds` for `--seed`, which accepts several values.
-pub(crate) fn flags() -> Vec<Arg> {
-    args::command()
-        .find_subcommand("run")
-        .expect("run is a command")
-        .get_arguments()
-        .filter(|arg| !matches!(arg.get_id().as_str(), "config" | "color" | "help"))
-        .cloned()
-        .collect()
-}
-
-/// Returns `values` if they are valid for the flag `arg`. Otherwise, this function returns an error message.
-pub(crate) fn check_values(arg: &Arg, values: Vec<String>) -> Result<Vec<String>, String> {
-    let long = arg.get_long().unwrap_or_default();
-    let flags = values.iter().map(|value| format!("--{long}={value}"));
-    let line = ["nodosum".to_owned(), "run".to_owned()];
-    match args::command().try_get_matches_from(line.into_iter().chain(flags)) {
-        Ok(_) => Ok(values),
-        Err(error) => Err(reason(&error)),
-    }
-}
-
-/// Returns the error message of clap in one line. Removes the name of the flag from the message, because the value can
-/// also come from a file.
-fn reason(error: &clap::Error) -> String {
-    let text = error.to_string();
-    let lines = text.lines().take_while(|line| !line.is_empty());
-    let message = lines.map(str::trim).collect::<Vec<_>>().join(" ");
-    let message = message.strip_prefix("error: ").unwrap_or(&message);
-
-    match message.split_once(" for '--") {
-        Some((before, flag)) => {
-            let after = flag.split_once('\'').map_or("", |(_, after)| after);
-            format!("{before}{after}")
-        }
-        None => message.to_owned(),
-    }
 }
 
 /// The current settings of the node in this process. `nodosum debug bundle` requests these settings from the node.

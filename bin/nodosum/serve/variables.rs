@@ -7,7 +7,7 @@ use clap::Arg;
 use crate::{
     args::variable,
     print::clean,
-    serve::{config_file::nearest, settings::flags},
+    serve::{config_file::nearest, flags::flags},
 };
 
 /// The variables that are no settings, but have a meaning: for the node, for its build, or for a job of `nodosum lock`.

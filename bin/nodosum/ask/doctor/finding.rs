@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     print::{Failure, Paint, clean, duration, join, plural},
-    serve::{configure::NEW_CERTIFICATE, credentials::Concern},
+    serve::{credentials::Concern, hints::NEW_CERTIFICATE},
 };
 
 pub(super) const CERTIFICATE: &str = "certificate";

@@ -30,8 +30,9 @@ use crate::{
     args::{Admin, Doctor, Run, TextOrJson},
     print::{Exit, Failure, Paint, print, until},
     serve::{
-        configure::{check_settings, identity_hint, wrong_address},
+        configure::{check_settings, wrong_address},
         credentials,
+        hints::identity_hint,
         lists::read_seeds,
         settings,
     },

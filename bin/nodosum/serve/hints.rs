@@ -1,0 +1,137 @@
+//! Adds hints to the errors that can occur when a node starts.
+
+use std::io::ErrorKind;
+
+use jiff::Timestamp;
+use nodosum::{IdentityError, StartError};
+use rustix::process::geteuid;
+
+use crate::print::Failure;
+
+pub(crate) const NEW_CERTIFICATE: &str = "create one with 'nodosum tls cert create --ca DIR --node NODE --out DIR' \
+                                          ('nodosum tls ca create' creates the CA), and put it there";
+
+/// Returns a hint that tells the user how to fix `error`, a problem with the node's certificate or key.
+pub(crate) fn identity_hint(error: &IdentityError) -> &'static str {
+    match error {
+        IdentityError::Read { source, .. } if source.kind() == ErrorKind::NotFound => {
+            NEW_CERTIFICATE
+        }
+        IdentityError::Read { .. } | IdentityError::KeyReadable { .. } => {
+            "give the files to the node's user, and node.key the mode 0600"
+        }
+        IdentityError::Validity { .. } => {
+            "set the clock, or create a new one with 'nodosum tls cert create --ca DIR --node NODE --out DIR'"
+        }
+        IdentityError::Untrusted { .. } => {
+            "ca.pem needs the CA, and node.pem the intermediate certificates after its own; 'nodosum tls inspect FILE' \
+             shows the ids of the CAs; if the CA has been replaced, the node needs a new certificate"
+        }
+        IdentityError::Denied { .. } => {
+            "remove its line from denied_file, or give the node a new certificate with a new key"
+        }
+        IdentityError::Contradiction { .. } | IdentityError::OtherCluster { .. } => {
+            "correct the setting; or, to make this host another node, stop it and empty tls_dir and state_dir"
+        }
+        _ => "docs/IDENTITIES.md lists the requirements, under 'Certificates of another CA'",
+    }
+}
+
+pub(crate) fn start_failure(error: StartError) -> Failure {
+    let message = error.to_string();
+    match error {
+        // The certificate has expired or is not valid yet, or the clock of this machine is wrong. The hint shows the
+        // time of the clock, so that the user can find the reason.
+        StartError::Identity(IdentityError::Validity { .. }) => {
+            let now = Timestamp::now();
+            let hint = format!(
+                "the clock here says {now:.3}: set it, or renew the certificate, by hand or through an issuer that runs"
+            );
+            Failure::configuration(message).hint(hint)
+        }
+        StartError::StateDir { .. } => Failure::configuration(message).hint(format!(
+            "choose another --state-dir DIR, where user {} can write, for this node alone",
+            geteuid().as_raw()
+        )),
+        StartError::Identity(_)
+        | StartError::Enroll(_)
+        | StartError::Config(_)
+        | StartError::Tls(_) => Failure::configuration(message),
+        StartError::Bind {
+            purpose, source, ..
+        } => {
+            let flag = match purpose {
+                "gossip" => "--gossip-bind",
+                "HTTP" => "--http",
+                _ => "--bind",
+            };
+            let why = match source.kind() {
+                ErrorKind::AddrInUse => "is another node running?",
+                ErrorKind::AddrNotAvailable => {
+                    "no interface of this host has this address (yet); 'ip address' lists them;"
+                }
+                ErrorKind::PermissionDenied => "ports below 1024 are for root;",
+                _ => "see 'nodosum doctor', or",
+            };
+            Failure::failed(message).hint(format!("{why} choose another {flag} IP:PORT"))
+        }
+        // The arm `_` also handles variants that later versions of the library add.
+        _ => Failure::failed(message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::print::Exit;
+
+    #[test]
+    fn a_taken_port_is_answered_with_the_flag_that_chose_it() {
+        for (purpose, flag) in [
+            ("QUIC", "--bind"),
+            ("gossip", "--gossip-bind"),
+            ("HTTP", "--http"),
+        ] {
+            let addr = ([127, 0, 0, 1], 7_946).into();
+            for (kind, why) in [
+                (ErrorKind::AddrInUse, "is another node running? "),
+                (ErrorKind::AddrNotAvailable, "no interface of this host"),
+            ] {
+                let failure = start_failure(StartError::Bind {
+                    purpose,
+                    addr,
+                    source: kind.into(),
+                });
+                let hint = failure.hint.unwrap();
+                assert!(hint.starts_with(why), "{hint}");
+                assert!(hint.contains(&format!(" {flag} IP:PORT")), "{hint}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_certificate_that_is_missing_has_to_be_made() {
+        let hint = |kind: ErrorKind| {
+            let path = "node.key".to_owned();
+            identity_hint(&IdentityError::Read {
+                path,
+                source: kind.into(),
+            })
+        };
+        assert!(hint(ErrorKind::NotFound).starts_with("create one"));
+        assert!(hint(ErrorKind::PermissionDenied).starts_with("give the files"));
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_is_told_and_the_unit_tries_again() {
+        let failure = start_failure(StartError::Identity(IdentityError::Validity {
+            name: "n1".to_owned(),
+            problem: "is not valid before noon".to_owned(),
+        }));
+        assert_eq!(failure.exit, Exit::Configuration);
+        let hint = failure.hint.unwrap();
+        assert!(hint.starts_with("the clock here says 20"), "{hint}");
+        let unit = include_str!("../../../docs/deployment/nodosum.service");
+        assert!(unit.contains("\nRestart=on-failure\n") && !unit.contains("RestartPrevent"));
+    }
+}
