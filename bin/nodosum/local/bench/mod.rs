@@ -13,6 +13,8 @@ mod machine;
 mod members;
 pub(crate) mod plot;
 pub(crate) mod report;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
