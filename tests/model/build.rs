@@ -6,7 +6,8 @@
 
 use std::{env, fs, path::Path};
 
-const FILES: [&str; 3] = ["due.rs", "reader.rs", "slot.rs"];
+/// Only the stress test uses the copy of `sync.rs`. The model checker brings its own locks.
+const FILES: [&str; 4] = ["due.rs", "reader.rs", "slot.rs", "sync.rs"];
 
 /// The name of each bug, its file, the original text and its replacement. `src/main.rs` says which test must find the
 /// bug.

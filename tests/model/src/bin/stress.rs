@@ -10,8 +10,9 @@
 
 use std::{sync::mpsc, thread};
 
-#[path = "../../../../src/transport/sync.rs"]
-mod sync;
+mod sync {
+    include!(concat!(env!("OUT_DIR"), "/real/sync.rs"));
+}
 
 mod real {
     use crate::sync;
