@@ -15,6 +15,8 @@ use nodosum::{
     },
 };
 
+use super::{input::Input, names::node};
+
 const BOOT: BootId = BootId([1; 16]);
 const PEER: ConnectionId = ConnectionId(1);
 const CAPACITY_BYTES: usize = 1_000;
@@ -45,22 +47,31 @@ impl Members for Credulous {
 }
 
 /// Reads the input as the answer to a fetch, and as frames of a peer.
-pub fn play(data: &[u8]) {
-    let owner = NodeId::new("n2").unwrap();
-    let base = sample();
-    if let Ok(replica) = Replica::from_delta(&owner, BOOT, &base, data) {
-        // What a node accepts, it must be able to pass on.
-        for known in [&Map::default(), &replica.map] {
-            let delta = Vec::from(replica.delta(known.version())).concat();
-            let copy = Replica::from_delta(&owner, BOOT, known, &delta).unwrap();
-            assert!(copy.map.scan("").eq(replica.map.scan("")));
-        }
-    }
+pub(super) fn play(data: &[u8]) {
+    let owner = node(1);
+    read_delta(&owner, data);
+    receive_frames(&owner, data);
+}
 
+fn read_delta(owner: &NodeId, data: &[u8]) {
+    let Ok(replica) = Replica::from_delta(owner, BOOT, &sample(), data) else {
+        return;
+    };
+
+    // What a node accepts, it must be able to pass on.
+    for known in [&Map::default(), &replica.map] {
+        let delta = Vec::from(replica.delta(known.version())).concat();
+        let copy = Replica::from_delta(owner, BOOT, known, &delta).unwrap();
+        assert!(copy.map.scan("").eq(replica.map.scan("")));
+    }
+}
+
+fn receive_frames(owner: &NodeId, data: &[u8]) {
     let mut now = Instant::now();
-    let me = NodeId::new("n1").unwrap();
-    let mut node = Replicator::new(now, me.clone(), CAPACITY_BYTES, 0);
-    node.publish(Replica {
+    let me = node(0);
+    let base = sample();
+    let mut replicator = Replicator::new(now, me.clone(), CAPACITY_BYTES, 0);
+    replicator.publish(Replica {
         boot: BOOT,
         head: Signed {
             payload: state::head(&me, BOOT, &base),
@@ -68,16 +79,16 @@ pub fn play(data: &[u8]) {
         },
         map: Arc::new(base),
     });
-    node.handle_up(PEER, owner);
+    replicator.handle_up(PEER, owner.clone());
 
-    for frame in frames(data) {
-        node.handle_frame(now, &mut Credulous, PEER, frame);
+    for frame in frames(owner, data) {
+        replicator.handle_frame(now, &mut Credulous, PEER, frame);
         now += Duration::from_secs(1);
-        node.handle_timeout(now, &Credulous);
-        while let Some((_, frame)) = node.poll_transmit() {
+        replicator.handle_timeout(now, &Credulous);
+        while let Some((_, frame)) = replicator.poll_transmit() {
             Control::decode(&Control::State(Box::new(frame)).encode_to_vec()).unwrap();
         }
-        assert!(node.held_bytes() <= CAPACITY_BYTES);
+        assert!(replicator.held_bytes() <= CAPACITY_BYTES);
     }
 }
 
@@ -90,9 +101,9 @@ fn sample() -> Map {
 }
 
 /// Returns an offer, the whole input as its answer, and then the frames in the input. Each has a length of one byte.
-fn frames(mut data: &[u8]) -> Vec<StateFrame> {
+fn frames(owner: &NodeId, data: &[u8]) -> Vec<StateFrame> {
     let offer = Offer {
-        node: "n2".to_owned(),
+        node: owner.to_string(),
         boot: BOOT.0.to_vec(),
         version: 1,
         bytes: 0,
@@ -106,12 +117,12 @@ fn frames(mut data: &[u8]) -> Vec<StateFrame> {
     frames[0].offers.push(offer);
     frames[1].parts.push(answer);
 
-    while let Some((length, rest)) = data.split_first() {
-        let (bytes, rest) = rest.split_at(rest.len().min(usize::from(*length)));
-        if let Ok(Some(Control::State(frame))) = Control::decode(bytes) {
+    let mut input = Input::new(data);
+    while !input.is_empty() {
+        let length = usize::from(input.byte());
+        if let Ok(Some(Control::State(frame))) = Control::decode(input.bytes(length)) {
             frames.push(*frame);
         }
-        data = rest;
     }
     frames
 }
