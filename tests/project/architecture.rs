@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::import_graph::ImportGraph;
+
 /// Each layer with the other layers that it may import. The lowest layer comes first. A layer is a file or a folder
 /// directly under `src/`.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
@@ -248,7 +250,9 @@ fn without_tests(text: &str) -> String {
             continue;
         }
         if line.starts_with("#[") {
-            is_for_tests |= line == "#[cfg(test)]";
+            if line == "#[cfg(test)]" {
+                is_for_tests = true;
+            }
         } else if std::mem::take(&mut is_for_tests) && line.contains("mod ") && line.ends_with('{')
         {
             lines.find(|line| *line == "}");
@@ -345,6 +349,94 @@ fn the_table_has_no_cycle_among_layers() {
             let is_below = position[other] < position[name];
             assert!(is_below, "{name} may import {other}, which stands above it");
         }
+    }
+}
+
+/// Returns the live code of each module of the program. The root module has the empty name.
+fn program_sources() -> BTreeMap<String, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/nodosum");
+    let mut sources = BTreeMap::new();
+    for file in source_files(&root) {
+        if file.ends_with("tests.rs") {
+            continue;
+        }
+
+        let mut module = file
+            .strip_prefix(&root)
+            .expect("under the root")
+            .with_extension("");
+        if module.ends_with("mod") || module == Path::new("main") {
+            module.pop();
+        }
+        let segments: Vec<_> = module.iter().map(|name| name.to_string_lossy()).collect();
+        sources.insert(segments.join("::"), live_code(&file));
+    }
+    sources
+}
+
+/// Returns a cycle for each module of `admin` and `serve` that is part of one. It may lead through any other module.
+fn cycles_in_admin_and_serve(sources: &BTreeMap<String, String>) -> Vec<String> {
+    let graph = ImportGraph::new(sources);
+    sources
+        .keys()
+        .filter(|module| matches!(head(module).as_str(), "admin" | "serve"))
+        .filter_map(|module| graph.cycle_through(module))
+        .collect()
+}
+
+#[test]
+fn no_file_of_admin_or_serve_is_in_a_cycle_of_imports() {
+    let sources = program_sources();
+    let graph = ImportGraph::new(&sources);
+    assert!(
+        graph.imports("serve::run").contains("admin::server"),
+        "the check reads no imports"
+    );
+
+    let cycles = cycles_in_admin_and_serve(&sources);
+    assert!(cycles.is_empty(), "{cycles:#?}");
+}
+
+#[test]
+fn a_cycle_of_imports_is_found_however_it_is_written() {
+    let mut sources = BTreeMap::new();
+    for (module, code) in [
+        ("", "mod admin; mod ask; mod serve; use ask::run;"),
+        ("admin", "mod server; mod wait; pub use server::Server;"),
+        ("admin::server", "use super::{wait::{self, Wait},};"),
+        (
+            "admin::wait",
+            "use std::{ask, fs};\nmod linux {\n    use super::*;\n}",
+        ),
+        ("ask", "use crate::{admin::wait as w, serve::run::*};"),
+        ("serve", "mod run;"),
+        ("serve::run", "use crate::admin::Server;"),
+    ] {
+        sources.insert(module.to_owned(), code.to_owned());
+    }
+    assert_eq!(cycles_in_admin_and_serve(&sources), [""; 0]);
+
+    for (code, cycle) in [
+        (
+            "use super::server::Server;",
+            "admin::wait -> admin::server -> admin::wait",
+        ),
+        (
+            "fn wait() { crate::serve::run::has_stopped(); }",
+            "admin::wait -> serve::run -> admin -> admin::server -> admin::wait",
+        ),
+        (
+            "mod linux {\n    use super::super::server::Server;\n}",
+            "admin::wait -> admin::server -> admin::wait",
+        ),
+        (
+            "use super::super::{\n    ask::{A, B},\n};",
+            "admin::wait -> ask -> admin::wait",
+        ),
+    ] {
+        sources.insert("admin::wait".to_owned(), code.to_owned());
+        let cycles = cycles_in_admin_and_serve(&sources);
+        assert!(cycles.contains(&cycle.to_owned()), "{code}: {cycles:#?}");
     }
 }
 

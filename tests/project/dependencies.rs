@@ -22,6 +22,9 @@ const LICENCES: [&str; 6] = [
     "Unicode-3.0",
 ];
 
+/// The members of the workspace.
+const OURS: [&str; 2] = ["nodosum", "nodosum-kit"];
+
 const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 /// nodosum uses threads and blocking calls, so programs that link it must not get an async runtime.
@@ -65,6 +68,10 @@ fn packages() -> Vec<Value> {
     serde_json::from_value(metadata["packages"].take()).unwrap()
 }
 
+fn is_ours(package: &Value) -> bool {
+    OURS.iter().any(|name| package["name"] == *name)
+}
+
 fn is_allowed(licence: &str) -> bool {
     let expression = spdx::Expression::parse_mode(licence, spdx::ParseMode::LAX);
     expression.is_ok_and(|it| {
@@ -83,7 +90,7 @@ fn every_crate_has_an_allowed_licence_and_comes_from_crates_io() {
         let name = &package["name"];
         let licence = package["license"].as_str().unwrap_or_default();
         assert!(is_allowed(licence), "{name} has the licence {licence:?}");
-        if name != "nodosum" {
+        if !is_ours(&package) {
             assert_eq!(package["source"], CRATES_IO, "{name}");
         }
     }
@@ -143,12 +150,15 @@ fn the_library_alone_brings_no_command_line() {
 #[test]
 fn no_requirement_takes_any_version() {
     let packages = packages();
-    let ours = packages.iter().find(|package| package["name"] == "nodosum");
-    let requirements = ours.unwrap()["dependencies"].as_array().unwrap();
-    assert!(!requirements.is_empty());
-    // The tests depend on nodosum itself, by its path, to turn a feature on.
-    for requirement in requirements.iter().filter(|it| it["name"] != "nodosum") {
-        assert_ne!(requirement["req"], "*", "{}", requirement["name"]);
+    for name in OURS {
+        let package = packages.iter().find(|package| package["name"] == name);
+        let requirements = package.unwrap()["dependencies"].as_array().unwrap();
+        assert!(!requirements.is_empty());
+
+        // Our crates depend on each other by their paths, without a version.
+        for requirement in requirements.iter().filter(|it| !is_ours(it)) {
+            assert_ne!(requirement["req"], "*", "{}", requirement["name"]);
+        }
     }
 }
 

@@ -2,4 +2,5 @@
 
 mod architecture;
 mod dependencies;
+mod import_graph;
 mod run_script;
