@@ -3,4 +3,5 @@
 mod architecture;
 mod dependencies;
 mod import_graph;
+mod report;
 mod run_script;
