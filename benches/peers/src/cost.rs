@@ -12,153 +12,219 @@
 
 use std::{
     fs,
-    path::Path,
-    process::{Command, ExitCode, Stdio},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
 };
 
 use crate::{
-    Scratch,
-    job::{Job, workload},
-    play_under, with_nodosum,
+    Result,
+    certificates::Certificates,
+    loopback::{self, Candidate, Job, PING_PONG, Side},
 };
 
 /// The maximum ratio: nodosum's instructions per request, divided by those of quiche alone.
-const MAX_INSTRUCTIONS: f64 = 1.23;
+const MAX_INSTRUCTION_RATIO: f64 = 1.23;
 
-/// The limits for system calls per request, at the server and at the client. Both leave a little room for background
-/// work.
-const MAX_CALLS: [f64; 2] = [3.3, 2.3];
+/// The limits for system calls per request. Both leave a little room for background work.
+const MAX_SYSTEM_CALLS: Counts = Counts {
+    server: 3.3,
+    client: 2.3,
+};
 
 /// A node that sends its own requests in a loop must answer 99 % of its peer's requests within this time.
-const MAX_WAIT_SECONDS: f64 = 0.003;
+const MAX_WAIT: Duration = Duration::from_millis(3);
 
-const SIDES: [&str; 2] = ["server", "client"];
+/// The long run must have at least this many requests more than the short one.
+const MIN_EXTRA_REQUESTS: f64 = 100.0;
+
+#[derive(Debug, Clone, Copy)]
+struct Counts {
+    server: f64,
+    client: f64,
+}
+
+impl Counts {
+    fn at(self, side: Side) -> f64 {
+        match side {
+            Side::Server => self.server,
+            Side::Client => self.client,
+        }
+    }
+}
+
+/// The totals of one run.
+struct Sample {
+    counts: Counts,
+    requests: f64,
+}
 
 /// A program that runs another program and counts its instructions or system calls.
 struct Counter {
     program: &'static str,
-    /// The arguments. The name of the output file is appended to the last one.
     options: &'static [&'static str],
-    /// Finds the count in the program's output.
-    find: fn(&str) -> Option<f64>,
-    /// How many seconds the short and the long run last. Runs under valgrind are longer, because it
-    /// slows a program down more than strace does.
-    seconds: [f64; 2],
+    /// The option that names the output file.
+    output_option: &'static str,
+    /// Finds the count in that file.
+    parse: fn(&str) -> Option<f64>,
+    short_run: Duration,
+    long_run: Duration,
 }
 
+/// Runs under valgrind are longer, because it slows a program down more than strace does.
 const INSTRUCTIONS: Counter = Counter {
     program: "valgrind",
     options: &[
         "--tool=cachegrind",
         "--cache-sim=no",
         "--cachegrind-out-file=/dev/null",
-        "--log-file=",
     ],
-    find: |text| {
-        let line = text.lines().find(|line| line.contains("I   refs:"))?;
-        line.rsplit(' ').next()?.replace(',', "").parse().ok()
-    },
-    seconds: [3.0, 9.0],
+    output_option: "--log-file",
+    parse: parse_cachegrind,
+    short_run: Duration::from_secs(3),
+    long_run: Duration::from_secs(9),
 };
 
-const CALLS: Counter = Counter {
+const SYSTEM_CALLS: Counter = Counter {
     program: "strace",
-    options: &["--follow-forks", "--summary-only", "--output="],
-    // The columns are: share, seconds, microseconds per call, calls.
-    find: |text| {
-        let line = text.lines().find(|line| line.ends_with("total"))?;
-        line.split_whitespace().nth(3)?.parse().ok()
-    },
-    seconds: [2.0, 5.0],
+    options: &["--follow-forks", "--summary-only"],
+    output_option: "--output",
+    parse: parse_strace,
+    short_run: Duration::from_secs(2),
+    long_run: Duration::from_secs(5),
 };
+
+fn parse_cachegrind(text: &str) -> Option<f64> {
+    let line = text.lines().find(|line| line.contains("I   refs:"))?;
+    line.rsplit(' ').next()?.replace(',', "").parse().ok()
+}
+
+fn parse_strace(text: &str) -> Option<f64> {
+    let line = text.lines().find(|line| line.ends_with("total"))?;
+    // The columns are: share, seconds, microseconds per call, calls.
+    line.split_whitespace().nth(3)?.parse().ok()
+}
 
 impl Counter {
-    fn is_here(&self) -> bool {
-        let mut version = Command::new(self.program);
-        version.arg("--version").stdout(Stdio::null());
-        version.status().is_ok_and(|status| status.success())
+    fn is_installed(&self) -> bool {
+        Command::new(self.program)
+            .arg("--version")
+            .stdout(Stdio::null())
+            .status()
+            .is_ok_and(|status| status.success())
     }
 
-    /// Returns the counts of the server and the client, and the number of requests.
-    fn run(&self, candidate: &str, seconds: f64, dir: &Path) -> Result<([f64; 2], f64), String> {
+    fn per_request(&self, candidate: Candidate, dir: &Path) -> Result<Counts> {
+        let short = self.sample(candidate, self.short_run, dir)?;
+        let long = self.sample(candidate, self.long_run, dir)?;
+
+        let requests = long.requests - short.requests;
+        if requests < MIN_EXTRA_REQUESTS {
+            return Err(format!(
+                "{} requests after {} are too few to tell",
+                long.requests, short.requests
+            )
+            .into());
+        }
+        Ok(Counts {
+            server: (long.counts.server - short.counts.server) / requests,
+            client: (long.counts.client - short.counts.client) / requests,
+        })
+    }
+
+    fn sample(&self, candidate: Candidate, duration: Duration, dir: &Path) -> Result<Sample> {
         let job = Job {
-            candidate: candidate.to_owned(),
-            workload: workload("pingpong_64").ok_or("no such workload")?,
-            seconds,
+            candidate,
+            workload: PING_PONG,
+            duration,
             dir: dir.to_owned(),
-            core: None,
         };
-        let files = SIDES.map(|side| dir.join(format!("{side}.count")));
-        let watchers = files.each_ref().map(|file| {
-            let words = [&self.program].into_iter().chain(self.options);
-            let mut words: Vec<String> = words.map(|word| (*word).to_owned()).collect();
-            if let Some(last) = words.last_mut() {
-                last.push_str(&file.display().to_string());
-            }
-            words
-        });
-        let outcome = play_under([&watchers[0], &watchers[1]], &job)?;
-        let mut done = outcome.fields.iter().filter(|(key, _)| key == "done");
-        let done = done.next().ok_or("the client counted no requests")?.1;
-        let mut counts = [0.0; 2];
-        for (count, file) in counts.iter_mut().zip(&files) {
-            let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
-            *count = (self.find)(&text)
-                .ok_or_else(|| format!("{} has counted nothing:\n{text}", self.program))?;
-        }
-        Ok((counts, done))
+        let outcome = loopback::run_observed(&job, &|side| self.command(&output_file(dir, side)))?;
+
+        Ok(Sample {
+            requests: outcome
+                .figure("done")
+                .ok_or("the client counted no requests")?,
+            counts: Counts {
+                server: self.read(&output_file(dir, Side::Server))?,
+                client: self.read(&output_file(dir, Side::Client))?,
+            },
+        })
     }
 
-    /// Returns what one request costs at the server and at the client.
-    fn each(&self, candidate: &str, dir: &Path) -> Result<[f64; 2], String> {
-        let (short, few) = self.run(candidate, self.seconds[0], dir)?;
-        let (long, many) = self.run(candidate, self.seconds[1], dir)?;
-        if many < few + 100.0 {
-            return Err(format!("{many} requests after {few} are too few to tell"));
-        }
-        Ok([0, 1].map(|side| (long[side] - short[side]) / (many - few)))
+    fn command(&self, output: &Path) -> Command {
+        let mut command = Command::new(self.program);
+        command
+            .args(self.options)
+            .arg(format!("{}={}", self.output_option, output.display()));
+        command
+    }
+
+    fn read(&self, output: &Path) -> Result<f64> {
+        let text = fs::read_to_string(output)?;
+        (self.parse)(&text)
+            .ok_or_else(|| format!("{} has counted nothing:\n{text}", self.program).into())
     }
 }
 
-pub(crate) fn main() -> ExitCode {
-    match check() {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(why) => {
-            eprintln!("{why}");
-            ExitCode::FAILURE
-        }
+fn output_file(dir: &Path, side: Side) -> PathBuf {
+    dir.join(format!("{side}.count"))
+}
+
+/// Prints figures beside their limits.
+#[derive(Default)]
+struct Verdict {
+    is_exceeded: bool,
+}
+
+impl Verdict {
+    fn judge(&mut self, what: &str, figure: f64, max: f64, unit: &str) {
+        let mark = if figure <= max {
+            "ok  "
+        } else {
+            self.is_exceeded = true;
+            "MORE"
+        };
+        println!("{mark} {what}: {figure:.2}{unit}, at most {max}{unit}");
     }
 }
 
-/// Prints one line for each figure. Returns `false` if a figure exceeds its limit.
-fn check() -> Result<bool, String> {
-    if let Some(missing) = [INSTRUCTIONS, CALLS].iter().find(|it| !it.is_here()) {
-        return Err(format!("{} is not installed", missing.program));
+/// Prints one line for each figure, and fails if one exceeds its limit.
+pub(crate) fn check() -> Result<()> {
+    for counter in [INSTRUCTIONS, SYSTEM_CALLS] {
+        if !counter.is_installed() {
+            return Err(format!("{} is not installed", counter.program).into());
+        }
     }
-    let scratch = Scratch::new().map_err(|error| error.to_string())?;
-    let mut is_good = true;
-    let mut tell = |what: String, figure: f64, max: f64, unit: &str| {
-        let verdict = if figure <= max { "ok  " } else { "MORE" };
-        is_good &= figure <= max;
-        println!("{verdict} {what}: {figure:.2}{unit}, at most {max}{unit}");
-    };
-    let own = INSTRUCTIONS.each("nodosum", &scratch.0)?;
-    let bare = INSTRUCTIONS.each("quiche", &scratch.0)?;
-    for (side, name) in SIDES.iter().enumerate() {
-        let what = format!(
-            "instructions a request, {name}: {:.0}, quiche {:.0}; ratio",
-            own[side], bare[side]
-        );
-        tell(what, own[side] / bare[side], MAX_INSTRUCTIONS, "");
+    let certificates = Certificates::create()?;
+    let dir = &certificates.dir;
+    let mut verdict = Verdict::default();
+
+    let nodosum = INSTRUCTIONS.per_request(Candidate::Nodosum, dir)?;
+    let quiche = INSTRUCTIONS.per_request(Candidate::Quiche, dir)?;
+    for side in Side::BOTH {
+        let own = nodosum.at(side);
+        let bare = quiche.at(side);
+        let what = format!("instructions a request, {side}: {own:.0}, quiche {bare:.0}; ratio");
+        verdict.judge(&what, own / bare, MAX_INSTRUCTION_RATIO, "");
     }
-    let own = CALLS.each("nodosum", &scratch.0)?;
-    for (side, name) in SIDES.iter().enumerate() {
-        let what = format!("system calls a request, {name}");
-        tell(what, own[side], MAX_CALLS[side], "");
+
+    let calls = SYSTEM_CALLS.per_request(Candidate::Nodosum, dir)?;
+    for side in Side::BOTH {
+        let what = format!("system calls a request, {side}");
+        verdict.judge(&what, calls.at(side), MAX_SYSTEM_CALLS.at(side), "");
     }
-    let waits = with_nodosum::wait_beside_a_loop(&scratch.0).map_err(|error| error.to_string())?;
-    let what = "a request of the peer while a caller loops, p99".to_owned();
-    tell(what, waits * 1e3, MAX_WAIT_SECONDS * 1e3, " ms");
-    Ok(is_good)
+
+    let wait = loopback::wait_beside_a_loop(dir)?;
+    verdict.judge(
+        "a request of the peer while a caller loops, p99",
+        wait.as_secs_f64() * 1e3,
+        MAX_WAIT.as_secs_f64() * 1e3,
+        " ms",
+    );
+
+    if verdict.is_exceeded {
+        return Err("a figure exceeds its limit; see above".into());
+    }
+    Ok(())
 }

@@ -3,13 +3,13 @@
 //! Each purpose has its own byte stream: a TCP connection or a QUIC stream. Its first byte names the purpose. Each
 //! request and each message begins with four bytes for its length.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{BufReader, Read, Write};
 
 use super::{
     plan::MESSAGE_BYTES,
     workloads::{Client, Flow},
 };
-use crate::job::CHUNK_BYTES;
+use crate::{Result, loopback::CHUNK_BYTES};
 
 const REQUESTS: u8 = b'r';
 const STREAM: u8 = b's';
@@ -20,14 +20,14 @@ pub(super) trait Duplex: Read + Write + Send {}
 impl<T: Read + Write + Send> Duplex for T {}
 
 /// Opens a new byte stream to the server.
-pub(super) type Open = Box<dyn Fn() -> io::Result<Box<dyn Duplex>>>;
+pub(super) type Open = Box<dyn Fn() -> Result<Box<dyn Duplex>>>;
 
 fn frame(payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes(), payload].concat()
 }
 
 /// Reads one frame, and returns the size of its payload.
-fn read_frame(from: &mut impl Read) -> io::Result<usize> {
+fn read_frame(from: &mut impl Read) -> Result<usize> {
     let mut length = [0; 4];
     from.read_exact(&mut length)?;
     let mut payload = vec![0; u32::from_be_bytes(length) as usize];
@@ -36,7 +36,7 @@ fn read_frame(from: &mut impl Read) -> io::Result<usize> {
 }
 
 /// Writes to a stream until that fails.
-pub(super) fn write_stream(mut stream: impl Write) -> io::Result<()> {
+pub(super) fn write_stream(mut stream: impl Write) -> Result<()> {
     let chunk = vec![1; CHUNK_BYTES];
     loop {
         stream.write_all(&chunk)?;
@@ -46,13 +46,13 @@ pub(super) fn write_stream(mut stream: impl Write) -> io::Result<()> {
 pub(super) fn read_stream(mut stream: impl Read + Send + 'static) -> Flow {
     let mut buffer = vec![0; CHUNK_BYTES];
     Box::new(move || match stream.read(&mut buffer)? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        0 => Err("the stream has ended".into()),
         bytes => Ok(bytes),
     })
 }
 
 /// Serves one byte stream until the client is gone.
-pub(super) fn answer(mut stream: impl Duplex) -> io::Result<()> {
+pub(super) fn serve(mut stream: impl Duplex) -> Result<()> {
     let mut purpose = [0];
     stream.read_exact(&mut purpose)?;
     match purpose[0] {
@@ -67,7 +67,7 @@ pub(super) fn answer(mut stream: impl Duplex) -> io::Result<()> {
                 stream.write_all(&message)?;
             }
         }
-        _ => Err(io::ErrorKind::InvalidData.into()),
+        _ => Err("a stream has an unknown purpose".into()),
     }
 }
 
@@ -76,28 +76,28 @@ struct Streams {
     requests: Box<dyn Duplex>,
 }
 
-fn open_for(open: &Open, purpose: u8) -> io::Result<Box<dyn Duplex>> {
+fn open_for(open: &Open, purpose: u8) -> Result<Box<dyn Duplex>> {
     let mut stream = open()?;
     stream.write_all(&[purpose])?;
     Ok(stream)
 }
 
-pub(super) fn client(open: Open) -> io::Result<Box<dyn Client>> {
+pub(super) fn client(open: Open) -> Result<Box<dyn Client>> {
     let requests = open_for(&open, REQUESTS)?;
     Ok(Box::new(Streams { open, requests }))
 }
 
 impl Client for Streams {
-    fn request(&mut self, payload: &[u8]) -> io::Result<()> {
+    fn request(&mut self, payload: &[u8]) -> Result<()> {
         self.requests.write_all(&frame(payload))?;
-        self.requests.read_exact(&mut [0])
+        Ok(self.requests.read_exact(&mut [0])?)
     }
 
-    fn start_stream(&mut self) -> io::Result<Flow> {
+    fn start_stream(&mut self) -> Result<Flow> {
         Ok(read_stream(open_for(&self.open, STREAM)?))
     }
 
-    fn start_messages(&mut self) -> io::Result<Flow> {
+    fn start_messages(&mut self) -> Result<Flow> {
         let mut stream = BufReader::with_capacity(CHUNK_BYTES, open_for(&self.open, MESSAGES)?);
         Ok(Box::new(move || read_frame(&mut stream)))
     }

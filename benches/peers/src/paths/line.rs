@@ -18,6 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tappers::Tun;
 
 use super::{host::run, plan::Line};
+use crate::Result;
 
 const MTU: usize = 1_500;
 
@@ -32,12 +33,9 @@ const READS_AT_ONCE: usize = 64;
 const IDLE_CHECK: Duration = Duration::from_millis(20);
 
 /// Makes the only device of the calling thread's namespace.
-pub(super) fn create_device(ip: Ipv4Addr) -> io::Result<File> {
-    let mut tun = Tun::new().map_err(|error| {
-        io::Error::other(format!(
-            "cannot create a TUN device (/dev/net/tun): {error}"
-        ))
-    })?;
+pub(super) fn create_device(ip: Ipv4Addr) -> Result<File> {
+    let mut tun = Tun::new()
+        .map_err(|error| format!("cannot create a TUN device (/dev/net/tun): {error}"))?;
     tun.set_nonblocking(true)?;
     let name = tun.name()?.name().to_string_lossy().into_owned();
     let device = File::from(tun.as_fd().try_clone_to_owned()?);

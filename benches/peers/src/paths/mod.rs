@@ -1,41 +1,37 @@
 //! Compares nodosum with TCP and quinn on a switch, and on paths with delay and loss: `./run bench paths`.
 //!
-//! Each run starts this program twice, as a server and as a client, in two new network namespaces. [`switch`] or [`line`]
-//! connects them. The candidates take turns, so a change on the machine affects all of them.
+//! - `plan` lists the paths, workloads and candidates, and `results` shows what they achieve.
+//! - `run` starts a server and a client, each as a `host` in its own namespace. A `switch` or a `line` joins them.
+//! - `workloads` has what these two do, and each `with_*` does it with one candidate.
 
 mod byte_streams;
 mod host;
 mod line;
 mod plan;
 mod results;
+mod run;
 mod switch;
 mod with_nodosum;
 mod with_quinn;
 mod with_tcp;
 mod workloads;
 
-use std::{
-    fmt::Write as _,
-    fs, io,
-    path::PathBuf,
-    process::{Command, ExitCode},
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    thread,
-    time::{Duration, Instant},
+use std::{fs, process::ExitCode, time::Duration};
+
+use kit::report::{Machine, Runs};
+
+use self::{
+    plan::{Candidate, Job, Path, Workload},
+    results::Row,
 };
-
-use host::Host;
-use plan::{CLIENT_IP, Candidate, Job, Line, Link, PATHS, Path, SERVER_IP, Workload};
-use results::Row;
-use switch::Switch;
-
 use crate::{
-    Format, Process, Progress, RUN_TIMEOUT, Scratch, ended, exit_code, first_line,
-    machine::Machine,
-    measure::Outcome,
-    note_run, parse, parse_runs, parse_seconds,
-    report::{self, Series},
-    udp, whole_output,
+    Result,
+    certificates::Certificates,
+    options::{Argument, Choice, Options, run_command},
+    outcome::{record, report_to_parent},
+    process::{CLIENT, SERVE},
+    progress::Progress,
+    sockets,
 };
 
 const USAGE: &str = "\
@@ -54,236 +50,134 @@ It needs root, /dev/net/tun, `ip` and `tc`. With the defaults, it takes half an 
 example: ./run bench paths --path lossy --workload stream --runs 1
 ";
 
-struct Arguments {
-    paths: Vec<&'static Path>,
+pub(crate) fn main(words: &[String]) -> ExitCode {
+    match words.split_first() {
+        Some((role, rest)) if role == SERVE => report_to_parent(workloads::server_main(rest)),
+        Some((role, rest)) if role == CLIENT => report_to_parent(workloads::client_main(rest)),
+        _ => {
+            let usage = [USAGE, &Path::help(), &Workload::help(), &Candidate::help()].concat();
+            run_command(words, &usage, Benchmark::parse, Benchmark::run)
+        }
+    }
+}
+
+struct Benchmark {
+    paths: Vec<Path>,
     workloads: Vec<Workload>,
     candidates: Vec<Candidate>,
-    runs: usize,
-    duration: Duration,
-    format: Format,
-    svg: Option<PathBuf>,
+    options: Options,
 }
 
-fn usage() -> String {
-    let mut out = format!("{USAGE}\npaths:\n");
-    for path in &PATHS {
-        let _ = writeln!(out, "  {:<17} {}", path.name, path.describe());
-    }
-    out.push_str("\nworkloads:\n");
-    for workload in Workload::ALL {
-        let _ = writeln!(out, "  {:<17} {}", workload.name(), workload.about());
-    }
-    out.push_str("\ncandidates:\n");
-    for candidate in Candidate::ALL {
-        let _ = writeln!(out, "  {:<17} {}", candidate.name(), candidate.about());
-    }
-    out
-}
-
-fn arguments(words: &[String]) -> Result<Arguments, String> {
-    let mut out = Arguments {
-        paths: Vec::new(),
-        workloads: Vec::new(),
-        candidates: Vec::new(),
-        runs: 3,
-        duration: Duration::from_secs(5),
-        format: Format::Table,
-        svg: None,
-    };
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or_else(|| format!("{word} wants a value"));
-        match word.as_str() {
-            "--path" => {
-                let name = value()?;
-                let path = PATHS.iter().find(|path| path.name == name);
-                out.paths
-                    .push(path.ok_or_else(|| format!("there is no path {name:?}"))?);
-            }
-            "--workload" => out.workloads.push(Workload::named(value()?)?),
-            "--candidate" => out.candidates.push(Candidate::named(value()?)?),
-            "--runs" => out.runs = parse_runs(value()?)?,
-            "--seconds" => out.duration = Duration::from_secs_f64(parse_seconds(value()?)?),
-            "-o" => out.format = Format::named(value()?)?,
-            "--svg" => out.svg = Some(value()?.into()),
-            other => return Err(format!("unknown argument {other:?}")),
-        }
-    }
-
-    if out.paths.is_empty() {
-        out.paths.extend(&PATHS);
-    }
-    if out.workloads.is_empty() {
-        out.workloads.extend(Workload::ALL);
-    }
-    if out.candidates.is_empty() {
-        out.candidates.extend(Candidate::ALL);
-    }
-    if out.svg.is_some() && !out.workloads.contains(&Workload::Stream) {
-        return Err("--svg needs the workload `stream`".to_owned());
-    }
-    Ok(out)
-}
-
-pub(crate) fn main(words: &[String]) -> ExitCode {
-    if let Some((role, rest)) = words.split_first() {
-        let job = Job::parse(rest).map_err(io::Error::other);
-        match role.as_str() {
-            "--serve" => return ended(job.and_then(|job| workloads::serve(&job))),
-            "--client" => return ended(job.and_then(|job| workloads::measure(&job))),
-            _ => {}
-        }
-    }
-    if words.iter().any(|word| word == "--help" || word == "-h") {
-        print!("{}", usage());
-        return ExitCode::SUCCESS;
-    }
-
-    match arguments(words) {
-        Ok(arguments) => exit_code(compare(&arguments)),
-        Err(why) => {
-            eprintln!("{why}\n\n{}", usage());
-            ExitCode::from(2)
-        }
-    }
-}
-
-/// Runs all chosen workloads. Returns `false` if a run failed.
-fn compare(arguments: &Arguments) -> io::Result<bool> {
-    let scratch = Scratch::new()?;
-    let congestion_control = with_tcp::congestion_control();
-    let subtitle = format!(
-        "{} runs of {:?} each. TCP uses {congestion_control}.",
-        arguments.runs, arguments.duration
-    );
-    let mut machine = Machine::look(udp::offloads()?);
-    machine
-        .fields
-        .push(("tcp_congestion_control", congestion_control));
-    match arguments.format {
-        Format::Table => println!("{}\n", machine.line()),
-        Format::Json => println!("{}", report::machine_json("paths", &machine.fields)),
-        Format::Markdown => println!("Measured on: {}.\n", machine.line()),
-    }
-
-    let runs_per_workload = arguments.paths.len() * arguments.candidates.len() * arguments.runs;
-    let mut progress = Progress::new(arguments.workloads.len() * runs_per_workload);
-    let mut all_succeeded = true;
-    for &workload in &arguments.workloads {
-        let mut rows = Vec::new();
-        for path in &arguments.paths {
-            rows.push(run_path(
-                arguments,
-                workload,
-                path,
-                &scratch,
-                &mut progress,
-            )?);
-        }
-        progress.clear();
-
-        for metric in workload.metrics() {
-            print!("{}", results::render(&rows, metric, arguments.format));
-        }
-        for row in &rows {
-            for series in &row.series {
-                for why in &series.failures {
-                    eprintln!("{} on {}: {why}", series.candidate, row.path.name);
-                    all_succeeded = false;
-                }
+impl Benchmark {
+    fn parse(words: &[String]) -> Result<Self> {
+        let mut paths = Vec::new();
+        let mut workloads = Vec::new();
+        let mut candidates = Vec::new();
+        let mut options = Options::new(3, Duration::from_secs(5));
+        for argument in Argument::split(words) {
+            match argument.option {
+                "--path" => paths.push(argument.choice()?),
+                "--workload" => workloads.push(argument.choice()?),
+                "--candidate" => candidates.push(argument.choice()?),
+                _ => options.set(&argument)?,
             }
         }
-        if let (Workload::Stream, Some(file)) = (workload, &arguments.svg) {
-            fs::write(file, results::svg(&rows, &subtitle))?;
-        }
-    }
-    Ok(all_succeeded)
-}
 
-fn run_path(
-    arguments: &Arguments,
-    workload: Workload,
-    path: &'static Path,
-    scratch: &Scratch,
-    progress: &mut Progress,
-) -> io::Result<Row> {
-    let mut series: Vec<Series> = arguments
-        .candidates
-        .iter()
-        .map(|candidate| Series {
-            candidate: candidate.name().to_owned(),
-            ..Series::default()
+        let workloads = or_all(workloads);
+        if options.svg.is_some() && !workloads.contains(&Workload::Stream) {
+            return Err("--svg needs the workload `stream`".into());
+        }
+        Ok(Self {
+            paths: or_all(paths),
+            workloads,
+            candidates: or_all(candidates),
+            options,
         })
-        .collect();
+    }
 
-    for round in 1..=arguments.runs {
-        for (&candidate, series) in arguments.candidates.iter().zip(&mut series) {
-            let what = format!("{} on {}", candidate.name(), path.name);
-            progress.show(workload.name(), &what, round, arguments.runs);
-            let job = Job {
-                candidate,
-                workload,
-                duration: arguments.duration,
-                dir: scratch.0.clone(),
-            };
-            note_run(series, run_once(path, &job)?);
-            progress.done += 1;
+    fn run(&self) -> Result<()> {
+        let certificates = Certificates::create()?;
+        let machine = Machine::detect()
+            .with("offloads", sockets::offloads()?)
+            .with("tcp_congestion_control", with_tcp::congestion_control());
+        print!("{}", machine.render("paths", self.options.format));
+
+        let runs_per_round = self.workloads.len() * self.paths.len() * self.candidates.len();
+        let mut progress = Progress::new(runs_per_round, self.options.runs);
+        let mut failures = 0;
+        for &workload in &self.workloads {
+            let mut rows = Vec::new();
+            for &path in &self.paths {
+                rows.push(self.compare(workload, path, &certificates, &mut progress)?);
+            }
+            progress.clear();
+
+            self.report(workload, &rows)?;
+            for failure in rows.iter().flat_map(Row::failures) {
+                eprintln!("{failure}");
+                failures += 1;
+            }
         }
-    }
-    Ok(Row { path, series })
-}
 
-fn command(role: &str, job: &Job) -> io::Result<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(["paths", role]).args(job.arguments());
-    Ok(command)
-}
-
-/// Returns the result of one run, or why the candidate failed. The outer error means that this machine cannot emulate
-/// the path, so that further runs are useless.
-fn run_once(path: &Path, job: &Job) -> io::Result<Result<Outcome, String>> {
-    let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
-    match &path.link {
-        Link::Switch(port) => run_on_switch(&Switch::new(*port)?, job, deadline),
-        Link::Line(line) => run_on_line(line, job, deadline),
-    }
-}
-
-fn run_on_switch(
-    switch: &Switch,
-    job: &Job,
-    deadline: Instant,
-) -> io::Result<Result<Outcome, String>> {
-    let mut server = Host::start(command("--serve", job)?, || switch.plug_in(SERVER_IP))?;
-    if let Err(why) = await_server(&mut server.process, deadline) {
-        return Ok(Err(why));
+        if failures > 0 {
+            return Err("some runs failed; see above".into());
+        }
+        Ok(())
     }
 
-    let mut client = Host::start(command("--client", job)?, || switch.plug_in(CLIENT_IP))?;
-    Ok(whole_output(&mut client.process, deadline).and_then(|output| parse(&output)))
-}
+    fn compare(
+        &self,
+        workload: Workload,
+        path: Path,
+        certificates: &Certificates,
+        progress: &mut Progress,
+    ) -> Result<Row> {
+        let mut candidates: Vec<Runs> = self
+            .candidates
+            .iter()
+            .map(|candidate| Runs::new(candidate.name()))
+            .collect();
 
-fn run_on_line(path: &Line, job: &Job, deadline: Instant) -> io::Result<Result<Outcome, String>> {
-    let mut server = Host::start(command("--serve", job)?, || line::create_device(SERVER_IP))?;
-    if let Err(why) = await_server(&mut server.process, deadline) {
-        return Ok(Err(why));
+        for round in 1..=self.options.runs {
+            for (&candidate, runs) in self.candidates.iter().zip(&mut candidates) {
+                let what = format!("{} on {}", candidate.name(), path.name);
+                progress.start_run(workload.name(), &what, round);
+                let job = Job {
+                    candidate,
+                    workload,
+                    duration: self.options.duration,
+                    dir: certificates.dir.clone(),
+                };
+                record(runs, run::run(path, &job)?);
+            }
+        }
+        Ok(Row { path, candidates })
     }
 
-    let mut client = Host::start(command("--client", job)?, || line::create_device(CLIENT_IP))?;
-    let stop = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let line = scope.spawn(|| line::carry(path, &server.device, &client.device, &stop));
-        let output = whole_output(&mut client.process, deadline);
-        stop.store(true, Relaxed);
-        line.join()
-            .map_err(|_| io::Error::other("the line panicked"))??;
-        Ok(output.and_then(|output| parse(&output)))
-    })
+    fn report(&self, workload: Workload, rows: &[Row]) -> Result<()> {
+        let Options {
+            runs,
+            duration,
+            format,
+            svg,
+        } = &self.options;
+        for metric in workload.metrics() {
+            print!("{}", results::render(rows, metric, *format));
+        }
+
+        if let (Workload::Stream, Some(file)) = (workload, svg) {
+            let congestion_control = with_tcp::congestion_control();
+            let conditions =
+                format!("{runs} runs of {duration:?} each. TCP uses {congestion_control}.");
+            fs::write(file, results::utilization_chart(rows, conditions).svg())?;
+        }
+        Ok(())
+    }
 }
 
-fn await_server(server: &mut Process, deadline: Instant) -> Result<(), String> {
-    match first_line(server, deadline) {
-        Ok(line) if line == "ready" => Ok(()),
-        Ok(why) | Err(why) => Err(format!("the server did not start: {why}")),
+fn or_all<C: Choice>(chosen: Vec<C>) -> Vec<C> {
+    if chosen.is_empty() {
+        return C::ALL.to_vec();
     }
+    chosen
 }

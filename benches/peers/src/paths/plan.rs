@@ -2,6 +2,8 @@
 
 use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 
+use crate::{Result, options::Choice};
+
 pub(super) const SERVER_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub(super) const CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 
@@ -19,13 +21,13 @@ pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A network path. Both directions have the same properties.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Path {
     pub(super) name: &'static str,
     pub(super) link: Link,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) enum Link {
     /// A switch, with the limits of its ports if they have any.
     Switch(Option<Bottleneck>),
@@ -33,7 +35,7 @@ pub(super) enum Link {
 }
 
 /// A long path.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Line {
     pub(super) round_trip: Duration,
     pub(super) bottleneck: Bottleneck,
@@ -56,8 +58,17 @@ impl Path {
             Link::Line(line) => Some(line.bottleneck),
         }
     }
+}
 
-    pub(super) fn describe(&self) -> String {
+impl Choice for Path {
+    const KIND: &'static str = "path";
+    const ALL: &'static [Self] = PATHS;
+
+    fn name(self) -> &'static str {
+        self.name
+    }
+
+    fn about(self) -> String {
         let mut text = match &self.link {
             Link::Switch(_) => "a switch".to_owned(),
             Link::Line(line) => format!("{} ms", line.round_trip.as_millis()),
@@ -77,7 +88,7 @@ impl Path {
     }
 }
 
-pub(super) static PATHS: [Path; 7] = [
+const PATHS: &[Path] = &[
     Path {
         name: "switch",
         link: Link::Switch(None),
@@ -187,8 +198,9 @@ pub(super) const SHARE: Metric = Metric {
     title: "One stream beside a TCP stream, percent of what both carry",
 };
 
-impl Workload {
-    pub(super) const ALL: [Self; 5] = [
+impl Choice for Workload {
+    const KIND: &'static str = "workload";
+    const ALL: &'static [Self] = &[
         Self::Small,
         Self::Stream,
         Self::Request,
@@ -196,14 +208,7 @@ impl Workload {
         Self::Shared,
     ];
 
-    pub(super) fn named(name: &str) -> Result<Self, String> {
-        Self::ALL
-            .into_iter()
-            .find(|workload| workload.name() == name)
-            .ok_or_else(|| format!("there is no workload {name:?}"))
-    }
-
-    pub(super) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Small => "small",
             Self::Stream => "stream",
@@ -213,16 +218,19 @@ impl Workload {
         }
     }
 
-    pub(super) fn about(self) -> &'static str {
-        match self {
+    fn about(self) -> String {
+        let text = match self {
             Self::Small => "the time of small requests, one after the other",
             Self::Stream => "the rate of one stream, and the time of small requests beside it",
             Self::Request => "the time of the first request of 8 MiB",
             Self::Messages => "the rate of messages of 1 KiB, each sent with its own call",
             Self::Shared => "the share of one stream that competes with a TCP stream",
-        }
+        };
+        text.to_owned()
     }
+}
 
+impl Workload {
     pub(super) fn metrics(self) -> &'static [Metric] {
         match self {
             Self::Small => &[LONE_REQUEST_TIME],
@@ -241,17 +249,11 @@ pub(super) enum Candidate {
     Quinn,
 }
 
-impl Candidate {
-    pub(super) const ALL: [Self; 3] = [Self::Nodosum, Self::Tcp, Self::Quinn];
+impl Choice for Candidate {
+    const KIND: &'static str = "candidate";
+    const ALL: &'static [Self] = &[Self::Nodosum, Self::Tcp, Self::Quinn];
 
-    pub(super) fn named(name: &str) -> Result<Self, String> {
-        Self::ALL
-            .into_iter()
-            .find(|candidate| candidate.name() == name)
-            .ok_or_else(|| format!("there is no candidate {name:?}"))
-    }
-
-    pub(super) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Nodosum => "nodosum",
             Self::Tcp => "tcp",
@@ -259,12 +261,13 @@ impl Candidate {
         }
     }
 
-    pub(super) fn about(self) -> &'static str {
-        match self {
+    fn about(self) -> String {
+        let text = match self {
             Self::Nodosum => "this library with its default settings",
             Self::Tcp => "plain TCP with the defaults of this kernel, without TLS",
             Self::Quinn => "quinn with its default settings",
-        }
+        };
+        text.to_owned()
     }
 }
 
@@ -288,17 +291,14 @@ impl Job {
         ]
     }
 
-    pub(super) fn parse(words: &[String]) -> Result<Self, String> {
+    pub(super) fn parse(words: &[String]) -> Result<Self> {
         let [candidate, workload, milliseconds, dir] = words else {
             return Err("a job wants a candidate, a workload, milliseconds, a directory".into());
         };
-        let milliseconds = milliseconds
-            .parse()
-            .map_err(|_| "milliseconds want a number")?;
         Ok(Self {
             candidate: Candidate::named(candidate)?,
             workload: Workload::named(workload)?,
-            duration: Duration::from_millis(milliseconds),
+            duration: Duration::from_millis(milliseconds.parse()?),
             dir: dir.into(),
         })
     }

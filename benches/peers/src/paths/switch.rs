@@ -1,13 +1,14 @@
 //! Joins hosts by a bridge of the kernel, as a switch does. No thread of this program carries their packets.
 
-use std::{fs::File, io, net::Ipv4Addr, os::fd::AsRawFd as _};
+use std::{fs::File, net::Ipv4Addr, os::fd::AsRawFd as _};
 
 use nix::sched::{CloneFlags, setns};
 
 use super::{
-    host::{in_new_namespace, on_own_thread, run},
+    host::{in_new_namespace, run},
     plan::Bottleneck,
 };
+use crate::{Result, threads::on_own_thread};
 
 /// What a port may send at once. It must hold the largest batch of a sender, which has 64 KiB.
 const BURST_BYTES: u32 = 128 << 10;
@@ -19,16 +20,16 @@ pub(super) struct Switch {
 }
 
 impl Switch {
-    pub(super) fn new(port: Option<Bottleneck>) -> io::Result<Self> {
+    pub(super) fn new(port: Option<Bottleneck>) -> Result<Self> {
         let namespace = in_new_namespace(|| {
             run("ip link add switch up type bridge")?;
-            File::open("/proc/thread-self/ns/net")
+            Ok(File::open("/proc/thread-self/ns/net")?)
         })?;
         Ok(Self { namespace, port })
     }
 
     /// Gives the calling thread's namespace a cable to this switch.
-    pub(super) fn plug_in(&self, ip: Ipv4Addr) -> io::Result<()> {
+    pub(super) fn plug_in(&self, ip: Ipv4Addr) -> Result<()> {
         let port = format!("port{}", ip.octets()[3]);
         let namespace = format!(
             "/proc/{}/fd/{}",

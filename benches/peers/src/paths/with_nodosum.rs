@@ -1,6 +1,6 @@
 //! nodosum with its default settings. Requests, streams and messages share one connection.
 
-use std::{io, net::Ipv4Addr, path::Path, thread};
+use std::{net::Ipv4Addr, path::Path, thread};
 
 use nodosum::{App, Builder, Node, NodeId, Ready};
 
@@ -9,7 +9,11 @@ use super::{
     plan::{CLIENT_IP, MESSAGE_BYTES, SERVER_IP, TIMEOUT},
     workloads::{Client, Flow},
 };
-use crate::with_nodosum::{APP, HANDLER_THREADS, VALID_FOR, read_authority};
+use crate::{
+    Result,
+    certificates::{VALID_FOR, read_nodosum_ca},
+    loopback::{APP, HANDLER_THREADS},
+};
 
 const PORT: u16 = 7_946;
 const SERVER: &str = "server";
@@ -17,19 +21,14 @@ const SERVER: &str = "server";
 /// The request that makes the server send messages.
 const START_MESSAGES: &[u8] = b"messages";
 
-fn builder(dir: &Path, name: &str, ip: Ipv4Addr) -> io::Result<Builder> {
-    let name = name.parse().map_err(io::Error::other)?;
-    let identity = read_authority(dir)?
-        .identity(&name, VALID_FOR)
-        .map_err(io::Error::other)?;
+fn builder(dir: &Path, name: &str, ip: Ipv4Addr) -> Result<Builder> {
+    let identity = read_nodosum_ca(dir)?.identity(&name.parse()?, VALID_FOR)?;
     Ok(Node::builder(identity).bind((ip, PORT).into()))
 }
 
-pub(super) fn serve(dir: &Path) -> io::Result<()> {
-    let node = builder(dir, SERVER, SERVER_IP)?
-        .start()
-        .map_err(io::Error::other)?;
-    let app = node.register(APP).map_err(io::Error::other)?;
+pub(super) fn serve(dir: &Path) -> Result<()> {
+    let node = builder(dir, SERVER, SERVER_IP)?.start()?;
+    let app = node.register(APP)?;
 
     // Nobody reads the results of the threads below, because the client reports errors.
     let sender = app.clone();
@@ -40,8 +39,7 @@ pub(super) fn serve(dir: &Path) -> io::Result<()> {
             thread::spawn(move || while sender.send(&to, [1; MESSAGE_BYTES], TIMEOUT).is_ok() {});
         }
         Ok(vec![1])
-    })
-    .map_err(io::Error::other)?;
+    })?;
 
     thread::spawn(move || {
         for stream in app.streams() {
@@ -59,43 +57,36 @@ struct Connected {
     server: NodeId,
 }
 
-pub(super) fn connect(dir: &Path) -> io::Result<Box<dyn Client>> {
+pub(super) fn connect(dir: &Path) -> Result<Box<dyn Client>> {
     let node = builder(dir, "client", CLIENT_IP)?
         .seed(format!("{SERVER_IP}:{PORT}"))
-        .start()
-        .map_err(io::Error::other)?;
-    let app = node.register(APP).map_err(io::Error::other)?;
-    node.wait_ready(Ready::Peers(1), TIMEOUT)
-        .map_err(io::Error::other)?;
+        .start()?;
+    let app = node.register(APP)?;
+    node.wait_ready(Ready::Peers(1), TIMEOUT)?;
     Ok(Box::new(Connected {
         _node: node,
         app,
-        server: SERVER.parse().map_err(io::Error::other)?,
+        server: SERVER.parse()?,
     }))
 }
 
 impl Client for Connected {
-    fn request(&mut self, payload: &[u8]) -> io::Result<()> {
-        self.app
-            .request(&self.server, payload, TIMEOUT)
-            .map_err(io::Error::other)?;
+    fn request(&mut self, payload: &[u8]) -> Result<()> {
+        self.app.request(&self.server, payload, TIMEOUT)?;
         Ok(())
     }
 
-    fn start_stream(&mut self) -> io::Result<Flow> {
-        let stream = self
-            .app
-            .open_stream(&self.server, TIMEOUT)
-            .map_err(io::Error::other)?;
+    fn start_stream(&mut self) -> Result<Flow> {
+        let stream = self.app.open_stream(&self.server, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT));
         Ok(read_stream(stream))
     }
 
-    fn start_messages(&mut self) -> io::Result<Flow> {
+    fn start_messages(&mut self) -> Result<Flow> {
         self.request(START_MESSAGES)?;
         let messages = self.app.messages().clone();
         Ok(Box::new(move || {
-            let message = messages.recv_timeout(TIMEOUT).map_err(io::Error::other)?;
+            let message = messages.recv_timeout(TIMEOUT)?;
             Ok(message.payload.len())
         }))
     }

@@ -3,21 +3,17 @@
 use std::{
     io::{self, Read, Write},
     path::Path,
-    sync::Arc,
     thread,
 };
 
-use quinn::{
-    ClientConfig, Endpoint, RecvStream, SendStream, ServerConfig,
-    crypto::rustls::{QuicClientConfig, QuicServerConfig},
-};
+use quinn::{Endpoint, RecvStream, SendStream};
 use tokio::runtime::{Handle, Runtime};
 
 use super::{
     byte_streams::{self, Open},
     plan::{CLIENT_IP, SERVER_IP},
 };
-use crate::certificates::{NAME, Rustls};
+use crate::{Result, certificates::NAME, tls::Rustls};
 
 const PORT: u16 = 7_001;
 
@@ -55,40 +51,36 @@ impl Write for BlockingStream {
     }
 }
 
-fn tls(dir: &Path) -> io::Result<Rustls> {
-    Rustls::read(dir, rustls::crypto::ring::default_provider())
-}
-
-pub(super) fn serve(dir: &Path) -> io::Result<()> {
-    let tls = tls(dir)?.server().map_err(io::Error::other)?;
-    let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
-    let config = ServerConfig::with_crypto(Arc::new(crypto));
+pub(super) fn serve(dir: &Path) -> Result<()> {
+    let config = Rustls::with_ring(dir)?.quinn_server()?;
     let runtime = Runtime::new()?;
     let endpoint =
         runtime.block_on(async { Endpoint::server(config, (SERVER_IP, PORT).into()) })?;
 
-    // Nobody reads the results of these threads, because the client reports errors.
-    thread::spawn(move || -> Option<()> {
-        let connection = runtime.block_on(async { endpoint.accept().await?.await.ok() })?;
-        loop {
-            let halves = runtime.block_on(connection.accept_bi()).ok()?;
-            let stream = BlockingStream::new(&runtime, halves);
-            thread::spawn(move || byte_streams::answer(stream));
-        }
-    });
+    // Nobody reads the results of the server's threads, because the client reports errors.
+    thread::spawn(move || serve_one_connection(&runtime, &endpoint));
     Ok(())
 }
 
-pub(super) fn connect(dir: &Path) -> io::Result<Open> {
-    let tls = tls(dir)?.client().map_err(io::Error::other)?;
-    let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
-    let config = ClientConfig::new(Arc::new(crypto));
+fn serve_one_connection(runtime: &Runtime, endpoint: &Endpoint) -> Result<()> {
+    let incoming = runtime
+        .block_on(endpoint.accept())
+        .ok_or("the endpoint is closed")?;
+    let connection = runtime.block_on(async { incoming.await })?;
+    loop {
+        let halves = runtime.block_on(connection.accept_bi())?;
+        let stream = BlockingStream::new(runtime, halves);
+        thread::spawn(move || byte_streams::serve(stream));
+    }
+}
+
+pub(super) fn connect(dir: &Path) -> Result<Open> {
+    let config = Rustls::with_ring(dir)?.quinn_client()?;
     let runtime = Runtime::new()?;
     let connection = runtime.block_on(async {
-        let connecting = Endpoint::client((CLIENT_IP, 0).into())?
-            .connect_with(config, (SERVER_IP, PORT).into(), NAME)
-            .map_err(io::Error::other)?;
-        io::Result::Ok(connecting.await?)
+        let endpoint = Endpoint::client((CLIENT_IP, 0).into())?;
+        let connecting = endpoint.connect_with(config, (SERVER_IP, PORT).into(), NAME)?;
+        Result::<_>::Ok(connecting.await?)
     })?;
 
     Ok(Box::new(move || {

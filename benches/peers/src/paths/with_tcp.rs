@@ -1,7 +1,6 @@
 //! Plain TCP. The only setting is `TCP_NODELAY`, which requests need.
 
 use std::{
-    io,
     net::{TcpListener, TcpStream},
     thread,
 };
@@ -10,24 +9,25 @@ use super::{
     byte_streams::{self, Duplex},
     plan::{SERVER_IP, TIMEOUT},
 };
+use crate::Result;
 
 const PORT: u16 = 7_000;
 
-pub(super) fn serve() -> io::Result<()> {
+pub(super) fn serve() -> Result<()> {
     let listener = TcpListener::bind((SERVER_IP, PORT))?;
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             // Nobody reads the thread's result, because the client reports errors.
             thread::spawn(move || {
                 stream.set_nodelay(true)?;
-                byte_streams::answer(stream)
+                byte_streams::serve(stream)
             });
         }
     });
     Ok(())
 }
 
-pub(super) fn open() -> io::Result<Box<dyn Duplex>> {
+pub(super) fn open() -> Result<Box<dyn Duplex>> {
     let stream = TcpStream::connect((SERVER_IP, PORT))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;

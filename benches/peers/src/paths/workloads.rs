@@ -6,33 +6,37 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kit::report::median;
+
 use super::{
     byte_streams,
     plan::{
         Candidate, EARLIER_REQUESTS, Job, LARGE_REQUEST_BYTES, LARGE_REQUEST_TIME,
-        LONE_REQUEST_TIME, MESSAGE_RATE, Metric, SHARE, SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME,
+        LONE_REQUEST_TIME, MESSAGE_RATE, SHARE, SMALL_REQUEST_BYTES, SMALL_REQUEST_TIME,
         STREAM_RATE, WARM_UP, Workload,
     },
     with_nodosum, with_quinn, with_tcp,
 };
-use crate::{blocking::joined, measure::Outcome, report::median};
+use crate::{Result, outcome::Outcome, threads::join};
 
 /// The pause between small requests. With it, they add no load of their own.
 const REQUEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// Waits for the next piece of an endless flow of data, and returns the size of its payload.
-pub(super) type Flow = Box<dyn FnMut() -> io::Result<usize> + Send>;
+pub(super) type Flow = Box<dyn FnMut() -> Result<usize> + Send>;
 
 /// A candidate that is connected to its server.
 pub(super) trait Client {
     /// Sends a request, and waits for its reply of one byte.
-    fn request(&mut self, payload: &[u8]) -> io::Result<()>;
-    fn start_stream(&mut self) -> io::Result<Flow>;
-    fn start_messages(&mut self) -> io::Result<Flow>;
+    fn request(&mut self, payload: &[u8]) -> Result<()>;
+    fn start_stream(&mut self) -> Result<Flow>;
+    fn start_messages(&mut self) -> Result<Flow>;
 }
 
 /// Serves until the parent process closes standard input.
-pub(super) fn serve(job: &Job) -> io::Result<()> {
+pub(super) fn server_main(words: &[String]) -> Result<()> {
+    let job = Job::parse(words)?;
+
     // The workload `shared` needs TCP beside every candidate.
     with_tcp::serve()?;
     match job.candidate {
@@ -46,7 +50,27 @@ pub(super) fn serve(job: &Job) -> io::Result<()> {
     Ok(())
 }
 
-fn connect(candidate: Candidate, job: &Job) -> io::Result<Box<dyn Client>> {
+/// Runs the workload, and prints its results.
+pub(super) fn client_main(words: &[String]) -> Result<()> {
+    let job = Job::parse(words)?;
+    // The parent kills both processes. A graceful shutdown would only make it wait.
+    let client = Box::leak(connect(job.candidate, &job)?);
+    for _ in 0..EARLIER_REQUESTS {
+        client.request(&[0; SMALL_REQUEST_BYTES])?;
+    }
+
+    let outcome = match job.workload {
+        Workload::Small => small_requests(client, &job),
+        Workload::Stream => stream_and_requests(client, &job),
+        Workload::Request => large_request(client),
+        Workload::Messages => messages(client, &job),
+        Workload::Shared => stream_beside_tcp(client, &job),
+    }?;
+    outcome.print();
+    Ok(())
+}
+
+fn connect(candidate: Candidate, job: &Job) -> Result<Box<dyn Client>> {
     let mut client = match candidate {
         Candidate::Nodosum => with_nodosum::connect(&job.dir)?,
         Candidate::Tcp => byte_streams::client(Box::new(with_tcp::open))?,
@@ -57,72 +81,64 @@ fn connect(candidate: Candidate, job: &Job) -> io::Result<Box<dyn Client>> {
     Ok(client)
 }
 
-/// Runs the workload, and prints its results.
-pub(super) fn measure(job: &Job) -> io::Result<()> {
-    let mut client = connect(job.candidate, job)?;
-    for _ in 0..EARLIER_REQUESTS {
-        client.request(&[0; SMALL_REQUEST_BYTES])?;
+fn small_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    let started_at = Instant::now();
+    let mut times = Vec::new();
+    while started_at.elapsed() < job.duration {
+        times.push(time_request(client, SMALL_REQUEST_BYTES)?);
     }
-
-    let mut outcome = Outcome::default();
-    let mut report = |metric: Metric, value| outcome.set(metric.key, value);
-
-    match job.workload {
-        Workload::Small => {
-            let started_at = Instant::now();
-            let mut times = Vec::new();
-            while started_at.elapsed() < job.duration {
-                times.push(time_request(&mut *client, SMALL_REQUEST_BYTES)?);
-            }
-            let time = median(times).ok_or_else(|| io::Error::other("no request was sent"))?;
-            report(LONE_REQUEST_TIME, time * 1e3);
-        }
-        Workload::Stream => {
-            let rate = measure_rate(client.start_stream()?, job.duration);
-            thread::sleep(WARM_UP);
-            let mut times = Vec::new();
-            while !rate.is_finished() {
-                times.push(time_request(&mut *client, SMALL_REQUEST_BYTES)?);
-                thread::sleep(REQUEST_PAUSE);
-            }
-            report(STREAM_RATE, joined(rate)?);
-            let time = median(times).ok_or_else(|| io::Error::other("no request was sent"))?;
-            report(SMALL_REQUEST_TIME, time);
-        }
-        Workload::Request => {
-            let time = time_request(&mut *client, LARGE_REQUEST_BYTES)?;
-            report(LARGE_REQUEST_TIME, time);
-        }
-        Workload::Messages => {
-            let rate = measure_rate(client.start_messages()?, job.duration);
-            report(MESSAGE_RATE, joined(rate)?);
-        }
-        Workload::Shared => {
-            // TCP needs a handshake for its stream. It goes first, so that both streams start together.
-            let tcp_stream = connect(Candidate::Tcp, job)?.start_stream()?;
-            let own = measure_rate(client.start_stream()?, job.duration);
-            let tcp = measure_rate(tcp_stream, job.duration);
-            let own = joined(own)?;
-            report(SHARE, 100.0 * own / (own + joined(tcp)?));
-        }
-    }
-
-    outcome.print();
-    // The parent ends both processes. A graceful shutdown would only make it wait.
-    std::mem::forget(client);
-    Ok(())
+    Ok(Outcome::default().with(LONE_REQUEST_TIME.key, median_seconds(&times)? * 1e6))
 }
 
-/// Returns the milliseconds that one request takes.
-fn time_request(client: &mut dyn Client, bytes: usize) -> io::Result<f64> {
+fn stream_and_requests(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    let rate = measure_rate(client.start_stream()?, job.duration);
+    thread::sleep(WARM_UP);
+
+    let mut times = Vec::new();
+    while !rate.is_finished() {
+        times.push(time_request(client, SMALL_REQUEST_BYTES)?);
+        thread::sleep(REQUEST_PAUSE);
+    }
+    Ok(Outcome::default()
+        .with(STREAM_RATE.key, join(rate)?)
+        .with(SMALL_REQUEST_TIME.key, median_seconds(&times)? * 1e3))
+}
+
+fn large_request(client: &mut dyn Client) -> Result<Outcome> {
+    let time = time_request(client, LARGE_REQUEST_BYTES)?;
+    Ok(Outcome::default().with(LARGE_REQUEST_TIME.key, time.as_secs_f64() * 1e3))
+}
+
+fn messages(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    let rate = measure_rate(client.start_messages()?, job.duration);
+    Ok(Outcome::default().with(MESSAGE_RATE.key, join(rate)?))
+}
+
+fn stream_beside_tcp(client: &mut dyn Client, job: &Job) -> Result<Outcome> {
+    // TCP needs a handshake for its stream. It goes first, so that both streams start together.
+    let tcp_stream = connect(Candidate::Tcp, job)?.start_stream()?;
+    let own_reader = measure_rate(client.start_stream()?, job.duration);
+    let tcp_reader = measure_rate(tcp_stream, job.duration);
+
+    let own = join(own_reader)?;
+    let tcp = join(tcp_reader)?;
+    Ok(Outcome::default().with(SHARE.key, 100.0 * own / (own + tcp)))
+}
+
+fn time_request(client: &mut dyn Client, bytes: usize) -> Result<Duration> {
     let payload = vec![1; bytes];
     let started_at = Instant::now();
     client.request(&payload)?;
-    Ok(started_at.elapsed().as_secs_f64() * 1e3)
+    Ok(started_at.elapsed())
+}
+
+fn median_seconds(times: &[Duration]) -> Result<f64> {
+    let seconds = times.iter().map(Duration::as_secs_f64).collect();
+    Ok(median(seconds).ok_or("no request was sent")?)
 }
 
 /// Starts a thread that reads `flow`, and returns its Mbit/s after the warm-up.
-fn measure_rate(mut flow: Flow, duration: Duration) -> JoinHandle<io::Result<f64>> {
+fn measure_rate(mut flow: Flow, duration: Duration) -> JoinHandle<Result<f64>> {
     thread::spawn(move || {
         let started_at = Instant::now();
         while started_at.elapsed() < WARM_UP {

@@ -7,30 +7,30 @@
 use std::{
     fs,
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     path::Path,
-    process::{Command, Stdio},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    process::{ChildStderr, Command, Stdio},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
 use rustls::{ClientConnection, StreamOwned};
 
-use crate::{
-    Process,
-    blocking::{Lanes, measure_messages},
-    certificates::{Rustls, server_name},
-    frames::payload,
-    job::{CHUNK_BYTES, Job, TIMEOUT, Work},
-    measure::{self, Control, Meter, Outcome, Tally},
-    within,
+use super::{
+    CHUNK_BYTES, Job,
+    candidates::UNSUPPORTED,
+    frames::{payload, wrong_reply},
+    measure::{Control, Lanes, count_received, measure_messages},
+    workloads::{TIMEOUT, Work},
 };
-
-pub(crate) const NAME: &str = "nats";
+use crate::{
+    Result,
+    certificates::{CA_FILE, CERTIFICATE_FILE, KEY_FILE},
+    outcome::Outcome,
+    process::{Process, within},
+    tls::{Rustls, server_name},
+};
 
 const PROGRAM: &str = "nats-server";
 
@@ -41,50 +41,41 @@ const ADDRESS_FILE: &str = "nats.address";
 const SUBJECT: &str = "bench";
 
 /// Returns the broker's name and version, or `None` if it is not installed.
-fn version() -> Option<String> {
+pub(super) fn version() -> Option<String> {
     let output = Command::new(PROGRAM).arg("--version").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-pub(crate) fn cannot(work: Work) -> Option<&'static str> {
-    if !matches!(work, Work::Callers { .. } | Work::Messages) {
-        return Some("it takes part only in callers_* and messages_64");
-    }
-    if version().is_none() {
-        return Some("nats-server is not installed");
-    }
-    None
-}
-
 /// Starts the broker on a free port of 127.0.0.1. It runs until the result is dropped.
-pub(crate) fn start_broker(dir: &Path, deadline: Instant) -> Result<Process, String> {
-    let child = Command::new(PROGRAM)
+pub(super) fn start_broker(dir: &Path, deadline: Instant) -> Result<Process> {
+    let mut command = Command::new(PROGRAM);
+    command
         .args(["--addr", "127.0.0.1", "--port", "-1", "--tlsverify"])
-        .args(["--tlscert", "end.pem", "--tlskey", "end.key"])
-        .args(["--tlscacert", "ca.pem"])
+        .args(["--tlscert", CERTIFICATE_FILE, "--tlskey", KEY_FILE])
+        .args(["--tlscacert", CA_FILE])
         .current_dir(dir)
         .stdin(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|error| format!("{PROGRAM}: {error}"))?;
-    let mut broker = Process(child);
+        .stderr(Stdio::piped());
+    let mut broker = Process::start(&mut command).map_err(|error| format!("{PROGRAM}: {error}"))?;
 
-    let log = broker.0.stderr.take().ok_or("no standard error")?;
-    let address = within(deadline, move || {
-        let mut lines = BufReader::new(log).lines();
-        let mut last = String::new();
-        while let Some(line) = lines.next() {
-            last = line?;
-            if let Some((_, address)) = last.split_once("Listening for client connections on ") {
-                // The broker exits if nobody reads its log.
-                thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
-                return Ok(address.to_owned());
-            }
-        }
-        Err(io::Error::other(format!("{PROGRAM} exited: {last}")))
-    })?;
-    fs::write(dir.join(ADDRESS_FILE), address).map_err(|error| error.to_string())?;
+    let log = broker.take_stderr()?;
+    let address = within(deadline, move || find_address(log))?;
+    fs::write(dir.join(ADDRESS_FILE), address)?;
     Ok(broker)
+}
+
+fn find_address(log: ChildStderr) -> Result<String> {
+    let mut lines = BufReader::new(log).lines();
+    let mut last = String::new();
+    while let Some(line) = lines.next() {
+        last = line?;
+        if let Some((_, address)) = last.split_once("Listening for client connections on ") {
+            // The broker exits if nobody reads its log.
+            thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
+            return Ok(address.to_owned());
+        }
+    }
+    Err(format!("{PROGRAM} exited: {last}").into())
 }
 
 struct Connection {
@@ -97,18 +88,15 @@ struct Connection {
 
 impl Connection {
     /// Connects to the broker, and subscribes to `subject`.
-    fn open(dir: &Path, subject: &str, read_timeout: Option<Duration>) -> io::Result<Self> {
+    fn open(dir: &Path, subject: &str, read_timeout: Option<Duration>) -> Result<Self> {
         let tcp = TcpStream::connect(fs::read_to_string(dir.join(ADDRESS_FILE))?)?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(read_timeout)?;
         // The broker sends one line of plain text, and then waits for the TLS handshake.
         BufReader::new(&tcp).read_line(&mut String::new())?;
 
-        let config = Rustls::read(dir, rustls::crypto::aws_lc_rs::default_provider())?
-            .client()
-            .map_err(io::Error::other)?;
-        let tls =
-            ClientConnection::new(Arc::new(config), server_name()).map_err(io::Error::other)?;
+        let config = Rustls::with_aws_lc(dir)?.client()?;
+        let tls = ClientConnection::new(Arc::new(config), server_name())?;
         let mut connection = Self {
             stream: BufReader::with_capacity(CHUNK_BYTES, StreamOwned::new(tls, tcp)),
             unsent: Vec::new(),
@@ -182,20 +170,19 @@ impl Connection {
     }
 }
 
-pub(crate) fn serve(job: &Job) -> io::Result<()> {
+/// Returns no address, because the client talks only to the broker.
+pub(super) fn start_server(job: &Job) -> Result<Vec<SocketAddr>> {
     let connection = Connection::open(&job.dir, SUBJECT, None)?;
-    let received = Arc::new(AtomicU64::new(0));
-    let counter = Arc::clone(&received);
     // Nobody reads the thread's result, because the client reports missing replies and messages.
-    thread::spawn(move || answer(connection, &counter));
-    measure::serve(&[], |_| received.load(Relaxed).to_string())
+    thread::spawn(move || serve(connection));
+    Ok(Vec::new())
 }
 
 /// Echoes requests, and counts the other messages.
-fn answer(mut connection: Connection, received: &AtomicU64) -> io::Result<()> {
+fn serve(mut connection: Connection) -> io::Result<()> {
     loop {
         let Some(reply_to) = connection.receive()? else {
-            received.fetch_add(1, Relaxed);
+            count_received(1);
             continue;
         };
         let payload = std::mem::take(&mut connection.payload);
@@ -203,28 +190,12 @@ fn answer(mut connection: Connection, received: &AtomicU64) -> io::Result<()> {
     }
 }
 
-pub(crate) fn client(job: &Job, control: Control) -> io::Result<Outcome> {
-    let text = payload(job.work().payload_bytes());
-    let outcome = if let Work::Callers { threads } = job.work() {
-        let mut lanes = Lanes::new(threads);
-        for number in 0..threads {
-            let inbox = format!("inbox.{number}");
-            let connection = Connection::open(&job.dir, &inbox, Some(TIMEOUT))?;
-            let text = text.clone();
-            lanes.add(move |meter, tally| call(connection, &inbox, &text, meter, tally))?;
-        }
-        lanes
-            .run(job, control)?
-            .note("a connection for each caller")
-    } else {
-        let mut connection = Connection::open(&job.dir, "inbox", Some(TIMEOUT))?;
-        measure_messages(job, control, |count| {
-            for _ in 0..count {
-                connection.publish(SUBJECT, &text)?;
-            }
-            connection.flush()
-        })?
-    };
+pub(super) fn run_client(job: &Job, control: &mut Control) -> Result<Outcome> {
+    let outcome = match job.work() {
+        Work::Callers { threads } => requests(job, control, threads),
+        Work::Messages => messages(job, control),
+        _ => Err(UNSUPPORTED.into()),
+    }?;
 
     let version = version().unwrap_or_default();
     Ok(outcome.note(format!(
@@ -232,22 +203,38 @@ pub(crate) fn client(job: &Job, control: Control) -> io::Result<Outcome> {
     )))
 }
 
-fn call(
-    mut connection: Connection,
-    inbox: &str,
-    text: &[u8],
-    meter: &Meter,
-    tally: &mut Tally,
-) -> io::Result<()> {
-    let route = format!("{SUBJECT} {inbox}");
-    while !meter.is_over() {
-        let sent_at = Instant::now();
-        connection.publish(&route, text)?;
-        connection.receive()?;
-        if connection.payload != text {
-            return Err(io::Error::other("the reply is not what was asked"));
-        }
-        tally.note(meter, sent_at.elapsed());
+fn requests(job: &Job, control: &Control, threads: usize) -> Result<Outcome> {
+    let mut lanes = Lanes::new(threads);
+    for number in 0..threads {
+        let inbox = format!("inbox.{number}");
+        let route = format!("{SUBJECT} {inbox}");
+        let request = payload(job.work().payload_bytes());
+        let mut connection = Connection::open(&job.dir, &inbox, Some(TIMEOUT))?;
+        lanes.spawn(move |meter, tally| {
+            meter.repeat(tally, || call(&mut connection, &route, &request))
+        })?;
+    }
+
+    let outcome = lanes.measure(job, control)?;
+    Ok(outcome.note("a connection for each caller"))
+}
+
+fn call(connection: &mut Connection, route: &str, request: &[u8]) -> Result<()> {
+    connection.publish(route, request)?;
+    connection.receive()?;
+    if connection.payload != request {
+        return Err(wrong_reply().into());
     }
     Ok(())
+}
+
+fn messages(job: &Job, control: &mut Control) -> Result<Outcome> {
+    let message = payload(job.work().payload_bytes());
+    let mut connection = Connection::open(&job.dir, "inbox", Some(TIMEOUT))?;
+    measure_messages(job, control, |count| {
+        for _ in 0..count {
+            connection.publish(SUBJECT, &message)?;
+        }
+        Ok(connection.flush()?)
+    })
 }

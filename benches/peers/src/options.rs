@@ -1,0 +1,130 @@
+//! What the command lines of `peers` and `paths` have in common.
+
+use std::{path::PathBuf, process::ExitCode, time::Duration};
+
+use kit::report::Format;
+
+use crate::Result;
+
+/// Something that the command line selects by name, such as a workload.
+pub(crate) trait Choice: Copy + 'static {
+    const KIND: &'static str;
+    const ALL: &'static [Self];
+
+    fn name(self) -> &'static str;
+    fn about(self) -> String;
+
+    fn named(name: &str) -> Result<Self> {
+        match Self::ALL.iter().find(|choice| choice.name() == name) {
+            Some(choice) => Ok(*choice),
+            None => Err(format!("there is no {} {name:?}", Self::KIND).into()),
+        }
+    }
+
+    /// Returns the section of the usage text that lists all choices.
+    fn help() -> String {
+        let mut text = format!("\n{}s:\n", Self::KIND);
+        for choice in Self::ALL {
+            text += &format!("  {:<18} {}\n", choice.name(), choice.about());
+        }
+        text
+    }
+}
+
+/// An option, and the word after it.
+pub(crate) struct Argument<'a> {
+    pub(crate) option: &'a str,
+    value: Option<&'a str>,
+}
+
+impl<'a> Argument<'a> {
+    /// Splits a command line in which every option takes a value.
+    pub(crate) fn split(words: &'a [String]) -> impl Iterator<Item = Self> {
+        words.chunks(2).map(|pair| Self {
+            option: &pair[0],
+            value: pair.get(1).map(String::as_str),
+        })
+    }
+
+    pub(crate) fn choice<C: Choice>(&self) -> Result<C> {
+        C::named(self.value()?)
+    }
+
+    fn value(&self) -> Result<&'a str> {
+        self.value
+            .ok_or_else(|| format!("{} wants a value", self.option).into())
+    }
+}
+
+pub(crate) struct Options {
+    pub(crate) runs: usize,
+    /// How long a run counts, after its warm-up.
+    pub(crate) duration: Duration,
+    pub(crate) format: Format,
+    pub(crate) svg: Option<PathBuf>,
+}
+
+impl Options {
+    pub(crate) fn new(runs: usize, duration: Duration) -> Self {
+        Self {
+            runs,
+            duration,
+            format: Format::Table,
+            svg: None,
+        }
+    }
+
+    pub(crate) fn set(&mut self, argument: &Argument<'_>) -> Result<()> {
+        match argument.option {
+            "--runs" => self.runs = parse_runs(argument.value()?)?,
+            "--seconds" => self.duration = parse_seconds(argument.value()?)?,
+            "-o" => self.format = argument.value()?.parse()?,
+            "--svg" => self.svg = Some(argument.value()?.into()),
+            other => return Err(format!("unknown argument {other:?}").into()),
+        }
+        Ok(())
+    }
+}
+
+fn parse_runs(text: &str) -> Result<usize> {
+    match text.parse() {
+        Ok(runs @ 1..=1_000) => Ok(runs),
+        _ => Err("--runs wants a number from 1 to 1000".into()),
+    }
+}
+
+fn parse_seconds(text: &str) -> Result<Duration> {
+    match text.parse() {
+        Ok(seconds @ 0.2..=600.0) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err("--seconds wants a number from 0.2 to 600".into()),
+    }
+}
+
+/// Parses a command line and runs the benchmark, or prints the usage text.
+pub(crate) fn run_command<T>(
+    words: &[String],
+    usage: &str,
+    parse: fn(&[String]) -> Result<T>,
+    run: fn(&T) -> Result<()>,
+) -> ExitCode {
+    if words.iter().any(|word| word == "--help" || word == "-h") {
+        print!("{usage}");
+        return ExitCode::SUCCESS;
+    }
+
+    match parse(words) {
+        Ok(benchmark) => exit_code(run(&benchmark)),
+        Err(error) => {
+            eprintln!("{error}\n\n{usage}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+pub(crate) fn exit_code(result: Result<()>) -> ExitCode {
+    if let Err(error) = result {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}

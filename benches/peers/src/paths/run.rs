@@ -1,0 +1,73 @@
+//! One run: builds a path between two new hosts, and starts a server and a client on them.
+
+use std::{
+    env,
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Instant,
+};
+
+use super::{
+    host::Host,
+    line,
+    plan::{CLIENT_IP, Job, Line, Link, Path, SERVER_IP},
+    switch::Switch,
+};
+use crate::{
+    Result,
+    outcome::Outcome,
+    process::{CLIENT, Process, RUN_TIMEOUT, SERVE},
+};
+
+/// Returns the result of one run, or why the candidate has failed. The outer error means that this machine cannot
+/// emulate the path, so that further runs are useless.
+pub(super) fn run(path: Path, job: &Job) -> Result<Result<Outcome>> {
+    let deadline = Instant::now() + RUN_TIMEOUT + job.duration;
+    match path.link {
+        Link::Switch(port) => run_on_switch(&Switch::new(port)?, job, deadline),
+        Link::Line(line) => run_on_line(&line, job, deadline),
+    }
+}
+
+fn run_on_switch(switch: &Switch, job: &Job, deadline: Instant) -> Result<Result<Outcome>> {
+    let mut server = Host::start(command(SERVE, job)?, || switch.plug_in(SERVER_IP))?;
+    if let Err(error) = await_server(&mut server.process, deadline) {
+        return Ok(Err(error));
+    }
+
+    let mut client = Host::start(command(CLIENT, job)?, || switch.plug_in(CLIENT_IP))?;
+    Ok(client.process.outcome(deadline))
+}
+
+fn run_on_line(path: &Line, job: &Job, deadline: Instant) -> Result<Result<Outcome>> {
+    let mut server = Host::start(command(SERVE, job)?, || line::create_device(SERVER_IP))?;
+    if let Err(error) = await_server(&mut server.process, deadline) {
+        return Ok(Err(error));
+    }
+
+    let mut client = Host::start(command(CLIENT, job)?, || line::create_device(CLIENT_IP))?;
+    let stop = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let carrier = scope.spawn(|| line::carry(path, &server.device, &client.device, &stop));
+        let outcome = client.process.outcome(deadline);
+        stop.store(true, Relaxed);
+        carrier.join().map_err(|_| "the line panicked")??;
+        Ok(outcome)
+    })
+}
+
+fn command(role: &str, job: &Job) -> Result<Command> {
+    let mut command = Command::new(env::current_exe()?);
+    command.args(["paths", role]).args(job.arguments());
+    Ok(command)
+}
+
+fn await_server(server: &mut Process, deadline: Instant) -> Result<()> {
+    let why = match server.first_line(deadline) {
+        Ok(line) if line == "ready" => return Ok(()),
+        Ok(line) => line,
+        Err(error) => error.to_string(),
+    };
+    Err(format!("the server did not start: {why}").into())
+}
