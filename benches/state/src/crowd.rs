@@ -36,6 +36,32 @@ struct Host {
 }
 
 impl Host {
+    fn start(
+        index: usize,
+        count: usize,
+        max_connections: usize,
+        seed: &Node,
+        authority: &CertificateAuthority,
+    ) -> Outcome<Self> {
+        let mut child = Command::new(env::current_exe()?)
+            .arg(HOST)
+            .args([index, count, max_connections].map(|number| number.to_string()))
+            .arg(seed.quic_addr().to_string())
+            .env("CA_CERTIFICATE", authority.certificate_pem())
+            .env("CA_KEY", authority.key_pem())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+
+        let input = child.stdin.take().expect("piped");
+        let output = BufReader::new(child.stdout.take().expect("piped"));
+        Ok(Self {
+            child,
+            input,
+            output,
+        })
+    }
+
     fn await_line(&mut self) -> Outcome<()> {
         if self.output.read_line(&mut String::new())? == 0 {
             return Err("a host has failed".into());
@@ -46,6 +72,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
+        // Ignores errors, because the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -56,28 +83,22 @@ pub(crate) fn spread(count: usize, max_connections: usize) -> Outcome<Vec<Durati
     let authority = with_nodosum::authority()?;
     let writer = start(&authority, 0, max_connections, None)?;
 
-    let began = Instant::now();
+    let forming_since = Instant::now();
     let mut hosts = Vec::new();
     for index in 0..HOSTS {
-        let mut child = Command::new(env::current_exe()?)
-            .arg(HOST)
-            .args([index, count, max_connections].map(|number| number.to_string()))
-            .arg(writer.quic_addr().to_string())
-            .env("CA_CERTIFICATE", authority.certificate_pem())
-            .env("CA_KEY", authority.key_pem())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let input = child.stdin.take().expect("piped");
-        let output = BufReader::new(child.stdout.take().expect("piped"));
-        hosts.push(Host {
-            child,
-            input,
-            output,
-        });
+        hosts.push(Host::start(
+            index,
+            count,
+            max_connections,
+            &writer,
+            &authority,
+        )?);
     }
     hosts.iter_mut().try_for_each(Host::await_line)?;
-    println!("  the cluster has formed after {:.0?}", began.elapsed());
+    println!(
+        "  the cluster has formed after {:.0?}",
+        forming_since.elapsed()
+    );
     thread::sleep(SETTLE + SETTLE_PER_NODE * u32::try_from(count)?);
 
     let mut times = Vec::new();
@@ -101,7 +122,8 @@ pub(crate) fn host(words: &[String]) -> Outcome<()> {
     let [index, count, max_connections, seed] = words else {
         return Err("a host takes four arguments".into());
     };
-    let (index, count): (usize, usize) = (index.parse()?, count.parse()?);
+    let index: usize = index.parse()?;
+    let count: usize = count.parse()?;
     let authority =
         CertificateAuthority::from_pem(&env::var("CA_CERTIFICATE")?, &env::var("CA_KEY")?)?;
 

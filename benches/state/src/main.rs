@@ -10,23 +10,48 @@ mod with_nodosum;
 
 use std::{error::Error, process::ExitCode, time::Duration};
 
+use kit::report::{Spread, Table};
 use nodosum::unversioned::Rng;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// A measurement prints its own lines.
-type Measurement = fn() -> Outcome<()>;
+struct Measurement {
+    name: &'static str,
+    /// Prints its own results.
+    run: fn() -> Outcome<()>,
+}
 
 /// `memory` comes first, while the heap is fresh.
-const MEASUREMENTS: [(&str, Measurement); 7] = [
-    ("memory", with_nodosum::memory),
-    ("delta", with_nodosum::delta),
-    ("rest", with_nodosum::rest),
-    ("join", join),
-    ("spread-100", spread_100),
-    ("spread-400", || spread_by_relays(400)),
-    ("spread-1000", || spread_by_relays(1_000)),
+const MEASUREMENTS: [Measurement; 7] = [
+    Measurement {
+        name: "memory",
+        run: with_nodosum::memory,
+    },
+    Measurement {
+        name: "delta",
+        run: with_nodosum::delta,
+    },
+    Measurement {
+        name: "rest",
+        run: with_nodosum::rest,
+    },
+    Measurement {
+        name: "join",
+        run: join,
+    },
+    Measurement {
+        name: "spread-100",
+        run: spread_100,
+    },
+    Measurement {
+        name: "spread-400",
+        run: || spread_by_relays(400),
+    },
+    Measurement {
+        name: "spread-1000",
+        run: || spread_by_relays(1_000),
+    },
 ];
 
 /// The limit for every wait.
@@ -43,20 +68,17 @@ const JOINS: usize = 3;
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let is_known = |word: &String| MEASUREMENTS.iter().any(|(name, _)| name == word);
-    let is_host = words.first().is_some_and(|word| word == crowd::HOST);
-    if !is_host && !words.iter().all(is_known) {
-        let names = MEASUREMENTS.map(|(name, _)| name).join("|");
-        eprintln!(
-            "usage: ./run bench state [{names}]...\n\nWithout a name, it runs all, for about a quarter of an hour."
-        );
-        return ExitCode::from(2);
-    }
+    let names = MEASUREMENTS.map(|measurement| measurement.name);
+    let outcome = match words.split_first() {
+        Some((role, rest)) if role == crowd::HOST => run_host(rest),
+        _ if words.iter().all(|word| names.contains(&word.as_str())) => measure(&words),
+        _ => {
+            eprintln!("usage: ./run bench state [{}]...\n", names.join("|"));
+            eprintln!("Without a name, it runs all, for about a quarter of an hour.");
+            return ExitCode::from(2);
+        }
+    };
 
-    let outcome = raise_descriptor_limit().and_then(|()| match is_host {
-        true => crowd::host(&words[1..]),
-        false => measure(&words),
-    });
     if let Err(error) = outcome {
         eprintln!("{error}");
         return ExitCode::FAILURE;
@@ -64,11 +86,17 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
+fn run_host(words: &[String]) -> Outcome<()> {
+    raise_descriptor_limit()?;
+    crowd::host(words)
+}
+
 fn measure(wanted: &[String]) -> Outcome<()> {
-    for (name, measurement) in MEASUREMENTS {
+    raise_descriptor_limit()?;
+    for Measurement { name, run } in MEASUREMENTS {
         if wanted.is_empty() || wanted.iter().any(|word| word == name) {
             println!("== {name}");
-            measurement()?;
+            run()?;
         }
     }
     Ok(())
@@ -82,38 +110,66 @@ fn raise_descriptor_limit() -> Outcome<()> {
 
 fn join() -> Outcome<()> {
     println!("a joiner has 10 MB of state from {OWNERS} members");
-    let ours = report("nodosum", with_nodosum::join()?);
-    compare(ours, report("chitchat", with_chitchat::join()?));
+    let joins = with_nodosum::join()?;
+    let ours = Times::of("nodosum", &joins.visible);
+    let synced = Times::of("wait_synced returns after", &joins.synced);
+    let theirs = Times::of("chitchat", &with_chitchat::join()?);
+
+    print_table(&[ours, synced, theirs]);
+    print_ratio(ours, theirs);
     Ok(())
 }
 
 fn spread_100() -> Outcome<()> {
     println!("a change is visible on all of 100 nodes, in a full mesh");
-    let ours = report("nodosum", crowd::spread(100, 256)?);
-    compare(ours, report("chitchat", with_chitchat::spread(100)?));
+    let ours = Times::of("nodosum", &crowd::spread(100, 256)?);
+    let theirs = Times::of("chitchat", &with_chitchat::spread(100)?);
+
+    print_table(&[ours, theirs]);
+    print_ratio(ours, theirs);
     Ok(())
 }
 
 fn spread_by_relays(count: usize) -> Outcome<()> {
     println!("a change is visible on all of {count} nodes, with max_connections 24");
-    report("nodosum", crowd::spread(count, 24)?);
+    print_table(&[Times::of("nodosum", &crowd::spread(count, 24)?)]);
     Ok(())
 }
 
-/// Prints the median and the range, and returns the median.
-fn report(who: &str, mut times: Vec<Duration>) -> Duration {
-    times.sort();
-    let median = times[times.len() / 2];
-    let (lowest, highest) = (times[0], times[times.len() - 1]);
-    println!(
-        "  {who:<9} {median:.1?} ({lowest:.1?}..{highest:.1?}), {} runs",
-        times.len()
-    );
-    median
+/// The summary of repeated runs.
+#[derive(Clone, Copy)]
+struct Times {
+    name: &'static str,
+    milliseconds: Spread,
+    runs: usize,
 }
 
-fn compare(ours: Duration, theirs: Duration) {
-    println!("  nodosum / chitchat: {:.4}", ours.div_duration_f64(theirs));
+impl Times {
+    fn of(name: &'static str, times: &[Duration]) -> Self {
+        let milliseconds = times.iter().map(|time| time.as_secs_f64() * 1e3).collect();
+        Self {
+            name,
+            milliseconds: Spread::of(milliseconds).expect("every measurement has runs"),
+            runs: times.len(),
+        }
+    }
+}
+
+fn print_table(rows: &[Times]) {
+    let mut table = Table::new(["", "ms: median (range)", "runs"]);
+    for row in rows {
+        table.add_row([
+            row.name.to_owned(),
+            row.milliseconds.to_string(),
+            row.runs.to_string(),
+        ]);
+    }
+    print!("{}", table.text());
+}
+
+fn print_ratio(ours: Times, theirs: Times) {
+    let ratio = ours.milliseconds.median / theirs.milliseconds.median;
+    println!("nodosum / chitchat: {ratio:.4}");
 }
 
 /// Returns the entries of one owner. The values are random letters, because chitchat stores text and compresses it.

@@ -19,6 +19,9 @@ const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two looks at a node. It is short compared with a round of gossip.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The time between two changes. It is no multiple of the gossip interval.
+const PAUSE: Duration = Duration::from_millis(370);
+
 async fn start(
     number: usize,
     seed: Option<SocketAddr>,
@@ -52,6 +55,7 @@ async fn cluster(count: usize, owners: usize) -> Outcome<Vec<ChitchatHandle>> {
         nodes.push(start(number, nodes.first().map(address), entries).await?);
         sleep(GOSSIP_INTERVAL / u32::try_from(count)?).await;
     }
+
     await_all(&nodes, |node| {
         node.live_nodes().count() == count && keys(node) == owners * KEYS
     })
@@ -88,9 +92,10 @@ pub(crate) fn spread(count: usize) -> Outcome<Vec<Duration>> {
     Runtime::new()?.block_on(async {
         let nodes = cluster(count, 0).await?;
         let writer = nodes[0].chitchat_id();
+
         let mut times = Vec::new();
         for number in 0..CHANGES {
-            sleep(Duration::from_millis(370)).await;
+            sleep(PAUSE).await;
             let value = number.to_string();
             let started_at = Instant::now();
             nodes[0]

@@ -5,9 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kit::report::Table;
 use nodosum::{Builder, Node, NodeId, Ready, State, ca::CertificateAuthority};
 
-use crate::{JOINS, KEYS, OWNERS, Outcome, TIMEOUT, entries, report};
+use crate::{JOINS, KEYS, OWNERS, Outcome, TIMEOUT, entries};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -65,47 +66,56 @@ fn sent_bytes(nodes: &[Node]) -> u64 {
     bytes
 }
 
-/// Returns the times from the start of a joiner until it has all state.
-pub(crate) fn join() -> Outcome<Vec<Duration>> {
+/// For each joiner, the times since its start.
+#[derive(Default)]
+pub(crate) struct Joins {
+    /// Until it has all state.
+    pub(crate) visible: Vec<Duration>,
+    /// Until `wait_synced` returns.
+    pub(crate) synced: Vec<Duration>,
+}
+
+pub(crate) fn join() -> Outcome<Joins> {
     let authority = authority()?;
     let nodes = cluster(&authority, OWNERS, OWNERS)?;
-    let mut times = Vec::new();
-    let mut synced = Vec::new();
+
+    let mut joins = Joins::default();
     for round in 0..JOINS {
         let builder = builder(&authority, OWNERS + round)?.seed(nodes[0].quic_addr().to_string());
         let started_at = Instant::now();
         let joiner = builder.start()?;
+
         let state = joiner.state();
         let watch = state.watch("key/0");
         while state.scan("key/0").len() < OWNERS {
             watch.recv_timeout(TIMEOUT)?;
         }
-        times.push(started_at.elapsed());
+        joins.visible.push(started_at.elapsed());
         if state.scan("").len() != OWNERS * KEYS {
             return Err("a joiner has a part of a version".into());
         }
 
         state.wait_synced(TIMEOUT)?;
-        synced.push(started_at.elapsed());
+        joins.synced.push(started_at.elapsed());
     }
-    report("wait_synced returns after", synced);
-    Ok(times)
+    Ok(joins)
 }
 
 pub(crate) fn delta() -> Outcome<()> {
     let nodes = cluster(&authority()?, 2, 1)?;
-    let state_bytes = || nodes[0].state().stats().sent_bytes;
+    let owner = nodes[0].state();
     thread::sleep(Duration::from_secs(1));
 
-    let (state_before, all_before) = (state_bytes(), sent_bytes(&nodes));
-    nodes[0].state().set("key/500", "small")?;
+    let state_before = owner.stats().sent_bytes;
+    let all_before = sent_bytes(&nodes);
+    owner.set("key/500", "small")?;
     await_value(&nodes[1].state(), nodes[0].id(), "key/500", "small")?;
     thread::sleep(Duration::from_millis(100));
 
     println!("one small key changes among 1,000 keys of 1 KB");
     println!(
         "  {} bytes of state frames from the owner",
-        state_bytes() - state_before
+        owner.stats().sent_bytes - state_before
     );
     println!(
         "  {} bytes of UDP payload in both directions",
@@ -120,10 +130,11 @@ pub(crate) fn rest() -> Outcome<()> {
     let without = cluster(&authority()?, OWNERS, 0)?;
     thread::sleep(Duration::from_secs(10));
 
-    let before = [sent_bytes(&with_state), sent_bytes(&without)];
+    let with_state_before = sent_bytes(&with_state);
+    let without_before = sent_bytes(&without);
     thread::sleep(SPAN);
-    let ours = sent_bytes(&with_state) - before[0];
-    let plain = sent_bytes(&without) - before[1];
+    let ours = sent_bytes(&with_state) - with_state_before;
+    let plain = sent_bytes(&without) - without_before;
 
     println!("traffic at rest, {OWNERS} nodes for {SPAN:?}, both clusters at the same time");
     println!(
@@ -143,25 +154,22 @@ pub(crate) fn memory() -> Outcome<()> {
     println!(
         "a million keys are set and removed on one of three nodes; resident memory of all three"
     );
+    let mut table = Table::new(["keys", "KiB", "after"]);
     let started_at = Instant::now();
     for number in 1..=WRITES {
         state.set(&format!("key/{number}"), [0; 100])?;
         state.remove(&format!("key/{}", number.saturating_sub(LIVE_KEYS)))?;
+
         if number % (WRITES / 5) == 0 {
-            state.set("progress", number.to_string())?;
-            await_value(
-                &nodes[2].state(),
-                nodes[0].id(),
-                "progress",
-                &number.to_string(),
-            )?;
-            let elapsed = started_at.elapsed();
-            println!(
-                "  {number:>8} keys  {:>6} KiB  {elapsed:.1?}",
-                resident_bytes()? >> 10
-            );
+            let progress = number.to_string();
+            state.set("progress", progress.clone())?;
+            await_value(&nodes[2].state(), nodes[0].id(), "progress", &progress)?;
+            let elapsed = format!("{:.1?}", started_at.elapsed());
+            table.add_row([progress, (resident_bytes()? >> 10).to_string(), elapsed]);
         }
     }
+
+    print!("{}", table.text());
     Ok(())
 }
 
