@@ -1,6 +1,10 @@
 //! Tests three of the examples under restarts and partitions, with `nodosum::testing`: `cargo test --example testing`.
 
 #![cfg(test)]
+#![allow(
+    unfulfilled_lint_expectations,
+    reason = "the examples expect lints that tests are free of"
+)]
 #![expect(clippy::disallowed_methods, reason = "a test starts its own threads")]
 
 #[expect(dead_code, reason = "its `main` is not called")]
