@@ -5,9 +5,7 @@ use std::sync::LazyLock;
 
 static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| {
     let wanted = std::env::var("NODOSUM_FUZZ").unwrap_or_default();
-    let target = kit::fuzz::TARGETS
-        .iter()
-        .find(|(name, _)| *name == wanted);
+    let target = kit::fuzz::TARGETS.iter().find(|(name, _)| *name == wanted);
     target.map_or_else(
         || panic!("NODOSUM_FUZZ names no target: {wanted:?}"),
         |found| found.1,

@@ -36,7 +36,7 @@ fn number_of(bytes: &[u8]) -> u64 {
 
 /// Returns whether the bytes are the whole payload that their head announces.
 fn is_intact(bytes: &[u8]) -> bool {
-    bytes == payload(number_of(bytes), bytes.len())
+    bytes.len() >= HEAD_BYTES && bytes == payload(number_of(bytes), bytes.len())
 }
 
 fn draw_length(rng: &mut Rng) -> usize {

@@ -86,12 +86,12 @@ impl Held {
 
     /// Counts until two counts in a row agree, because another thread may have a file open for a moment.
     pub fn settled() -> Self {
-        let mut last = Self::now();
+        let mut last = None;
         eventually("two counts agree", || {
-            let previous = std::mem::replace(&mut last, Self::now());
+            let previous = last.replace(Self::now());
             previous == last
         });
-        last
+        last.unwrap()
     }
 
     /// Waits until the process holds exactly this again.
