@@ -194,7 +194,15 @@ fn a_killed_peer_is_refused_by_its_host_and_dialled_with_backoff() {
                 let silence = "nothing heard for the idle timeout";
                 await_end(&events, name, silence);
                 assert_quiet(&events);
-                assert_eq!(ends_told(name).len(), 1);
+
+                // Only the first line about a loss has the level INFO, and gossip can be faster than the timeout.
+                let deaths =
+                    logs::lines(|line| line.level == Level::Info && line.text == "member dead");
+                let told = ends_told(name);
+                assert!(
+                    told.len() == 1 || (told.is_empty() && deaths.len() == 1),
+                    "{told:#?} {deaths:#?}"
+                );
             }
             let dials = logs::lines(|line| line.text == "dialling" && line.at > started).len();
             assert!(dials <= 20, "{dials} dials within seconds");
