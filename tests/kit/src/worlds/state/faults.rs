@@ -20,6 +20,9 @@ const KEYS: u64 = 6;
 /// The longest duration of a fault. It is longer than the timeout of a fetch.
 const FAULT: Duration = Duration::from_secs(6);
 
+/// A node looks at a map once more when it becomes stale. Only a longer fault shows whether it keeps trying.
+const LONG_WITHOUT_CERTIFICATE: Duration = Duration::from_secs(30);
+
 /// What happens to a host. A number is another host.
 #[derive(Debug, Clone, Copy)]
 enum Act {
@@ -289,6 +292,8 @@ impl Simulation {
             .view
             .strangers
             .insert(name);
-        self.learn_within(FAULT, observer, host);
+
+        let span = self.rng.pick(&[FAULT, LONG_WITHOUT_CERTIFICATE]);
+        self.learn_within(span, observer, host);
     }
 }
