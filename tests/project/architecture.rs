@@ -585,3 +585,26 @@ fn every_test_that_the_documents_name_exists() {
         assert!(is_there, "SECURITY.md names {quoted}, which does not exist");
     }
 }
+
+/// `./run` names each suite, so it would not notice a new one.
+#[test]
+fn every_suite_is_run_by_the_script() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let script = fs::read_to_string(root.join("run")).expect("the script");
+
+    for entry in fs::read_dir(root.join("tests")).expect("the tests are here") {
+        let path = entry.expect("readable").path();
+        let is_suite =
+            path.extension().is_some_and(|it| it == "rs") || path.join("main.rs").exists();
+        if !is_suite {
+            continue;
+        }
+
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let option = format!("--test {name}");
+        let is_run = script
+            .lines()
+            .any(|line| line.contains("cargo test") && line.contains(&option));
+        assert!(is_run, "./run has no `cargo test {option}`");
+    }
+}

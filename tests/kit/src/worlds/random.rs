@@ -1,6 +1,6 @@
 //! The random choices that several worlds make.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use nodosum::unversioned::Rng;
 
@@ -15,6 +15,13 @@ pub(super) trait Draw {
 
     /// Returns a uniformly distributed time.
     fn up_to(&mut self, max: Duration) -> Duration;
+
+    fn within(&mut self, range: Range<u64>) -> u64;
+
+    /// Returns a whole number of milliseconds, as the text of a script needs it.
+    fn millis(&mut self, range: Range<u64>) -> Duration {
+        Duration::from_millis(self.within(range))
+    }
 }
 
 impl Draw for Rng {
@@ -28,6 +35,10 @@ impl Draw for Rng {
 
     fn up_to(&mut self, max: Duration) -> Duration {
         self.between(Duration::ZERO, max)
+    }
+
+    fn within(&mut self, range: Range<u64>) -> u64 {
+        range.start + self.below(range.end - range.start)
     }
 }
 

@@ -12,9 +12,10 @@ use nodosum::{
     },
 };
 
+use crate::worlds::random::Draw as _;
+
 use super::{
     connections::Payload,
-    draw::Draw,
     event::Event,
     node::{Stage, name_of},
     simulation::Simulation,

@@ -23,9 +23,10 @@ use nodosum::{
     },
 };
 
+use crate::worlds::random::Draw as _;
+
 use super::{
     datagrams::Datagram,
-    draw::Draw,
     event::Event,
     node::name_of,
     script::{Hostility, Kind},

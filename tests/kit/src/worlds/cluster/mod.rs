@@ -18,7 +18,6 @@ mod conditions;
 mod connections;
 mod coverage;
 mod datagrams;
-mod draw;
 mod driver;
 mod ending;
 mod event;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use nodosum::unversioned::Rng;
 
 use super::{Act, Hostility, Kind, LinkFault, Memory, Noise, without};
-use crate::{sim::network::Hosts, worlds::cluster::draw::Draw};
+use crate::{sim::network::Hosts, worlds::random::Draw as _};
 
 /// Adds one fault of a class to a script.
 type Class = fn(&mut Draft, Span);

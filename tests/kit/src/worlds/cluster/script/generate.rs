@@ -8,7 +8,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use nodosum::unversioned::Rng;
 
 use super::{AFTER_LAST_ACT, Act, Kind, Profile, Script, faults::Draft, last_change};
-use crate::{sim::network::Hosts, worlds::cluster::draw::Draw};
+use crate::{sim::network::Hosts, worlds::random::Draw as _};
 
 // The simulation and the three parts of a script have different random numbers, so they do not influence each other.
 const SCRIPT_SALT: u64 = 0x5ca1_ab1e_0dd5_eed5;
