@@ -68,12 +68,24 @@ impl Replicator {
         }
 
         let mut check_at = self.fetch_if_due(now, node, boot, candidates);
+        debug_assert!(
+            check_at.is_some() || self.awaits_source(node, boot),
+            "nothing would resume the fetch of {node}"
+        );
+
         let stale_at = since + MAX_LAG;
         if now < stale_at {
             check_at = Some(check_at.map_or(stale_at, |at| at.min(stale_at)));
         }
         self.behind.insert(node.clone(), Behind { since, check_at });
         self.check_at = [self.check_at, check_at].into_iter().flatten().min();
+    }
+
+    /// Returns true if some peer's next answers will make this node look at the map of `node` again.
+    fn awaits_source(&self, node: &NodeId, boot: BootId) -> bool {
+        self.links.values().any(|link| {
+            link.source.fetch_of(node, boot).is_some() || link.source.waiting.contains(node)
+        })
     }
 
     /// Drops the map of `node` if its process is no living member. Returns the process that is one.
