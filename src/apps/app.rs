@@ -536,12 +536,12 @@ impl App {
     ///
     /// The peer's application gets the stream from [`streams`](Self::streams), even before you have written to it.
     ///
-    /// This call waits only for a connection, for at most `timeout`; see [`App`]. Reads and writes have their own
-    /// timeouts. A stream to this node itself arrives at once.
+    /// This call waits for a connection, for at most `timeout`; see [`App`]. It also waits if the peer is more than a
+    /// thousand streams behind. Reads and writes have their own timeouts. A stream to this node itself arrives at once.
     ///
     /// # Errors
     ///
-    /// [`SendErrorKind`] if there is no connection, or if 64 streams to the peer are already open.
+    /// [`SendErrorKind`] if there is no connection, if the time is up, or if 64 streams to the peer are already open.
     ///
     /// The peer can also refuse the stream later. Reads and writes then return an error. The peer refuses the stream if
     /// it has no such application, or if 64 streams are already waiting for the application.

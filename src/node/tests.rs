@@ -26,6 +26,10 @@ use crate::{
     wire::close::CloseCode,
 };
 
+/// In a debug build, quiche walks through all streams for each packet. With the usual 1,024, a test that opens streams
+/// as fast as it can would take minutes. This is more than an application's inbox holds, so streams keep ending.
+const FEW_STREAMS: usize = 2 * transport::MAX_RAW_STREAMS;
+
 impl Node {
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
@@ -53,11 +57,24 @@ fn three() -> Vec<Node> {
 }
 
 fn connected(count: usize) -> Vec<Node> {
+    connected_with(count, &transport::Config::default())
+}
+
+/// Starts two connected nodes, which allow each other only [`FEW_STREAMS`] streams at a time.
+fn two_with_few_streams() -> Vec<Node> {
+    let config = transport::Config {
+        max_bidi_streams: FEW_STREAMS as u64,
+        ..transport::Config::default()
+    };
+    connected_with(2, &config)
+}
+
+fn connected_with(count: usize, config: &transport::Config) -> Vec<Node> {
     let authority = authority();
-    let first = builder_of(&authority, "n1").start().unwrap();
+    let builder = |i| builder_of(&authority, &format!("n{i}")).transport(config.clone());
+    let first = builder(1).start().unwrap();
     let seed = first.quic_addr().to_string();
-    let others = (2..=count).map(|i| builder_of(&authority, &format!("n{i}")).seed(&seed));
-    let others = others.map(|builder| builder.start().unwrap());
+    let others = (2..=count).map(|i| builder(i).seed(&seed).start().unwrap());
     let nodes: Vec<Node> = std::iter::once(first).chain(others).collect();
     for node in &nodes {
         node.wait_ready(Ready::Peers(count - 1), TIMEOUT).unwrap();
@@ -336,7 +353,7 @@ fn a_panic_of_a_connection_ends_it_alone_and_it_is_dialled_again() {
 #[test]
 fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
     for asking in [0, 1] {
-        let nodes = connected(2);
+        let nodes = two_with_few_streams();
         let [here, there] = [asking, 1 - asking].map(|i| nodes[i].register("orders").unwrap());
         there
             .on_inline_request(|request| Ok(request.payload.clone()))
@@ -401,6 +418,34 @@ fn no_call_fails_for_want_of_a_connection_while_the_peer_lives() {
         let is_wrong = |error: &&String| !error.contains("ended");
         let wrong: Vec<_> = errors.iter().filter(is_wrong).collect();
         assert_eq!(wrong.len(), 0, "for example {:?}", wrong[0]);
+    }
+}
+
+#[test]
+fn streams_that_are_opened_and_dropped_do_not_pile_up_while_the_peer_stands_still() {
+    for is_reset in [false, true] {
+        let nodes = two_with_few_streams();
+        let [here, _there] = [0, 1].map(|i| nodes[i].register("orders").unwrap());
+        let to = nodes[1].id();
+        here.flush(to, TIMEOUT).unwrap();
+        let far = nodes[1].shared().snapshot.peer(nodes[0].id()).unwrap();
+        let standstill = far.hold();
+
+        let mut opened = 0;
+        let error = loop {
+            match here.open_stream(to, Duration::from_millis(200)) {
+                Ok(stream) if is_reset => stream.reset(1),
+                Ok(stream) => drop(stream),
+                Err(error) => break error,
+            }
+            opened += 1;
+            assert!(opened <= FEW_STREAMS + transport::MAX_RAW_STREAMS);
+        };
+        assert_eq!(error, SendErrorKind::Timeout(to.clone()));
+        assert!(opened >= FEW_STREAMS, "only {opened} streams");
+
+        drop(standstill);
+        drop(here.open_stream(to, TIMEOUT).unwrap());
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
     role::must_not_wait,
     session::{
         MAX_RAW_STREAMS, MIN_ROOM_BYTES, Phase, Session,
-        outbox::{Outbox, Undelivered},
+        outbox::{NoRoomForRaw, Outbox, Undelivered},
         send_stream::{Confirmation, Unit},
     },
     slot::Slot,
@@ -575,8 +575,9 @@ impl Connection {
     pub(crate) fn open_stream(&self, app: &Arc<str>, deadline: Instant) -> Sent<RawPipe> {
         let (id, mut state) = self.await_open(deadline, SendErrorKind::Timeout, |outbox| {
             match outbox.open_raw(app) {
-                Some(id) => Ok(Some(id)),
-                None => Err(SendErrorKind::TooManyStreams {
+                Ok(id) => Ok(Some(id)),
+                Err(NoRoomForRaw::MustWait) => Ok(None),
+                Err(NoRoomForRaw::TooMany) => Err(SendErrorKind::TooManyStreams {
                     peer: self.peer_name(),
                     max: MAX_RAW_STREAMS,
                 }),

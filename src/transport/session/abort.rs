@@ -26,7 +26,7 @@ use crate::{
 
 /// An abort that QUIC has not taken yet.
 pub(super) struct Abort {
-    id: u64,
+    pub(super) id: u64,
     code: u64,
     /// The bytes that go with the FIN. There is at least one, because quiche can lose a FIN that travels alone.
     last: Vec<u8>,

@@ -49,6 +49,11 @@ use crate::{
 /// streams.
 pub(crate) const MAX_RAW_STREAMS: usize = 64;
 
+/// The maximum number of this node's raw streams that may wait for the peer to allow more streams. A dropped stream no
+/// longer counts towards [`MAX_RAW_STREAMS`], but it stays in the outbox until QUIC takes it. Without this limit, such
+/// streams would pile up while the peer is slow, and each of them makes every turn of the connection longer.
+const MAX_WAITING_RAW_STREAMS: usize = MAX_RAW_STREAMS;
+
 /// If the send queue for replies is full, a handler thread waits for room. But if the peer has accepted no replies for
 /// this long, the thread drops its reply. The thread can then handle the requests of other peers.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -113,6 +118,15 @@ fn urgency(kind: StreamKind) -> u8 {
 
 /// The largest capacity that `Outbox::requests` keeps when it becomes empty.
 const MAX_SPARE_REQUESTS: usize = 64;
+
+/// Why a raw stream cannot be opened now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NoRoomForRaw {
+    /// The applications of this node already use [`MAX_RAW_STREAMS`] streams.
+    TooMany,
+    /// Earlier streams still wait for the peer; see [`MAX_WAITING_RAW_STREAMS`].
+    MustWait,
+}
 
 /// A request that has a stream of its own.
 pub(super) struct LargeRequest {
@@ -614,17 +628,34 @@ impl Outbox {
             .map(|stream| stream.id)
     }
 
-    /// Opens a stream on which an application sends plain bytes. Returns `None` if this node already has
-    /// [`MAX_RAW_STREAMS`] such streams.
-    pub(crate) fn open_raw(&mut self, app: &Arc<str>) -> Option<u64> {
+    /// Opens a stream on which an application sends plain bytes, and returns its id.
+    pub(crate) fn open_raw(&mut self, app: &Arc<str>) -> Result<u64, NoRoomForRaw> {
         if self.open_raws >= MAX_RAW_STREAMS {
-            return None;
+            return Err(NoRoomForRaw::TooMany);
         }
+        if self.waiting_raws() >= MAX_WAITING_RAW_STREAMS {
+            return Err(NoRoomForRaw::MustWait);
+        }
+
         self.open_raws += 1;
         self.had_raws = true;
         let id = take_id(&mut self.next_bidi);
         self.add(SendStream::open(id, StreamKind::Raw, app));
-        Some(id)
+        Ok(id)
+    }
+
+    /// Returns how many of this node's raw streams, or aborts of its streams, QUIC has not taken yet.
+    fn waiting_raws(&self) -> usize {
+        let unopened = self
+            .streams
+            .iter()
+            .filter(|it| it.kind == StreamKind::Raw && !it.opened)
+            .map(|it| it.id);
+        let aborted = self.aborts.iter().map(|it| it.id);
+        unopened
+            .chain(aborted)
+            .filter(|id| self.is_ours(*id))
+            .count()
     }
 
     /// Notes that the application has dropped a raw stream, which then no longer counts towards `MAX_RAW_STREAMS`.
