@@ -87,11 +87,13 @@ impl Narrow {
         }
     }
 
-    /// Transfers data until the first node sends large datagrams.
+    /// Exchanges data until the first node sends large datagrams. It uses requests, because open streams would put off
+    /// the replacement of the connection until 128 MiB have passed.
     fn await_large(&self) {
         let to = self.nodes[1].id();
         eventually("large datagrams are used", || {
-            self.transfer(200_000);
+            let payload = vec![1; 200_000];
+            assert!(self.apps[0].request(to, payload.clone(), TIMEOUT) == Ok(payload));
             self.apps[0].max_datagram_bytes(to).unwrap() > 8_000
         });
     }
