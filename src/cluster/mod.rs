@@ -416,6 +416,7 @@ impl Cluster {
                 let reason = CloseReason::Peer(CloseCode::EVICTED);
                 self.mesh.evict_link(now, connection, reason);
             }
+            Control::Drained(_) => self.mesh.handle_drained(now, connection),
             Control::EventClock(clock) => self.swim.handle_event_clock(&peer, &clock),
             _ => {}
         }

@@ -217,6 +217,18 @@ fn a_peer_that_gives_way_is_first_asked_for_the_members() {
     assert!(actions.any(|action| action == drain));
 }
 
+#[test]
+fn a_connection_that_the_peer_drains_is_drained_here_too() {
+    let (mut cluster, now) = first_of_two();
+    connect(&mut cluster, now, 2);
+
+    cluster.handle_frame(now, LINK, Control::Drained(true));
+    cluster.pass_on(now);
+
+    let drain = Action::Mesh(mesh::Action::Drain { connection: LINK });
+    assert!(std::iter::from_fn(|| cluster.poll_action()).any(|action| action == drain));
+}
+
 fn met() -> Event {
     Event::Met { node: name(2) }
 }

@@ -20,6 +20,9 @@
 //!
 //! So when B gets USE on a connection that A dialled, B notes which connections it has dialled up to that moment. For
 //! the next [`DIAL_GRACE`], B ignores USE on the noted connections. After that time, A may really choose one of them.
+//!
+//! **A wrong guess.** B drains the connection that it has dialled as soon as it gets USE on A's. But if A's connection
+//! ends before A has seen B's, A chooses the one that B drains. A learns that from the frame DRAINED, and drains it too.
 
 use std::time::Instant;
 
@@ -102,6 +105,20 @@ impl Mesh {
 
         self.announce(&node, connection);
         self.start_dials(now);
+    }
+
+    /// Handles the frame DRAINED, with which the peer says that it starts no new work on this connection.
+    pub fn handle_drained(&mut self, now: Instant, connection: ConnectionId) {
+        let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
+            return;
+        };
+        // The peer has chosen another connection. Its USE is on the way, and will drain this one.
+        if node < self.me {
+            return;
+        }
+
+        let reason = CloseReason::Peer(CloseCode::Duplicate);
+        self.drain_without_successor(now, &node, connection, reason);
     }
 
     /// Dials the peer again, so that a new connection can replace `connection`. This is needed
@@ -341,6 +358,33 @@ impl Mesh {
         if drained.len() > MAX_DRAINING {
             self.close(drained[0], CloseCode::Duplicate);
         }
+    }
+
+    /// Drains a connection that no other one replaces. If it was the only one, the peer counts as disconnected for
+    /// `reason`, and is dialled again when it is needed.
+    pub(super) fn drain_without_successor(
+        &mut self,
+        now: Instant,
+        node: &NodeId,
+        connection: ConnectionId,
+        reason: CloseReason,
+    ) {
+        self.drain(node, connection);
+
+        let peer = self.peer_mut(node);
+        peer.contact_mut()
+            .current
+            .take_if(|current| *current == connection);
+        if peer.is_connected() {
+            return;
+        }
+
+        if std::mem::take(&mut peer.announced) {
+            let node = node.clone();
+            self.events.push_back(Event::Disconnected { node, reason });
+        }
+        self.schedule(now, node, Pace::Backoff);
+        self.drop_if_unneeded(node);
     }
 
     /// Notes whether a peer that has just finished its handshake speaks protocol version 1.

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Action, Event, Link, Mesh, Phase, dialling::Pace};
+use super::{Action, Link, Mesh, Phase};
 use crate::{
     names::{ConnectionId, NodeId},
     wire::close::CloseReason,
@@ -158,22 +158,9 @@ impl Mesh {
         let Some(node) = self.link(connection).map(|link| link.node.clone()) else {
             return;
         };
-        self.drain(&node, connection);
-
-        let peer = self.peer_mut(&node);
-        peer.contact_mut()
-            .current
-            .take_if(|current| *current == connection);
-        if peer.is_connected() {
-            return;
+        if self.links(&node) == [connection] {
+            self.peer_mut(&node).has_evicted = matches!(reason, CloseReason::Peer(_));
         }
-
-        peer.has_evicted = matches!(reason, CloseReason::Peer(_));
-        if std::mem::take(&mut peer.announced) {
-            let node = node.clone();
-            self.events.push_back(Event::Disconnected { node, reason });
-        }
-        self.schedule(now, &node, Pace::Backoff);
-        self.drop_if_unneeded(&node);
+        self.drain_without_successor(now, &node, connection, reason);
     }
 }

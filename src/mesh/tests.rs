@@ -555,6 +555,31 @@ fn a_use_that_was_overtaken_by_one_on_the_lower_ids_dial_means_nothing_if_it_com
 }
 
 #[test]
+fn the_lower_id_gives_up_a_connection_that_the_peer_drains_and_dials_again() {
+    let mut story = Story::new();
+    let connection = story.connect("z");
+
+    story.mesh.handle_drained(story.now, connection);
+
+    assert_eq!(story.actions(), [Action::Drain { connection }]);
+    let node = id("z");
+    let reason = CloseReason::Peer(CloseCode::Duplicate);
+    assert_eq!(story.events(), [Event::Disconnected { node, reason }]);
+    story.dial_within(SECOND);
+}
+
+#[test]
+fn a_drained_that_overtakes_the_use_of_the_successor_disconnects_nobody() {
+    let mut story = Story::new();
+    let first = story.connect("a");
+
+    story.mesh.handle_drained(story.now, first);
+
+    assert_eq!((story.actions(), story.events()), (vec![], vec![]));
+    assert_eq!(story.mesh.current(&id("a")), Some(first));
+}
+
+#[test]
 fn a_settled_connection_never_wins_against_a_peer_that_had_to_dial_again() {
     let mut story = Story::new();
     let ghost = story.connect("z");

@@ -737,7 +737,10 @@ impl Session {
             (_, Some(Control::Apps(apps))) => turn.host.take_apps(apps.names),
             (_, Some(Control::Throttle(is_on))) => self.on_throttle(is_on),
             (_, Some(Control::Window(window))) => self.outbox.set_window(&window),
-            (_, Some(Control::Drained(_))) => self.drain.on_peer_drained(),
+            (_, Some(frame @ Control::Drained(_))) => {
+                self.drain.on_peer_drained();
+                self.notices.push_back(Notice::Control(frame));
+            }
             (_, Some(Control::Evict(_))) => self.on_evict(turn.now),
             (_, Some(Control::EvictReply(agrees))) => self.on_evict_reply(agrees),
             (_, Some(frame @ Control::GivesWay(_))) => {

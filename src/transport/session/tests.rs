@@ -1278,6 +1278,33 @@ mod of_two {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_connection_that_was_chosen_while_the_peer_drained_it_ends_without_a_gap() {
+        let now = Instant::now();
+        let command = |ends: &mut [End; 2], end: usize, command: Command| {
+            ends[end].turn(now, |session, turn| session.handle_command(turn, command));
+            ends[end].on_time(now);
+            exchange(ends, now);
+        };
+        let mut ends = pair(now);
+        settle(&mut ends, now);
+
+        command(&mut ends, 1, Command::Drain);
+        command(&mut ends, 0, Command::Use);
+        let is_drained = |it: &Notice| matches!(it, Notice::Control(Control::Drained(_)));
+        assert!(ends[0].session.notices.iter().any(is_drained));
+
+        command(&mut ends, 0, Command::Drain);
+        ends[1].on_time(now);
+        exchange(&mut ends, now);
+        assert!(ends[0].session.is_over());
+
+        let reason = CloseReason::Local(CloseCode::Duplicate);
+        let own = &ends[1].node.hello.node;
+        assert!(!ends[1].session.may_have_missed_messages(own, &reason));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
     fn a_peer_that_has_just_begun_work_declines_an_eviction() {
         let now = Instant::now();
         let mut ends = in_use(3, now);
