@@ -44,6 +44,8 @@ pub(in crate::cluster) struct Losses {
     uncounted: BTreeSet<NodeId>,
     /// Those of them of which this node only remembers that they were alive before its restart.
     remembered: BTreeSet<NodeId>,
+    /// Those of them that this node lists as left, while a peer lists another process of theirs as living.
+    succeeded: BTreeSet<NodeId>,
     recovery: Recovery,
 }
 
@@ -99,6 +101,7 @@ impl Losses {
     fn remove(&mut self, node: &NodeId) -> bool {
         self.uncounted.remove(node);
         self.remembered.remove(node);
+        self.succeeded.remove(node);
         self.missing.remove(node)
     }
 }
@@ -111,16 +114,27 @@ impl Cluster {
         self.check_all_paths(now);
     }
 
-    /// Notes the members that a sync lists as living, although another peer has told this joining node that they are
-    /// dead. A probe decides who is right.
+    /// Notes the members that a sync lists as living, although this joining node has been told that they are dead, or
+    /// that another process of theirs has left. A probe decides who is right.
     pub(in crate::cluster) fn note_disputed(&mut self, entries: &[SyncEntry]) {
         if self.contact.joining.is_over() {
             return;
         }
-        for entry in entries {
-            let node = &entry.record.record.node;
-            if entry.status.is_here() && self.status(node) == Some(MemberStatus::Dead) {
-                self.contact.losses.expect(node);
+
+        let losses = &mut self.contact.losses;
+        for entry in entries.iter().filter(|entry| entry.status.is_here()) {
+            let listed = &entry.record.record;
+            let Some(known) = self.swim.member(&listed.node) else {
+                continue;
+            };
+            match known.status {
+                MemberStatus::Dead => losses.expect(&listed.node),
+                // If two processes overlap, the farewell of the old one can outrank the record of the new one.
+                MemberStatus::Left if known.record.record.boot != listed.boot => {
+                    losses.expect(&listed.node);
+                    losses.succeeded.insert(listed.node.clone());
+                }
+                _ => {}
             }
         }
     }
@@ -143,12 +157,13 @@ impl Cluster {
     /// Stops missing a member that is back, has left, or is forgotten.
     pub(super) fn settle_loss(&mut self, node: &NodeId) {
         let status = self.status(node);
-        let is_dead = match status {
+        let losses = &mut self.contact.losses;
+        let is_missed = match status {
+            Some(MemberStatus::Left) => losses.succeeded.contains(node),
             Some(status) => status == MemberStatus::Dead,
             None => self.roster.is_dead(node),
         };
-        let losses = &mut self.contact.losses;
-        if is_dead || !losses.remove(node) {
+        if is_missed || !losses.remove(node) {
             return;
         }
 

@@ -219,6 +219,29 @@ fn a_joiner_that_hears_both_dead_and_alive_of_a_member_waits_for_it() {
 }
 
 #[test]
+fn a_joiner_that_knows_a_farewell_waits_only_for_another_process_of_that_member() {
+    for (boot, is_awaited) in [(4, false), (44, true)] {
+        let mut node = Transcript::new(&[], &[2]);
+        let mut farewell = VerifiedRecord::clone(&record(4, 8, boot));
+        farewell.record.left = true;
+        node.cluster
+            .swim
+            .handle_heard(node.now, &name(1), Arc::new(farewell));
+
+        let seed = node.connect(2, 1);
+        let standing = node.sync(seed, &[(4, MemberStatus::Alive)]);
+        assert_eq!(standing.unaccounted.is_some(), is_awaited);
+
+        // The process is connected, but has yet to outbid the farewell.
+        let link = node.connect(4, 1);
+        assert_eq!(node.standing().unaccounted.is_some(), is_awaited);
+
+        node.cluster.handle_record(node.now, link, record(4, 9, 4));
+        assert_eq!(node.standing().incomplete(), None);
+    }
+}
+
+#[test]
 fn the_death_of_a_minority_is_accepted_as_soon_as_the_others_answer() {
     let (mut node, links) = Transcript::joined(3);
     node.silence(links[1]);
