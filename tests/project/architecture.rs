@@ -167,44 +167,59 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Words that must not occur in the pure cores. The pure cores are modules such as `membership` and `mesh`, which
-/// decide what a node does. They use no sockets, clocks, threads or locks, so a test can repeat a run exactly.
+/// Words that must not occur in the pure cores, nor in `src/transport/session`. The pure cores are modules such as
+/// `membership` and `mesh`, which decide what a node does. They use no sockets, clocks, threads or locks, so a test can
+/// repeat a run exactly.
+///
+/// A module of std is named as in a call, such as `thread::`, because an import can hide it in a group.
 const IMPURE: &[&str] = &[
-    "std::thread",
-    "std::fs",
-    "std::env",
+    "thread::",
+    "thread_local",
+    "fs::",
+    "env::",
+    "process::",
     "UdpSocket",
     "TcpStream",
+    "TcpListener",
+    "ToSocketAddrs",
     "Mutex",
     "RwLock",
-    "Atomic",
+    "Condvar",
+    "mpsc",
     "Instant::now",
     "SystemTime",
-    "crossbeam",
+    ".elapsed()",
+    "::elapsed",
     "parking_lot",
+    "rustix",
+];
+
+/// Further words that must not occur in the pure cores. The order of a hash table differs from run to run.
+const IMPURE_FOR_CORES: &[&str] = &[
+    "Atomic",
+    "crossbeam",
     "quiche",
     "boring",
     " ring::",
-    "rustix",
     "HashMap",
+    "HashSet",
 ];
 
-/// Words that must not occur in `src/transport/session`. Unlike the pure cores, this code may use the QUIC library and
-/// atomic counters. But it runs under locks, so it must not log.
-const IMPURE_FOR_SESSIONS: &[&str] = &[
-    "log::",
-    "std::thread",
-    "UdpSocket",
-    "Mutex",
-    "RwLock",
-    "Instant::now",
-    "SystemTime",
-    "parking_lot",
-    "rustix",
-];
+/// Code that runs under locks must not log. That is all of `src/transport/session`, and [`UNDER_LOCKS`].
+const LOGGING: &[&str] = &["log::"];
 
 /// Further files whose code runs under locks, so it must not log either.
 const UNDER_LOCKS: &[&str] = &["buffers.rs", "delivery.rs", "sender.rs"];
+
+/// Files that `Cargo.toml` or an attribute names, and no `mod` line.
+const NAMED_BY_PATH: &[&str] = &[
+    "main.rs",
+    "lib.rs",
+    "sys/build.rs",
+    "sys/linux/mod.rs",
+    "sys/portable/mod.rs",
+    "lock/unsupported.rs",
+];
 
 fn source_files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
@@ -313,6 +328,20 @@ fn the_checks_see_all_code_but_that_of_tests() {
     assert_eq!(imports(&code), BTreeSet::from(["reactor".to_owned()]));
     let impure: Vec<_> = IMPURE.iter().filter(|word| code.contains(**word)).collect();
     assert_eq!(impure, [&"Instant::now"]);
+}
+
+#[test]
+fn impure_code_is_found_however_it_is_imported() {
+    for code in [
+        "use std::{fmt, thread};\nthread::sleep(pause);",
+        "use std::{fmt, thread::{self, sleep}};",
+        "use std::{fmt, fs};\nfs::read(path)",
+        "started.elapsed()",
+        "UNIX_EPOCH.elapsed()",
+        "started.as_ref().map(Instant::elapsed)",
+    ] {
+        assert!(IMPURE.iter().any(|word| code.contains(word)), "{code}");
+    }
 }
 
 #[test]
@@ -461,9 +490,9 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
             .iter()
             .any(|name| file == src().join("transport").join(name));
         let words = match (is_pure, is_session, is_locked) {
-            (true, ..) => IMPURE,
-            (_, true, _) => IMPURE_FOR_SESSIONS,
-            (.., true) => &["log::"],
+            (true, ..) => [IMPURE, IMPURE_FOR_CORES].concat(),
+            (_, true, _) => [IMPURE, LOGGING].concat(),
+            (.., true) => LOGGING.to_vec(),
             _ => continue,
         };
         if file.ends_with("tests.rs") {
@@ -607,4 +636,44 @@ fn every_suite_is_run_by_the_script() {
             .any(|line| line.contains("cargo test") && line.contains(&option));
         assert!(is_run, "./run has no `cargo test {option}`");
     }
+}
+
+/// Cargo passes over a file that no `mod` line names, so its tests would never run.
+#[test]
+fn every_source_file_is_compiled() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut crates = vec![src(), root.join("bin/nodosum"), root.join("tests/kit/src")];
+    for entry in fs::read_dir(root.join("tests")).expect("the tests are here") {
+        let suite = entry.expect("readable").path();
+        if suite.join("main.rs").exists() {
+            crates.push(suite);
+        }
+    }
+
+    let mut files: Vec<_> = crates.iter().flat_map(|it| source_files(it)).collect();
+    files.retain(|file| !NAMED_BY_PATH.iter().any(|path| file.ends_with(path)));
+    files.retain(|file| !is_declared(file));
+
+    assert!(files.is_empty(), "no `mod` line names {files:#?}");
+    assert!(!is_declared(&root.join("tests/library/forgotten.rs")));
+}
+
+fn is_declared(file: &Path) -> bool {
+    let mut module = file.with_extension("");
+    if module.ends_with("mod") {
+        module.pop();
+    }
+    let name = module.file_name().expect("a name").to_string_lossy();
+    let folder = module.parent().expect("a folder");
+
+    let parents = [
+        folder.join("mod.rs"),
+        folder.join("main.rs"),
+        folder.join("lib.rs"),
+        folder.with_extension("rs"),
+    ];
+    parents.iter().any(|parent| {
+        let text = fs::read_to_string(parent).unwrap_or_default();
+        text.contains(&format!("mod {name};"))
+    })
 }
