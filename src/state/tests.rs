@@ -108,6 +108,18 @@ fn asked(node: &mut Replicator) -> Vec<ConnectionId> {
 }
 
 #[test]
+fn a_run_spans_no_number_that_was_given_out_during_a_step() {
+    let mut removals = removals::Removals::default();
+    removals.push(5, Vec::new(), 1_000);
+
+    // A relay can skip versions. So the entry 6 may have come and gone unseen, while the receiver has it.
+    let lost = removals.since(6);
+
+    assert!(lost.is_empty_between(2, 6));
+    assert!(!lost.is_empty_between(2, 7));
+}
+
+#[test]
 fn a_write_beyond_a_limit_is_refused_and_one_without_effect_takes_no_version() {
     let mut map = Map::default();
     for key in ["", "a\nb", &"k".repeat(MAX_STATE_KEY_BYTES + 1)] {
