@@ -29,7 +29,7 @@ example: ./run bench sim --seeds 20000 --from 1000000
 
 const DEFAULT_SEEDS: u64 = 2_000;
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum WorldName {
     #[default]
     Cluster,
@@ -62,9 +62,9 @@ impl Arguments {
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or_else(|| format!("{word} wants a value"));
             match word.as_str() {
-                "--leases" => arguments.world = WorldName::Leases,
-                "--state" => arguments.world = WorldName::State,
-                "--credentials" => arguments.world = WorldName::Credentials,
+                "--leases" => arguments.choose(WorldName::Leases)?,
+                "--state" => arguments.choose(WorldName::State)?,
+                "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
                 "--from" => arguments.from = Some(number(&value()?)?),
                 "--nodes" => arguments.nodes = Some(node_range(&value()?)?),
@@ -75,14 +75,59 @@ impl Arguments {
                 "--shrink" => arguments.shrink = true,
                 "--planted" => arguments.planted = true,
                 "--only" => arguments.only = Some(value()?),
-                "-o" => arguments.json = value()? == "json",
+                "-o" => arguments.json = is_json(&value()?)?,
                 // `cargo bench` adds this argument.
                 "--bench" => {}
                 "--help" | "-h" => return Ok(None),
                 other => return Err(format!("unknown argument {other:?}")),
             }
         }
+
+        arguments.check()?;
         Ok(Some(arguments))
+    }
+
+    fn choose(&mut self, world: WorldName) -> Result<(), String> {
+        if self.world != WorldName::Cluster {
+            return Err("choose one of --leases, --state and --credentials".into());
+        }
+        self.world = world;
+        Ok(())
+    }
+
+    /// Refuses options that would have no effect, because the run would then pass without the test that was asked for.
+    fn check(&self) -> Result<(), &'static str> {
+        let plays_one = self.seed.is_some() || self.script.is_some();
+        if self.plan().seeds.is_empty() {
+            return Err("--seeds and --from leave no seed to play");
+        }
+        if self.seed.is_some() && self.script.is_some() {
+            return Err("choose one of --seed and --script");
+        }
+        if plays_one && (self.seeds.is_some() || self.from.is_some() || self.json || self.planted) {
+            return Err("--seeds, --from, --planted and -o json are only for campaigns");
+        }
+        if self.nodes.is_some() && self.world != WorldName::Cluster {
+            return Err("--nodes is only for membership");
+        }
+        if self.only.is_some() && !self.planted {
+            return Err("--only needs --planted");
+        }
+        Ok(())
+    }
+
+    /// Returns the command that plays this seed of the campaign again.
+    pub(crate) fn replay(&self, seed: u64) -> String {
+        let world = match (self.world, &self.nodes) {
+            (WorldName::Cluster, None) => String::new(),
+            (WorldName::Cluster, Some(nodes)) => {
+                format!(" --nodes {}..{}", nodes.start(), nodes.end())
+            }
+            (WorldName::Leases, _) => " --leases".into(),
+            (WorldName::State, _) => " --state".into(),
+            (WorldName::Credentials, _) => " --credentials".into(),
+        };
+        format!("./run bench sim{world} --seed {seed}")
     }
 
     pub(crate) fn plan(&self) -> Plan {
@@ -99,6 +144,14 @@ fn number<T: FromStr>(text: &str) -> Result<T, String> {
     text.replace('_', "")
         .parse()
         .map_err(|_| format!("{text:?} is no number"))
+}
+
+fn is_json(format: &str) -> Result<bool, String> {
+    match format {
+        "json" => Ok(true),
+        "table" => Ok(false),
+        other => Err(format!("there is no output {other:?}")),
+    }
 }
 
 fn node_range(text: &str) -> Result<RangeInclusive<usize>, String> {

@@ -136,10 +136,13 @@ fn run_campaign<W: World>(world: &W, arguments: &Arguments) -> ExitCode {
         eprintln!("never happened: {}", report.missing.join(", "));
     }
 
-    if arguments.shrink
-        && let Some((seed, _)) = report.violations.first_key_value()
-    {
-        return print_shrunk(world, world.generate(*seed));
+    if let Some((&seed, _)) = report.violations.first_key_value() {
+        if arguments.shrink {
+            return print_shrunk(world, world.generate(seed));
+        }
+        let replay = arguments.replay(seed);
+        eprintln!("to see what happens:  {replay}");
+        eprintln!("to make it smaller:   {replay} --shrink");
     }
     if report.has_passed() {
         ExitCode::SUCCESS

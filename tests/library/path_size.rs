@@ -142,7 +142,7 @@ fn losses_until_a_request_passes_chatter() -> u64 {
     });
     assert_eq!(reply, Ok(vec![0; HOLE + 100]));
 
-    let lost = narrow.path.lost();
+    let lost = narrow.path.oversized();
     narrow.shut_down();
     lost
 }
@@ -160,7 +160,7 @@ fn a_black_hole_in_mid_transfer_is_survived_and_the_next_connection_notices_its_
     narrow.path.set_max_bytes(HOLE);
     let began = Instant::now();
     narrow.transfer(2 << 20);
-    assert!(narrow.path.lost() > 0, "some were lost");
+    assert!(narrow.path.oversized() > 0, "some were lost");
     assert!(began.elapsed() < TIMEOUT / 2, "{:?}", began.elapsed());
     // The limit of `send_datagram` shrinks when QUIC has found the new size. That search can outlast the transfer.
     let to = narrow.nodes[1].id();
@@ -205,7 +205,7 @@ fn a_black_hole_stops_no_large_request_while_small_ones_get_through() {
         request(100_000);
         is_over.store(true, Relaxed);
     });
-    assert!(narrow.path.lost() > 0, "some were lost");
+    assert!(narrow.path.oversized() > 0, "some were lost");
     narrow.shut_down();
 }
 
@@ -226,6 +226,6 @@ fn loopback_carries_the_largest_datagrams() {
         16_383,
         "as large as QUIC makes them"
     );
-    assert_eq!(wide.path.lost(), 0);
+    assert_eq!(wide.path.oversized(), 0);
     wide.shut_down();
 }

@@ -69,6 +69,13 @@ fn a_script_survives_being_written_and_read() {
 }
 
 #[test]
+fn a_script_that_names_a_stranger_is_refused_with_its_line() {
+    let read = "nodes 3 lan\n0ms start n1 via n1,n4".parse::<Script>();
+
+    assert_eq!(read, Err("line 2: there is no n4 among 3 nodes".into()));
+}
+
+#[test]
 fn what_was_broken_once_stays_mended() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/bugs");
     let mut files: Vec<_> = fs::read_dir(folder)
@@ -78,7 +85,9 @@ fn what_was_broken_once_stays_mended() {
     files.sort();
     for file in files {
         let text = fs::read_to_string(&file).expect("readable");
-        let script: Script = text.parse().expect("a script");
+        let script: Script = text
+            .parse()
+            .unwrap_or_else(|why| panic!("{} is no script of a cluster: {why}", file.display()));
         let violation = play(&CLUSTERS, &script, false).violation;
         assert_eq!(violation, None, "{}", file.display());
     }

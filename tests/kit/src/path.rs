@@ -103,7 +103,7 @@ impl Path {
     }
 
     /// Returns how many datagrams were dropped because of their size.
-    pub fn lost(&self) -> u64 {
+    pub fn oversized(&self) -> u64 {
         self.forwarder.lock().oversized
     }
 

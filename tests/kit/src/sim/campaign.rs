@@ -115,10 +115,10 @@ pub(crate) fn in_parallel(
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
                 loop {
-                    let number = next.fetch_add(1, Relaxed);
-                    if number >= numbers.end {
+                    let advance = |number| (number < numbers.end).then(|| number + 1);
+                    let Ok(number) = next.fetch_update(Relaxed, Relaxed, advance) else {
                         return;
-                    }
+                    };
                     if work(number).is_break() {
                         next.store(numbers.end, Relaxed);
                     }

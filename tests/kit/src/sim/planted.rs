@@ -36,24 +36,20 @@ pub struct Planted {
     replace: String,
 }
 
-fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
-    let (_, rest) = text.split_once(start)?;
-    rest.split_once(end).map(|(found, _)| found)
-}
-
 impl Planted {
     fn read(path: &Path) -> Option<Self> {
         let text = fs::read_to_string(path).ok()?;
+        let (why, rest) = text.strip_prefix("# ")?.split_once('\n')?;
+        let (file, rest) = rest.strip_prefix("file ")?.split_once("\n--- find\n")?;
+        let (find, rest) = rest.split_once("\n--- replace\n")?;
+        let replace = rest.trim_end().strip_suffix("--- end")?;
+
         Some(Self {
             name: path.file_stem()?.to_str()?.to_owned(),
-            why: between(&text, "# ", "\n")?.to_owned(),
-            file: between(&text, "file ", "\n")?.into(),
-            find: between(&text, "--- find\n", "\n--- replace\n")?.to_owned(),
-            replace: between(&text, "--- replace\n", "\n--- end")
-                // If the replacement is empty, there is only one line break between `--- replace` and `--- end`.
-                // `between` needs two, so it returns `None`.
-                .unwrap_or_default()
-                .to_owned(),
+            why: why.to_owned(),
+            file: file.into(),
+            find: find.to_owned(),
+            replace: replace.strip_suffix('\n').unwrap_or(replace).to_owned(),
         })
     }
 
@@ -161,8 +157,16 @@ pub fn all(root: &Path) -> Result<Vec<Planted>, String> {
         .collect();
     let mut files = entries.map_err(|error| error.to_string())?;
     files.sort();
-    files
-        .iter()
-        .map(|path| Planted::read(path).ok_or_else(|| format!("{} is no plant", path.display())))
-        .collect()
+
+    let mut plants = Vec::new();
+    for path in files {
+        let Some(plant) = Planted::read(&path) else {
+            return Err(format!(
+                "{} needs the lines `# WHY`, `file PATH`, `--- find`, `--- replace` and `--- end`, in this order",
+                path.display()
+            ));
+        };
+        plants.push(plant);
+    }
+    Ok(plants)
 }

@@ -23,9 +23,11 @@ impl FromStr for Script {
             acts: Vec::new(),
         };
 
-        for line in text.lines() {
+        for (number, line) in (1..).zip(text.lines()) {
             let without_comment = line.split('#').next().unwrap_or_default();
-            script.read_line(without_comment)?;
+            script
+                .read_line(without_comment)
+                .map_err(|why| format!("line {number}: {why}"))?;
         }
         if script.nodes == 0 {
             return Err("no nodes".into());
@@ -36,6 +38,12 @@ impl FromStr for Script {
 
 impl Script {
     fn read_line(&mut self, line: &str) -> Result<(), String> {
+        for name in line.split([' ', ',', '-']) {
+            if node(name).is_ok_and(|index| index >= self.nodes) {
+                return Err(format!("there is no {name} among {} nodes", self.nodes));
+            }
+        }
+
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             [] => {}

@@ -44,6 +44,7 @@ fn remove_node(script: &mut Script, node: usize) {
     }
 
     script.nodes -= 1;
+    script.skewed = without(&script.skewed, node);
     for act in &mut script.acts {
         match &mut act.kind {
             Kind::Link { from, to, .. } => {
