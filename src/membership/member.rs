@@ -82,6 +82,8 @@ pub(super) struct Past {
     pub(super) is_conflict_reported: bool,
     /// When this node first refused a record of that process in favour of the stored record.
     pub(super) refused_since: Option<Instant>,
+    /// The newest of those records.
+    pub(super) refused: Option<Arc<VerifiedRecord>>,
     /// The boot id of an earlier process of the member that completed a handshake with this node. If
     /// the member's record returns to this boot id, [`Member::is_proven`] becomes true again.
     proven_before: Option<BootId>,
@@ -237,6 +239,12 @@ impl Member {
             .filter(|past| past.superseded == Some(boot))
     }
 
+    /// Takes the refused record of the member's other process, unless that process has left.
+    pub(super) fn take_refused(&mut self) -> Option<Arc<VerifiedRecord>> {
+        let past = self.past.as_deref_mut()?;
+        past.refused.take_if(|refused| !refused.record.left)
+    }
+
     pub(super) fn forced(&self) -> Option<&ForcedLeave> {
         self.rare().forced.as_deref()
     }
@@ -286,6 +294,7 @@ impl Member {
         }
         if let Some(past) = &mut self.past {
             past.refused_since = None;
+            past.refused = None;
             past.superseded.take_if(|boot| *boot == new);
         }
         self.signature_end = signature_end(&record);

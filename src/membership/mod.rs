@@ -847,7 +847,7 @@ impl Swim {
     fn on_timer(&mut self, now: Instant, timer: Timer) {
         match timer {
             Timer::ProbeEnd(seq) => self.on_probe_failed(now, seq),
-            Timer::ProbeDirect(seq) => self.ask_others(seq),
+            Timer::ProbeDirect(seq) => self.ask_others(now, seq),
             Timer::RelayNack(seq) => self.on_relay_late(seq),
             Timer::RelayEnd(seq) => {
                 self.end_relay(seq);

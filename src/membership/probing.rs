@@ -375,7 +375,7 @@ impl Swim {
 
         member.rare_mut().expedited_at = Some(now);
         let is_refused = member.is_refused();
-        self.ask_others(seq);
+        self.ask_others(now, seq);
 
         // Shortens the probe if the member's port is closed. Its process is then probably gone, not just
         // slow, so waiting longer would not help.
@@ -448,7 +448,7 @@ impl Swim {
 
     /// Asks a few helpers to ping the target of the probe `seq`. Also requests a ping over the connection to the
     /// target.
-    pub(super) fn ask_others(&mut self, seq: u32) {
+    pub(super) fn ask_others(&mut self, now: Instant, seq: u32) {
         let Some(probe) = self.probes.own.get_mut(&seq).filter(|p| !p.asked_others) else {
             return;
         };
@@ -456,6 +456,7 @@ impl Swim {
         probe.asked_others = true;
         let target = probe.target.clone();
         self.timers.cancel(&Timer::ProbeDirect(seq));
+        self.fall_back_on_rival(now, &target);
 
         // Asks no helpers if the other members probe the target anyway. There are two such cases:
         // - The target's port is closed, and the cluster is big enough to confirm a suspicion.

@@ -410,10 +410,21 @@ impl Swim {
 
     /// Handles a record that is newer than the stored record of the same member.
     fn on_newer(&mut self, now: Instant, record: Arc<VerifiedRecord>, source: Source<'_>) {
-        if !self.is_acceptable(now, &record, source) {
-            return;
+        if self.is_acceptable(now, &record, source) {
+            self.accept_newer(now, record, source);
         }
+    }
 
+    /// Accepts the record that this node has refused in favour of a process that now fails to answer. Gossip does not
+    /// bring it again, so this node would probe the wrong process until its next sync, and could declare it dead.
+    pub(super) fn fall_back_on_rival(&mut self, now: Instant, node: &NodeId) {
+        if let Some(record) = self.members.get_mut(node).and_then(Member::take_refused) {
+            let me = self.id.clone();
+            self.accept_newer(now, record, Source::Member(&me));
+        }
+    }
+
+    fn accept_newer(&mut self, now: Instant, record: Arc<VerifiedRecord>, source: Source<'_>) {
         let claim = &record.record;
         let node = &claim.node;
         let Some(member) = self.members.get_mut(node) else {
@@ -522,7 +533,12 @@ impl Swim {
     }
 
     /// Returns whether a newer record of a member may replace the stored record.
-    fn is_acceptable(&mut self, now: Instant, record: &VerifiedRecord, source: Source<'_>) -> bool {
+    fn is_acceptable(
+        &mut self,
+        now: Instant,
+        record: &Arc<VerifiedRecord>,
+        source: Source<'_>,
+    ) -> bool {
         let claim = &record.record;
         let Some(member) = self.members.get_mut(&claim.node) else {
             return false;
@@ -543,9 +559,18 @@ impl Swim {
         // - The older process has connected. It cannot do so while the newer one is connected.
         // - The member table lists the member as dead or left.
         // - The newer process has not outbid the record in time.
+        // - Later, the newer process misses a ping; see `fall_back_on_rival`.
         let refused_since = *past.refused_since.get_or_insert(now);
         if source == Source::Connection || !is_live || now >= refused_since + OUTBID_TIMEOUT {
             return true;
+        }
+
+        let is_newest = past
+            .refused
+            .as_ref()
+            .is_none_or(|refused| refused.record.incarnation < claim.incarnation);
+        if is_newest {
+            past.refused = Some(Arc::clone(record));
         }
 
         self.counters.conflicting_records += 1;

@@ -722,6 +722,30 @@ fn a_refused_record_is_accepted_once_nobody_outbids_it() {
 }
 
 #[test]
+fn a_refused_record_is_accepted_when_the_other_process_misses_a_ping() {
+    for (has_left, boot) in [(false, 1), (true, 2)] {
+        let mut bench = Bench::new(Config::lan(), &["a", "b"]);
+        let mut latest = record("a", 4, 1);
+        latest.left = has_left;
+        let (now, b) = (bench.now, id("b"));
+        bench.core.handle_record(now, signed(record("a", 2, 2)));
+        bench.core.handle_heard(now, &b, signed(latest));
+        bench.core.handle_heard(now, &b, signed(record("a", 3, 1)));
+
+        let has_missed = |action: &Action| matches!(action, Action::PingOverConnection { node, .. } if *node == id("a"));
+        let deadline = now + Duration::from_secs(10);
+        while !bench.actions().iter().any(has_missed) {
+            assert!(bench.now < deadline, "a was never probed");
+            bench.tick();
+        }
+
+        let member = bench.core.member(&id("a")).unwrap();
+        assert_eq!(member.status, MemberStatus::Alive);
+        assert_eq!(member.record.record.boot, BootId([boot; 16]));
+    }
+}
+
+#[test]
 fn what_others_tell_of_an_earlier_life_does_not_end_the_one_that_was_met() {
     for by_handshake in [true, false] {
         let mut bench = Bench::new(Config::lan(), &["b"]);
