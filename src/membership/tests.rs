@@ -727,7 +727,8 @@ fn a_refused_record_is_accepted_when_the_other_process_misses_a_ping() {
         let mut bench = Bench::new(Config::lan(), &["a", "b"]);
         let mut latest = record("a", 4, 1);
         latest.left = has_left;
-        let (now, b) = (bench.now, id("b"));
+        let now = bench.now;
+        let b = id("b");
         bench.core.handle_record(now, signed(record("a", 2, 2)));
         bench.core.handle_heard(now, &b, signed(latest));
         bench.core.handle_heard(now, &b, signed(record("a", 3, 1)));
@@ -1510,7 +1511,8 @@ fn an_accusation_is_not_believed_while_an_answer_is_fresh_and_the_accused_is_tol
 fn the_last_words_of_an_earlier_life_do_not_lock_out_the_present_one() {
     for left in [true, false] {
         let mut bench = Bench::new(Config::lan(), &["b"]);
-        let (now, b) = (bench.now, id("b"));
+        let now = bench.now;
+        let b = id("b");
         let entry = |record: Record| SyncEntry {
             record: signed(record),
             status: MemberStatus::Alive,
