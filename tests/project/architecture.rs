@@ -171,8 +171,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 /// `membership` and `mesh`, which decide what a node does. They use no sockets, clocks, threads or locks, so a test can
 /// repeat a run exactly.
 ///
-/// A module of std is named as in a call, such as `thread::`, because an import can hide it in a group.
+/// A module of std is also named as in a call, such as `thread::`, because an import can hide it in a group.
 const IMPURE: &[&str] = &[
+    "std::thread",
+    "std::fs",
+    "std::env",
     "thread::",
     "thread_local",
     "fs::",
@@ -336,6 +339,7 @@ fn impure_code_is_found_however_it_is_imported() {
         "use std::{fmt, thread};\nthread::sleep(pause);",
         "use std::{fmt, thread::{self, sleep}};",
         "use std::{fmt, fs};\nfs::read(path)",
+        "use std::thread as threads;",
         "started.elapsed()",
         "UNIX_EPOCH.elapsed()",
         "started.as_ref().map(Instant::elapsed)",
@@ -674,6 +678,6 @@ fn is_declared(file: &Path) -> bool {
     ];
     parents.iter().any(|parent| {
         let text = fs::read_to_string(parent).unwrap_or_default();
-        text.contains(&format!("mod {name};"))
+        without_tests(&text).contains(&format!("mod {name};"))
     })
 }
