@@ -79,6 +79,8 @@ mod reactor;
 #[doc(hidden)]
 pub mod roster;
 #[doc(hidden)]
+pub mod schedule;
+#[doc(hidden)]
 pub mod state;
 mod strain;
 mod sys;

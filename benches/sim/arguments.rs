@@ -10,6 +10,7 @@ usage: ./run bench sim [OPTIONS]
   --leases        play leases instead of membership
   --state         play shared state instead of membership
   --credentials   play years of certificates instead of membership
+  --load          play overloaded services, links and replicas instead of membership
   --seeds N       seeds to play (default 2000)
   --from SEED     the first of them (default 1)
   --nodes A..B    membership: only clusters of A to B nodes
@@ -36,6 +37,7 @@ pub(crate) enum WorldName {
     Leases,
     State,
     Credentials,
+    Load,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,7 @@ impl Arguments {
             match word.as_str() {
                 "--leases" => arguments.choose(WorldName::Leases)?,
                 "--state" => arguments.choose(WorldName::State)?,
+                "--load" => arguments.choose(WorldName::Load)?,
                 "--credentials" => arguments.choose(WorldName::Credentials)?,
                 "--seeds" => arguments.seeds = Some(number(&value()?)?),
                 "--from" => arguments.from = Some(number(&value()?)?),
@@ -89,7 +92,7 @@ impl Arguments {
 
     fn choose(&mut self, world: WorldName) -> Result<(), String> {
         if self.world != WorldName::Cluster {
-            return Err("choose one of --leases, --state and --credentials".into());
+            return Err("choose one of --leases, --state, --credentials and --load".into());
         }
         self.world = world;
         Ok(())
@@ -125,6 +128,7 @@ impl Arguments {
             }
             (WorldName::Leases, _) => " --leases".into(),
             (WorldName::State, _) => " --state".into(),
+            (WorldName::Load, _) => " --load".into(),
             (WorldName::Credentials, _) => " --credentials".into(),
         };
         format!("./run bench sim{world} --seed {seed}")

@@ -22,7 +22,7 @@ use arguments::{Arguments, USAGE, WorldName};
 use kit::{
     sim::{self, World, campaign, shrink::shrink},
     worlds::{
-        cluster::ClusterWorld, credentials::CredentialsWorld, leases::LeasesWorld,
+        cluster::ClusterWorld, credentials::CredentialsWorld, leases::LeasesWorld, load::LoadWorld,
         state::StateWorld,
     },
 };
@@ -62,6 +62,7 @@ fn run(arguments: &Arguments) -> Result<ExitCode, String> {
         ),
         WorldName::Leases => drive(&LeasesWorld, arguments),
         WorldName::State => drive(&StateWorld, arguments),
+        WorldName::Load => drive(&LoadWorld, arguments),
         WorldName::Credentials => drive(&CredentialsWorld, arguments),
     }
 }

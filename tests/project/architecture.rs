@@ -20,7 +20,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("observe", &["names"]),
     ("wire", &["names", "observe"]),
     ("error", &["names", "observe", "wire"]),
-    ("delivery", &["names", "observe", "error", "sys"]),
+    ("schedule", &["names", "pure"]),
+    (
+        "delivery",
+        &["names", "observe", "error", "schedule", "sys"],
+    ),
     (
         "trust",
         &["names", "pure", "observe", "wire", "error", "sys"],
@@ -59,7 +63,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "transport",
         &[
-            "names", "observe", "strain", "wire", "error", "delivery", "sys", "trust",
+            "names", "observe", "strain", "wire", "error", "schedule", "delivery", "sys", "trust",
         ],
     ),
     (
@@ -84,6 +88,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "observe",
             "wire",
             "error",
+            "schedule",
             "delivery",
             "lease",
             "sys",
@@ -482,6 +487,7 @@ fn the_pure_cores_know_no_socket_clock_thread_or_lock() {
             "membership"
                 | "mesh"
                 | "lease"
+                | "schedule"
                 | "state"
                 | "credentials"
                 | "cluster"

@@ -12,6 +12,7 @@ use kit::{
         cluster::{ClusterWorld, Script},
         credentials::CredentialsWorld,
         leases::LeasesWorld,
+        load::LoadWorld,
         state::StateWorld,
     },
 };
@@ -160,4 +161,9 @@ fn a_hundred_clusters_keep_their_members_in_and_outsiders_out_for_years() {
             "a seed repeats its run, whatever the keys are"
         );
     }
+}
+
+#[test]
+fn a_hundred_overloaded_services_keep_answering_and_starve_nobody() {
+    assert_campaign_passes(&LoadWorld, 100, "--load");
 }

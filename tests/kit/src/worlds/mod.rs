@@ -4,6 +4,7 @@ pub(crate) mod arena;
 pub mod cluster;
 pub mod credentials;
 pub mod leases;
+pub mod load;
 pub mod mesh;
 mod random;
 pub mod state;

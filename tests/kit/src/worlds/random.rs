@@ -18,6 +18,12 @@ pub(super) trait Draw {
 
     fn within(&mut self, range: Range<u64>) -> u64;
 
+    /// Returns an exponentially distributed time, such as that between two independent events.
+    fn exponential(&mut self, mean: Duration) -> Duration {
+        let uniform = self.within(1..1_000_001) as f64 / 1e6;
+        mean.mul_f64(uniform.recip().ln())
+    }
+
     /// Returns a whole number of milliseconds, as the text of a script needs it.
     fn millis(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(self.within(range))

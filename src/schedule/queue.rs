@@ -1,0 +1,436 @@
+//! Decides which request of an application runs next.
+//!
+//! Each caller has a *lane*, in which its requests keep their order. The lanes take turns. Waiting and running requests
+//! have separate budgets. While a budget is used up, a caller that has less than its equal share may still use it. So no
+//! caller can keep another one out, and replicas that ask each other do not deadlock.
+//!
+//! A request without room is not refused: it waits at its caller. [`Rejection`] lists the reasons for a refusal.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use super::overload::{Overload, Timing};
+use crate::{names::NodeId, pure::pop};
+
+/// The budget for waiting requests. It only has to keep the handlers busy, because further requests wait at their
+/// callers.
+pub const MAX_WAITING_BYTES: usize = 1 << 20;
+
+/// The budget for running requests, if there are more of them than handler threads.
+const MAX_RUNNING_BYTES: usize = 16 << 20;
+
+/// Callers below their share can take either budget to this size, which is four of the largest requests.
+const HARD_LIMIT_BYTES: usize = 64 << 20;
+
+/// What a waiting request needs beside its payload.
+const OVERHEAD_BYTES: usize = 256;
+
+/// A running request counts as at least this much, for the task that the program keeps for it. So 4,096 fit the budget.
+const MIN_RUNNING_BYTES: usize = 4 << 10;
+
+/// During a backlog, all lanes are checked this often. Among many callers, a lane's turn may come after its deadline.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Why a request did not run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rejection {
+    /// Its deadline has passed.
+    Expired,
+    /// Its reply would be late, or it has waited for [`Limits::max_queue_time`].
+    Overloaded,
+    /// The node would stop before the reply.
+    Stopping,
+}
+
+/// What the program has chosen.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Limits {
+    /// The number of handler threads. So many requests may run, however large they are.
+    pub threads: usize,
+    /// The most requests that run at the same time.
+    pub max_running: Option<usize>,
+    /// The longest time that a request waits in this queue.
+    pub max_queue_time: Option<Duration>,
+}
+
+/// A number of requests, and the bytes that they count as.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Load {
+    /// The number of requests.
+    pub requests: usize,
+    /// Their payloads and overhead.
+    pub bytes: usize,
+}
+
+impl Load {
+    fn add(&mut self, bytes: usize) {
+        self.requests += 1;
+        self.bytes += bytes;
+    }
+
+    fn remove(&mut self, bytes: usize) {
+        self.requests -= 1;
+        self.bytes -= bytes;
+    }
+}
+
+/// The place of a running request. Return it with [`Queue::finish`] or [`Queue::skip`].
+#[derive(Debug)]
+pub struct Ticket {
+    caller: NodeId,
+    bytes: usize,
+    timing: Timing,
+    has_waited: bool,
+    /// When the request entered the queue.
+    pub arrived_at: Instant,
+    /// When it left the queue.
+    pub started_at: Instant,
+}
+
+/// The requests of one application.
+#[derive(Debug)]
+pub struct Queue<T> {
+    /// What the program has chosen.
+    pub limits: Limits,
+    /// The callers that have waiting or running requests, or are paused.
+    lanes: BTreeMap<NodeId, Lane<T>>,
+    /// The callers that have waiting requests, in the order of their turns.
+    turns: VecDeque<NodeId>,
+    /// The memory of the last lane that was removed. Without a backlog, each request opens a lane.
+    spare: VecDeque<Waiting<T>>,
+    waiting: Load,
+    running: Load,
+    overload: Overload,
+    sweep_at: Option<Instant>,
+    stopping: Option<Stopping>,
+}
+
+#[derive(Debug)]
+struct Lane<T> {
+    requests: VecDeque<Waiting<T>>,
+    waiting_bytes: usize,
+    running_bytes: usize,
+    /// The number of the caller's connections on which replies pile up.
+    pauses: usize,
+}
+
+#[derive(Debug)]
+struct Waiting<T> {
+    request: T,
+    bytes: usize,
+    timing: Timing,
+    arrived_at: Instant,
+}
+
+#[derive(Debug)]
+struct Stopping {
+    deadline: Instant,
+    /// The longest handler time since the node began to stop.
+    longest: Duration,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Self {
+            limits: Limits::default(),
+            lanes: BTreeMap::new(),
+            turns: VecDeque::new(),
+            spare: VecDeque::new(),
+            waiting: Load::default(),
+            running: Load::default(),
+            overload: Overload::default(),
+            sweep_at: None,
+            stopping: None,
+        }
+    }
+}
+
+impl<T> Queue<T> {
+    /// Returns true if a request of this caller may enter. Its size does not matter, or small requests could keep a
+    /// large one out for ever.
+    pub fn has_room_for(&self, caller: &NodeId) -> bool {
+        if self.waiting.bytes < MAX_WAITING_BYTES {
+            return true;
+        }
+
+        let is_below_share = self
+            .lanes
+            .get(caller)
+            .is_none_or(|lane| lane.waiting_bytes < MAX_WAITING_BYTES / self.lanes.len());
+        is_below_share && self.waiting.bytes < HARD_LIMIT_BYTES
+    }
+
+    /// Tells whether a request that arrives now is refused at once, with or without room.
+    pub fn judge_arrival(&mut self, now: Instant, timing: &Timing) -> Option<Rejection> {
+        let rejection = self.judge(now, timing, now);
+        if rejection == Some(Rejection::Expired) {
+            self.overload.note_expired(timing);
+        }
+        rejection
+    }
+
+    /// Adds a request for which the queue [has room](Self::has_room_for).
+    pub fn push(
+        &mut self,
+        now: Instant,
+        caller: NodeId,
+        timing: Timing,
+        payload_bytes: usize,
+        request: T,
+    ) {
+        let bytes = payload_bytes + OVERHEAD_BYTES;
+        self.waiting.add(bytes);
+
+        let lane = self.open_lane(&caller);
+        lane.waiting_bytes += bytes;
+        lane.requests.push_back(Waiting {
+            request,
+            bytes,
+            timing,
+            arrived_at: now,
+        });
+        if lane.requests.len() == 1 {
+            self.turns.push_back(caller);
+        }
+    }
+
+    /// Returns true if [`start`](Self::start) would start or refuse a request.
+    pub fn has_work(&self) -> bool {
+        self.next_turn().is_some()
+    }
+
+    /// Returns the request that runs next. Adds those that it refuses on the way to `refused`.
+    pub fn start(
+        &mut self,
+        now: Instant,
+        refused: &mut Vec<(T, Rejection)>,
+    ) -> Option<(T, Ticket)> {
+        if self.overload.has_backlog() && self.sweep_at.is_none_or(|at| now >= at) {
+            self.sweep(now, refused);
+        }
+
+        loop {
+            let caller = self.turns.remove(self.next_turn()?)?;
+            if self.refuse_from_front(now, &caller, refused) {
+                return Some(self.start_first(now, caller));
+            }
+        }
+    }
+
+    /// Refuses what must be refused at the front of every lane.
+    pub fn sweep(&mut self, now: Instant, refused: &mut Vec<(T, Rejection)>) {
+        self.sweep_at = Some(now + SWEEP_INTERVAL);
+
+        let mut turns = std::mem::take(&mut self.turns);
+        turns.retain(|caller| self.refuse_from_front(now, caller, refused));
+        self.turns = turns;
+    }
+
+    /// Notes that a request has been answered.
+    pub fn finish(&mut self, now: Instant, ticket: Ticket) {
+        let took = now.saturating_duration_since(ticket.started_at);
+        if ticket.has_waited {
+            self.overload.note_finished(now, &ticket.timing, took);
+        }
+        if let Some(stopping) = &mut self.stopping {
+            stopping.longest = stopping.longest.max(took);
+        }
+        self.release(&ticket);
+    }
+
+    /// Notes that a request did not run after all, because it was withdrawn. Its caller keeps the turn.
+    pub fn skip(&mut self, ticket: Ticket) {
+        self.release(&ticket);
+        if let Some(turn) = self.turns.iter().rposition(|it| *it == ticket.caller) {
+            self.turns.remove(turn);
+            self.turns.push_front(ticket.caller);
+        }
+    }
+
+    /// Starts no requests of this caller until [`resume`](Self::resume), because its replies pile up.
+    pub fn pause(&mut self, caller: &NodeId) {
+        self.open_lane(caller).pauses += 1;
+    }
+
+    /// Undoes one [`pause`](Self::pause).
+    pub fn resume(&mut self, caller: &NodeId) {
+        self.change_lane(caller, |lane| lane.pauses -= 1);
+    }
+
+    /// Starts only requests that will probably be answered by `deadline`. `None` ends this.
+    pub fn stop_by(&mut self, deadline: Option<Instant>) {
+        self.stopping = deadline.map(|deadline| Stopping {
+            deadline,
+            longest: Duration::ZERO,
+        });
+    }
+
+    /// Removes all waiting requests.
+    pub fn take_all(&mut self) -> Vec<T> {
+        let mut all = Vec::new();
+        for caller in std::mem::take(&mut self.turns) {
+            self.change_lane(&caller, |lane| {
+                all.extend(lane.requests.drain(..).map(|it| it.request));
+                lane.waiting_bytes = 0;
+            });
+        }
+        self.waiting = Load::default();
+        all
+    }
+
+    /// Returns the requests that wait.
+    pub fn waiting(&self) -> Load {
+        self.waiting
+    }
+
+    /// Returns the requests that have started, and have no reply yet.
+    pub fn running(&self) -> Load {
+        self.running
+    }
+
+    /// Returns when the request arrived that has waited here the longest.
+    pub fn oldest_arrival(&self) -> Option<Instant> {
+        self.fronts().map(|it| it.arrived_at).min()
+    }
+
+    /// Returns true if a lane begins with an expired request, as it does while all handlers hang.
+    pub fn has_expired(&self, now: Instant) -> bool {
+        self.fronts().any(|it| now >= it.timing.deadline)
+    }
+
+    fn fronts(&self) -> impl Iterator<Item = &Waiting<T>> {
+        self.lanes.values().filter_map(|lane| lane.requests.front())
+    }
+
+    /// Returns the place in `turns` of the first caller that may start a request.
+    fn next_turn(&self) -> Option<usize> {
+        let max_running = self.limits.max_running.unwrap_or(usize::MAX);
+        if self.running.requests >= max_running {
+            return None;
+        }
+        self.turns
+            .iter()
+            .position(|caller| self.may_start(&self.lanes[caller]))
+    }
+
+    fn may_start(&self, lane: &Lane<T>) -> bool {
+        if lane.pauses > 0 {
+            return false;
+        }
+        if self.running.requests < self.limits.threads || self.running.bytes < MAX_RUNNING_BYTES {
+            return true;
+        }
+
+        let is_below_share = lane.running_bytes < MAX_RUNNING_BYTES / self.lanes.len();
+        is_below_share && self.running.bytes < HARD_LIMIT_BYTES
+    }
+
+    fn judge(&self, now: Instant, timing: &Timing, arrived_at: Instant) -> Option<Rejection> {
+        if now >= timing.deadline {
+            return Some(Rejection::Expired);
+        }
+        // The quarter allows for a handler that is a little slower than those before it.
+        if let Some(stopping) = &self.stopping
+            && now + stopping.longest * 5 / 4 >= stopping.deadline
+        {
+            return Some(Rejection::Stopping);
+        }
+
+        let is_over_limit = self
+            .limits
+            .max_queue_time
+            .is_some_and(|limit| now.saturating_duration_since(arrived_at) >= limit);
+        if is_over_limit || self.overload.is_too_late(now, timing) {
+            return Some(Rejection::Overloaded);
+        }
+        None
+    }
+
+    /// Refuses a caller's requests up to the first one that may run. Returns false if there is none.
+    fn refuse_from_front(
+        &mut self,
+        now: Instant,
+        caller: &NodeId,
+        refused: &mut Vec<(T, Rejection)>,
+    ) -> bool {
+        while let Some(first) = self.lanes.get(caller).and_then(|it| it.requests.front()) {
+            let Some(rejection) = self.judge(now, &first.timing, first.arrived_at) else {
+                return true;
+            };
+            if rejection == Rejection::Expired {
+                self.overload.note_expired(&first.timing);
+            }
+
+            let first = self.change_lane(caller, Lane::take_first);
+            self.waiting.remove(first.bytes);
+            refused.push((first.request, rejection));
+        }
+        false
+    }
+
+    fn start_first(&mut self, now: Instant, caller: NodeId) -> (T, Ticket) {
+        let lane = self.lanes.get_mut(&caller).expect("a turn has a lane");
+        let first = lane.take_first();
+        self.waiting.remove(first.bytes);
+        if !lane.requests.is_empty() {
+            self.turns.push_back(caller.clone());
+        }
+
+        let bytes = first.bytes.max(MIN_RUNNING_BYTES);
+        lane.running_bytes += bytes;
+        self.running.add(bytes);
+
+        // An empty queue alone proves nothing, because large requests do most of their waiting at the caller.
+        let has_waited = first.timing.has_waited(now);
+        if self.turns.is_empty() && !has_waited {
+            self.overload.end_backlog();
+        }
+
+        let ticket = Ticket {
+            caller,
+            bytes,
+            timing: first.timing,
+            has_waited,
+            arrived_at: first.arrived_at,
+            started_at: now,
+        };
+        (first.request, ticket)
+    }
+
+    fn release(&mut self, ticket: &Ticket) {
+        self.running.remove(ticket.bytes);
+        self.change_lane(&ticket.caller, |lane| lane.running_bytes -= ticket.bytes);
+    }
+
+    fn open_lane(&mut self, caller: &NodeId) -> &mut Lane<T> {
+        self.lanes.entry(caller.clone()).or_insert_with(|| Lane {
+            requests: std::mem::take(&mut self.spare),
+            waiting_bytes: 0,
+            running_bytes: 0,
+            pauses: 0,
+        })
+    }
+
+    /// Changes a lane that is in use, and removes it if it no longer is.
+    fn change_lane<R>(&mut self, caller: &NodeId, change: impl FnOnce(&mut Lane<T>) -> R) -> R {
+        let lane = self.lanes.get_mut(caller).expect("the lane is in use");
+        let result = change(lane);
+
+        if lane.requests.is_empty() && lane.running_bytes == 0 && lane.pauses == 0 {
+            debug_assert_eq!(lane.waiting_bytes, 0);
+            self.spare = std::mem::take(&mut lane.requests);
+            self.lanes.remove(caller);
+        }
+        result
+    }
+}
+
+impl<T> Lane<T> {
+    fn take_first(&mut self) -> Waiting<T> {
+        let first = pop(&mut self.requests).expect("a lane with a turn has a request");
+        self.waiting_bytes -= first.bytes;
+        first
+    }
+}

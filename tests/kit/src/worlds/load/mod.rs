@@ -1,0 +1,75 @@
+//! Offers the cores of `nodosum::schedule` more work than they can do: a service, a link, and a set of replicas.
+
+mod link;
+mod replicas;
+mod service;
+mod workloads;
+
+use nodosum::unversioned::Rng;
+
+use crate::sim::{Coverage, Group, Outcome, Seeded, World};
+
+/// Plays one situation, and notes in the outcome what must not have happened.
+type Situation = fn(&mut Rng, &mut Outcome);
+
+/// The faults of this world. Each begins with cores of its own.
+const SITUATIONS: [(&str, Situation); 9] = [
+    ("steady overload", workloads::steady_overload),
+    ("batch that fits", workloads::batch_that_fits),
+    ("quick and slow", workloads::quick_and_slow),
+    ("bad neighbours", workloads::bad_neighbours),
+    ("large requests", workloads::large_requests),
+    ("shutdown", workloads::shutdown),
+    ("full link", link::full_link),
+    ("slow replica", replicas::slow_replica),
+    ("sick replica", replicas::sick_replica),
+];
+
+pub struct LoadWorld;
+
+impl World for LoadWorld {
+    type Script = Seeded;
+
+    const NAME: &'static str = "load";
+    const COVERAGE: Coverage = Coverage {
+        min_seeds: 20,
+        required: &[(
+            Group::Counts,
+            &[
+                "in time",
+                "late",
+                "expired",
+                "overloaded",
+                "stopping",
+                "withdrawn",
+                "no room",
+                "quick ones checked",
+            ],
+        )],
+    };
+
+    fn generate(&self, seed: u64) -> Seeded {
+        Seeded::new(seed, SITUATIONS.len())
+    }
+
+    fn run(&self, script: &Seeded, verbose: bool) -> Outcome {
+        let mut outcome = Outcome::default();
+        for (number, (name, play)) in SITUATIONS.into_iter().enumerate() {
+            let Some(mut rng) = script.fault_rng(number) else {
+                continue;
+            };
+
+            outcome.tally.act(name);
+            play(&mut rng, &mut outcome);
+            if verbose {
+                let counts = outcome.tally.group(Group::Counts);
+                crate::sim::log(outcome.node_time, &format!("after {name}: {counts:?}"));
+            }
+            if let Some(why) = &mut outcome.violation {
+                why.insert_str(0, &format!("{name}: "));
+                break;
+            }
+        }
+        outcome
+    }
+}
