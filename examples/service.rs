@@ -35,6 +35,7 @@ use signal_hook::{
     iterator::Signals,
 };
 
+const MAX_QUEUE_TIME: Duration = Duration::from_millis(250);
 const HANDLER_THREADS: usize = 4;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -134,6 +135,8 @@ fn start(config: &Config) -> Result<(Node, App), Box<dyn Error>> {
     greeter.on_request(HANDLER_THREADS, |request| {
         Ok(format!("hello {}", request.from).into_bytes())
     })?;
+    // A quick refusal leaves the caller time to ask another instance.
+    greeter.limit_queue_time(MAX_QUEUE_TIME)?;
 
     let node = builder.start()?;
     if let Err(error) = node.wait_ready(Ready::InContact, JOIN_TIMEOUT) {
@@ -143,7 +146,7 @@ fn start(config: &Config) -> Result<(Node, App), Box<dyn Error>> {
     Ok((node, greeter))
 }
 
-/// Greets the first other instance that answers. A greeting may run twice, so any error leads to the next instance.
+/// Greets the least loaded other instance. A greeting may run twice, so any error leads to the next instance.
 fn greet(node: &Node, greeter: &App) {
     let mut others = greeter.members();
     others.retain(|other| other != node.id());
@@ -151,7 +154,7 @@ fn greet(node: &Node, greeter: &App) {
         return;
     }
 
-    match greeter.request_any_idempotent(&others, "", REQUEST_TIMEOUT) {
+    match greeter.request_any_idempotent(&greeter.by_load(&others), "", REQUEST_TIMEOUT) {
         Ok((other, reply)) => println!("{other}: {}", String::from_utf8_lossy(&reply)),
         Err(error) => log::warn!("no greeting: {error}"),
     }

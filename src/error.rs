@@ -423,8 +423,7 @@ pub enum DatagramError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// There is no connection to the peer, or the peer is leaving the cluster. The node did not
-    /// send the request.
+    /// There is no connection to the peer, or the peer is leaving the cluster. No handler has seen the request.
     #[error("no connection to {0}")]
     NotConnected(NodeId),
     /// No reply came before the timeout. The peer has possibly executed the request.
@@ -481,11 +480,15 @@ pub enum RequestError {
     /// has possibly executed the request.
     #[error("waiting for {0} here would deadlock: this thread reads what peers send")]
     WouldDeadlock(NodeId),
-    /// Too many requests to the peer are already waiting for a reply. Or the send queue is full,
+    /// Too many requests of this application to the peer are already waiting for a reply. Or the send queue is full,
     /// and the caller cannot wait for room: an inline handler, or
     /// [`App::try_request`](crate::App::try_request). The node did not send the request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
+    /// The peer has refused the request, because it could not have answered in time, or because of its
+    /// [`limit_queue_time`](crate::App::limit_queue_time). Ask another node, or try again later.
+    #[error("{0} is overloaded, and did not run the request")]
+    Overloaded(NodeId),
     /// This node could not open a connection to the peer in time, because all its connections have work in flight, and
     /// their number is at the hard limit; see [`Builder::max_connections`](crate::Builder::max_connections). The node
     /// has sent nothing.
@@ -533,6 +536,7 @@ impl RequestError {
             | Self::NoHandler { .. }
             | Self::TooLarge { .. }
             | Self::Busy(_)
+            | Self::Overloaded(_)
             | Self::TooManyConnections { .. }
             | Self::PeerFull(_)
             | Self::NoCandidate

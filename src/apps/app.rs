@@ -74,15 +74,6 @@ impl fmt::Debug for App {
     }
 }
 
-/// When a request goes on to the next candidate.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Failover {
-    /// Only if the previous candidate has certainly not run it.
-    IfNotRun,
-    /// After every error.
-    Always,
-}
-
 impl App {
     fn new(context: &Arc<AppContext>, inbox: Arc<Inbox>) -> Self {
         let context = Arc::clone(context);
@@ -331,13 +322,27 @@ impl App {
         payload: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<Vec<u8>, RequestError> {
-        let options = RequestOptions::new(self.inbox(), timeout);
-        self.ask(to, payload.as_ref(), &options, options.deadline)
+        self.call(to, timeout, |options| {
+            self.ask(to, payload.as_ref(), options, options.deadline)
+        })
     }
 
-    /// Sends a request and waits for the reply until `terms.deadline`. If there is no connection to
+    /// Starts the timeout of a request, and lets `send` pass the request on. Every request begins here, so that each
+    /// failure is counted.
+    pub(super) fn call<T>(
+        &self,
+        to: &NodeId,
+        timeout: Duration,
+        send: impl FnOnce(&RequestOptions<'_>) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
+        let registry = &self.context().snapshot.registry;
+        let options = RequestOptions::new(registry, self.inbox(), to, timeout);
+        send(&options).inspect_err(|error| options.note_failure(error))
+    }
+
+    /// Sends a request and waits for the reply until `options.deadline`. If there is no connection to
     /// `to`, waits for one only until `connect_by`.
-    fn ask(
+    pub(super) fn ask(
         &self,
         to: &NodeId,
         payload: &[u8],
@@ -359,92 +364,6 @@ impl App {
             })?
     }
 
-    /// Sends a request to one of the `candidates`. Returns the reply and the node that sent it.
-    ///
-    /// This function asks the candidates in order. It asks the next one only if the previous one has certainly not
-    /// executed the request; see [`RequestError::may_have_run`]. So at most one node executes the request.
-    ///
-    /// The whole call takes at most `timeout`. If a candidate is alive but not connected, this function waits for the
-    /// connection, but not for the whole time: with three candidates and a `timeout` of 3 s, the first one has 1 s to
-    /// connect.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use nodosum::{Node, ca::CertificateAuthority};
-    /// # let hour = Duration::from_secs(3_600);
-    /// # let authority = CertificateAuthority::new(&"test".parse()?, hour)?;
-    /// # let node = Node::builder(authority.identity(&"n1".parse()?, hour)?).start()?;
-    /// let app = node.register("orders")?;
-    /// app.on_request(1, |_| Ok(b"done".to_vec()))?;
-    /// // Nobody knows the first candidate, so it cannot have executed the request.
-    /// let candidates = ["stranger".parse()?, node.id().clone()];
-    /// let error = app.request(&candidates[0], "x", Duration::from_secs(5)).unwrap_err();
-    /// assert!(!error.may_have_run());
-    /// let (who, reply) = app.request_any(&candidates, "x", Duration::from_secs(5))?;
-    /// assert_eq!((&who, &reply[..]), (node.id(), &b"done"[..]));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// [`RequestError::NoCandidate`] if the list is empty. Otherwise, the error of the last candidate that was asked.
-    pub fn request_any(
-        &self,
-        candidates: &[NodeId],
-        payload: impl AsRef<[u8]>,
-        timeout: Duration,
-    ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        self.try_each(candidates, payload.as_ref(), timeout, Failover::IfNotRun)
-    }
-
-    /// Does the same as [`request_any`](Self::request_any), but goes on to the next candidate after every error. So
-    /// several nodes may execute the request. Use this function if that does no harm, for example for a request that
-    /// only reads.
-    ///
-    /// The candidates share the time: with three candidates and a `timeout` of 3 s, the first one has 1 s to reply.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as for [`request_any`](Self::request_any).
-    pub fn request_any_idempotent(
-        &self,
-        candidates: &[NodeId],
-        payload: impl AsRef<[u8]>,
-        timeout: Duration,
-    ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        self.try_each(candidates, payload.as_ref(), timeout, Failover::Always)
-    }
-
-    fn try_each(
-        &self,
-        candidates: &[NodeId],
-        payload: &[u8],
-        timeout: Duration,
-        failover: Failover,
-    ) -> Result<(NodeId, Vec<u8>), RequestError> {
-        let deadline = deadline_after(now(), timeout);
-        let mut last_error = RequestError::NoCandidate;
-        for (tried, candidate) in candidates.iter().enumerate() {
-            let remaining = deadline.saturating_duration_since(now());
-            let untried = u32::try_from(candidates.len() - tried).unwrap_or(u32::MAX);
-            let share = remaining / untried;
-            let reply_timeout = match failover {
-                Failover::IfNotRun => remaining,
-                Failover::Always => share,
-            };
-
-            let options = RequestOptions::new(self.inbox(), reply_timeout);
-            match self.ask(candidate, payload, &options, options.started_at + share) {
-                Ok(reply) => return Ok((candidate.clone(), reply)),
-                Err(error) if failover == Failover::IfNotRun && error.may_have_run() => {
-                    return Err(error);
-                }
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
-    }
-
     /// Sends a request, but does not wait for the reply. To get the reply, call [`PendingReply::wait`] on the returned
     /// value. This call may wait for room in the send queue, and for the peer to reconnect; see [`App`].
     /// In async code, use [`try_request`](Self::try_request), which never waits.
@@ -460,26 +379,27 @@ impl App {
     ) -> Result<PendingReply, RequestError> {
         let payload = payload.as_ref();
         let context = self.context();
-        let options = RequestOptions::new(self.inbox(), timeout);
 
-        let pending = if *to == context.node {
-            Pending::OfSelf(context.loopback.request(payload, &options)?)
-        } else if context.deferred.should_defer(to, timeout) {
-            let (reply, caller) = DeferredReply::new(to);
-            context
-                .deferred
-                .push(self.inbox(), to, payload, timeout, caller)?;
-            Pending::Deferred(Box::new(reply))
-        } else {
-            let sent = context.snapshot.on_current(
-                to,
-                Some(options.deadline),
-                options.deadline,
-                |connection| connection.request_async(payload, &options),
-            )?;
-            Pending::OfPeer(sent)
-        };
-        Ok(PendingReply(pending))
+        self.call(to, timeout, |options| {
+            let pending = if *to == context.node {
+                Pending::OfSelf(context.loopback.request(payload, options)?)
+            } else if context.deferred.should_defer(to, timeout) {
+                let (reply, caller) = DeferredReply::new(to);
+                context
+                    .deferred
+                    .push(self.inbox(), to, payload, options, caller)?;
+                Pending::Deferred(Box::new(reply))
+            } else {
+                let sent = context.snapshot.on_current(
+                    to,
+                    Some(options.deadline),
+                    options.deadline,
+                    |connection| connection.request_async(payload, options),
+                )?;
+                Pending::OfPeer(sent)
+            };
+            Ok(PendingReply(pending))
+        })
     }
 
     /// Sends a request, but does not wait for the reply. If this function returns `Ok`, the node later calls `callback`
@@ -507,29 +427,35 @@ impl App {
     ) -> Result<(), RequestError> {
         let payload = payload.as_ref();
         let context = self.context();
-        let options = RequestOptions::new(self.inbox(), timeout);
         let inbox = Arc::clone(self.inbox());
         let then: Callback = Box::new(move |outcome| {
             catch_panic(&inbox, || callback(outcome));
         });
 
-        if *to == context.node {
-            return context.loopback.request_then(payload, &options, then);
-        }
-        if context.deferred.should_defer(to, timeout) {
-            let caller = Caller::Callback(Some(then));
-            return context
-                .deferred
-                .push(self.inbox(), to, payload, timeout, caller);
-        }
+        self.call(to, timeout, |options| {
+            if *to == context.node {
+                return context.loopback.request_then(payload, options, then, None);
+            }
+            if context.deferred.should_defer(to, timeout) {
+                let caller = Caller::Callback {
+                    then: Some(then),
+                    withdrawal: None,
+                };
+                return context
+                    .deferred
+                    .push(self.inbox(), to, payload, options, caller);
+            }
 
-        // The connection that accepts the request takes the callback.
-        let mut then = Some(then);
-        context
-            .snapshot
-            .on_current(to, Some(options.deadline), options.deadline, |connection| {
-                connection.request_then(payload, &options, &mut then)
-            })
+            // The connection that accepts the request takes the callback.
+            let mut then = Some(then);
+            context.snapshot.on_current(
+                to,
+                Some(options.deadline),
+                options.deadline,
+                |connection| connection.request_then(payload, options, &mut then),
+            )?;
+            Ok(())
+        })
     }
 
     /// Opens a byte stream to the application with the same name on the node `to`.

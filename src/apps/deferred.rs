@@ -8,7 +8,9 @@
 //! pair of peer and application, a *lane*, gets only a share of the list, so that a slow one does not use it up.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    cell::Cell,
+    collections::{BTreeMap, VecDeque},
+    mem,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,14 +18,16 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 
-use super::workers::Workers;
+use super::{withdrawal::Withdrawal, workers::Workers};
 use crate::{
-    delivery::inbox::Inbox,
+    delivery::{inbox::Inbox, tracking::Tracking},
     error::{RegisterError, RequestError},
     names::NodeId,
     published::Snapshot,
-    sys::waker::{deadline_after, now},
-    transport::{Callback, RequestOptions, SentRequest, must_not_wait, run_inline},
+    sys::waker::now,
+    transport::{
+        Callback, Connection, Rejected, RequestOptions, SentRequest, must_not_wait, run_inline,
+    },
 };
 
 /// The maximum memory for all requests that wait for a connection. At this limit, a new request is not queued. Instead,
@@ -40,6 +44,9 @@ const OVERHEAD_BYTES: usize = 1_024;
 /// The pause before `serve` retries a request that a connection has not accepted yet. `serve` must
 /// not block on one connection, because its thread sends the requests to all other members too.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
+
+/// How often at most `serve` looks for expired and withdrawn requests behind the first one of each lane.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A peer and the name of an application.
 type Lane = (NodeId, Arc<str>);
@@ -96,14 +103,16 @@ struct Waiting {
     /// When to ask the reactor for a connection again.
     ask_at: Instant,
     caller: Caller,
-    /// True after the request has been sent or has failed.
-    is_done: bool,
+    tracking: Tracking,
 }
 
 /// Who gets the outcome of a waiting request.
 pub(super) enum Caller {
     /// A callback. The connection takes it out when it accepts the request.
-    Callback(Option<Callback>),
+    Callback {
+        then: Option<Callback>,
+        withdrawal: Option<Withdrawal>,
+    },
     /// A [`DeferredReply`], which gets the sent request and then waits for the reply itself.
     Pending(Sender<Result<SentRequest, RequestError>>),
 }
@@ -168,9 +177,53 @@ impl DeferredReply {
     }
 }
 
-/// The lanes for which a send has failed in the current pass of `serve`'s loop. The pass skips their further requests,
-/// because a failed send copies the payload for nothing.
-type Blocked = BTreeSet<Lane>;
+impl Caller {
+    fn send(
+        &mut self,
+        connection: &Arc<Connection>,
+        payload: &[u8],
+        options: &RequestOptions<'_>,
+    ) -> Result<(), Rejected<RequestError>> {
+        match self {
+            Self::Callback { then, withdrawal } => {
+                let id = connection.request_then(payload, options, then)?;
+                if let Some(withdrawal) = withdrawal {
+                    let connection = Arc::downgrade(connection);
+                    let deadline = options.deadline;
+                    withdrawal.note_sent(move || {
+                        if let Some(connection) = connection.upgrade() {
+                            connection.give_up(id, deadline);
+                        }
+                    });
+                }
+            }
+            Self::Pending(handover) => {
+                let sent = connection.request_async(payload, options)?;
+                // If the caller has dropped its handle, this drops the request and so withdraws it.
+                let _ = handover.try_send(Ok(sent));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_withdrawn(&self) -> bool {
+        match self {
+            Self::Callback { withdrawal, .. } => {
+                withdrawal.as_ref().is_some_and(Withdrawal::is_withdrawn)
+            }
+            Self::Pending(_) => false,
+        }
+    }
+}
+
+/// What became of an attempt to send a waiting request.
+#[derive(PartialEq, Eq)]
+enum Attempt {
+    /// The request is sent, has failed or is withdrawn.
+    Done,
+    NoConnection,
+    NoRoom,
+}
 
 impl DeferredRequests {
     pub(super) fn new(snapshot: Arc<Snapshot>, workers: Arc<Workers>) -> Arc<Self> {
@@ -197,30 +250,28 @@ impl DeferredRequests {
         self.backlog.lock().bytes < MAX_BYTES
     }
 
-    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. After `Ok`, `then` gets the
+    /// Sends a request to a peer without ever waiting, neither for a connection nor for room. After `Ok`, `caller` gets the
     /// outcome.
     pub(super) fn try_request(
         self: &Arc<Self>,
         inbox: &Arc<Inbox>,
         to: &NodeId,
         payload: &[u8],
-        timeout: Duration,
-        then: Callback,
+        options: &RequestOptions<'_>,
+        mut caller: Caller,
     ) -> Result<(), RequestError> {
         let lane = (to.clone(), Arc::clone(&inbox.name));
-        let mut then = Some(then);
 
         // New requests must not take the room for which earlier ones wait.
         let is_first = !self.backlog.lock().lanes.contains_key(&lane);
         if is_first {
-            let options = RequestOptions::new(inbox, timeout);
             let mut outcome = Ok(());
             run_inline(|| {
                 // With the present time as its deadline, `on_current` does not wait for the successor of a connection.
                 outcome = self
                     .snapshot
                     .on_current(to, None, options.started_at, |connection| {
-                        connection.request_then(payload, &options, &mut then)
+                        caller.send(connection, payload, options)
                     });
             });
             match outcome {
@@ -232,7 +283,7 @@ impl DeferredRequests {
         if !self.backlog.lock().has_room_for(&lane, payload) {
             return Err(RequestError::Busy(to.clone()));
         }
-        self.push(inbox, to, payload, timeout, Caller::Callback(then))
+        self.push(inbox, to, payload, options, caller)
     }
 
     /// Sends a request as soon as there is a connection. `caller` gets the outcome.
@@ -241,20 +292,19 @@ impl DeferredRequests {
         inbox: &Arc<Inbox>,
         to: &NodeId,
         payload: &[u8],
-        timeout: Duration,
+        options: &RequestOptions<'_>,
         caller: Caller,
     ) -> Result<(), RequestError> {
-        let started_at = now();
-        let request = Waiting {
+        let mut request = Waiting {
             inbox: Arc::clone(inbox),
             to: to.clone(),
             payload: payload.to_vec(),
-            started_at,
-            timeout,
-            deadline: deadline_after(started_at, timeout),
-            ask_at: started_at,
+            started_at: options.started_at,
+            timeout: options.timeout,
+            deadline: options.deadline,
+            ask_at: options.started_at,
             caller,
-            is_done: false,
+            tracking: Tracking::default(),
         };
 
         let mut backlog = self.backlog.lock();
@@ -267,6 +317,7 @@ impl DeferredRequests {
                     _ => RequestError::Busy(to.clone()),
                 })?;
         }
+        request.tracking = options.tracking.take();
         backlog.add(request);
         drop(backlog);
 
@@ -287,18 +338,34 @@ impl DeferredRequests {
     /// The main function of the thread that sends each waiting request once its peer is connected.
     /// Returns when no request is waiting.
     fn serve(&self) {
-        let mut waiting: Vec<Waiting> = Vec::new();
+        let mut lanes: BTreeMap<Lane, VecDeque<Waiting>> = BTreeMap::new();
+        let mut sweep_at = now();
         loop {
             let seen = self.snapshot.changes();
-            waiting.append(&mut self.backlog.lock().new);
+            let new = mem::take(&mut self.backlog.lock().new);
+            for request in new {
+                lanes.entry(request.lane()).or_default().push_back(request);
+            }
 
-            let mut blocked = Blocked::new();
+            let now = now();
+            let must_sweep = now >= sweep_at;
+            if must_sweep {
+                sweep_at = now + SWEEP_INTERVAL;
+            }
+
+            let mut wake_at = sweep_at;
+            let mut done = Vec::new();
             run_inline(|| {
-                for request in &mut waiting {
-                    request.advance(&self.snapshot, &mut blocked);
+                for lane in lanes.values_mut() {
+                    if self.send_lane(lane, &mut done) == Attempt::NoRoom {
+                        wake_at = now + RETRY_AFTER;
+                    }
+                    if must_sweep {
+                        self.sweep_lane(lane, now, &mut done);
+                    }
                 }
             });
-            let done: Vec<Waiting> = waiting.extract_if(.., |request| request.is_done).collect();
+            lanes.retain(|_, lane| !lane.is_empty());
 
             let mut backlog = self.backlog.lock();
             for request in &done {
@@ -308,17 +375,38 @@ impl DeferredRequests {
             drop(backlog);
             drop(done);
             if is_empty {
-                debug_assert!(waiting.is_empty());
+                debug_assert!(lanes.is_empty());
                 // A shutdown may be waiting for this.
                 self.snapshot.wake();
                 return;
             }
 
-            if let Some(mut wake_at) = waiting.iter().map(|request| request.deadline).min() {
-                if !blocked.is_empty() {
-                    wake_at = wake_at.min(now() + RETRY_AFTER);
-                }
-                self.snapshot.await_news(seen, wake_at);
+            self.snapshot.await_news(seen, wake_at);
+        }
+    }
+
+    /// Sends the requests of a lane in their order, until one has to wait.
+    fn send_lane(&self, lane: &mut VecDeque<Waiting>, done: &mut Vec<Waiting>) -> Attempt {
+        while let Some(first) = lane.front_mut() {
+            match first.advance(&self.snapshot) {
+                Attempt::Done => done.extend(lane.pop_front()),
+                attempt => return attempt,
+            }
+        }
+        Attempt::Done
+    }
+
+    /// Ends the requests of a lane that have expired or are withdrawn.
+    fn sweep_lane(&self, lane: &mut VecDeque<Waiting>, now: Instant, done: &mut Vec<Waiting>) {
+        if !lane.iter().any(|request| request.is_over(now)) {
+            return;
+        }
+
+        for mut request in mem::take(lane) {
+            if request.is_over(now) && request.advance(&self.snapshot) == Attempt::Done {
+                done.push(request);
+            } else {
+                lane.push_back(request);
             }
         }
     }
@@ -333,28 +421,35 @@ impl Waiting {
         (self.to.clone(), Arc::clone(&self.inbox.name))
     }
 
+    fn is_over(&self, now: Instant) -> bool {
+        now >= self.deadline || self.caller.has_withdrawn()
+    }
+
     /// Tries to send the request. The request keeps waiting if the connection is missing or busy. It
     /// fails at its deadline, or after an error that a retry cannot fix.
-    fn advance(&mut self, snapshot: &Snapshot, blocked: &mut Blocked) {
+    fn advance(&mut self, snapshot: &Snapshot) -> Attempt {
         let to = &self.to;
-        if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
-            return;
+        if self.caller.has_withdrawn() {
+            return Attempt::Done;
         }
-
-        let has_time = now() < self.deadline;
-        let lane = self.lane();
-        if has_time && blocked.contains(&lane) {
-            return;
+        if now() >= self.deadline {
+            self.fail(match snapshot.connection(to) {
+                Ok(_) => RequestError::Busy(to.clone()),
+                Err(error) => error.into(),
+            });
+            return Attempt::Done;
+        }
+        if snapshot.peer(to).is_none() && snapshot.may_come(to, self.deadline, &mut self.ask_at) {
+            return Attempt::NoConnection;
         }
 
         if let Err(error) = self.send(snapshot) {
-            if has_time && is_worth_a_retry(&error, snapshot, &self.to) {
-                blocked.insert(lane);
-                return;
+            if is_worth_a_retry(&error, snapshot, &self.to) {
+                return Attempt::NoRoom;
             }
             self.fail(error);
         }
-        self.is_done = true;
+        Attempt::Done
     }
 
     /// Offers the request to the current connection, and does not wait for one.
@@ -364,28 +459,21 @@ impl Waiting {
             started_at: self.started_at,
             timeout: self.timeout,
             deadline: self.deadline,
+            tracking: Cell::new(mem::take(&mut self.tracking)),
         };
 
-        match &mut self.caller {
-            Caller::Callback(then) => {
-                snapshot.on_current(&self.to, None, self.deadline, |connection| {
-                    connection.request_then(&self.payload, &options, then)
-                })
-            }
-            Caller::Pending(handover) => {
-                let sent = snapshot.on_current(&self.to, None, self.deadline, |connection| {
-                    connection.request_async(&self.payload, &options)
-                })?;
-                // If the caller has dropped its handle, this drops the request and so withdraws it.
-                let _ = handover.try_send(Ok(sent));
-                Ok(())
-            }
-        }
+        // With a deadline in the past, `on_current` does not hold up the other lanes for the successor of a connection.
+        let sent = snapshot.on_current(&self.to, None, self.started_at, |connection| {
+            self.caller.send(connection, &self.payload, &options)
+        });
+        self.tracking = options.tracking.take();
+        sent
     }
 
     fn fail(&mut self, error: RequestError) {
+        mem::take(&mut self.tracking).end(Some(&error), now());
         match &mut self.caller {
-            Caller::Callback(then) => {
+            Caller::Callback { then, .. } => {
                 if let Some(then) = then.take() {
                     then(Err(error));
                 }

@@ -1,8 +1,11 @@
 //! Sets the handlers of an application, and starts the threads that run them.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use super::{app::App, workers::catch_panic};
@@ -18,6 +21,9 @@ use crate::{
 
 /// The maximum number of threads that run one handler of an application.
 const MAX_WORKERS: usize = 256;
+
+/// The shortest limit for the time in the queue. Even an idle handler thread needs some time to wake up.
+const MIN_QUEUE_TIME: Duration = Duration::from_millis(1);
 
 impl App {
     /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
@@ -49,6 +55,9 @@ impl App {
     /// Starts `workers` threads that call `handler` for each received request. So the application handles at most
     /// `workers` requests at the same time. The handler may block, for example to ask another node.
     ///
+    /// Callers take turns. If more requests come than the threads can answer, the node refuses those whose replies would
+    /// be late, with [`RequestError::Overloaded`].
+    ///
     /// Two or more threads answer faster than one, even for a single caller. While one of them is idle, another may read
     /// the next request from the connection itself, and replies may share a datagram.
     ///
@@ -67,17 +76,13 @@ impl App {
         workers: usize,
         handler: impl Fn(&Request) -> Result<Vec<u8>, String> + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.serve(workers, &self.inbox().takes_requests, move |inbox| {
+        self.serve_requests(workers, move |inbox| {
             let mut unsent = None;
-            while let Some(pending) = inbox.requests.next(unsent.take()) {
-                let Some((request, responder)) = pending.begin() else {
-                    continue;
-                };
-
+            while let Some((request, responder)) = inbox.requests.next(unsent.take()) {
                 // `catch_panic` catches a panic of the handler and counts it. This happens before the reply, so the
                 // panic is already counted when the requester gets the error.
                 let outcome = catch_panic(inbox, || handler(&request));
-                // Frees the request's memory first, because the reply can block if the requester reads slowly.
+                // Frees the request's memory first, because the reply is copied.
                 drop(request);
                 unsent = Some(responder.queue_reply(reply_of(outcome)));
             }
@@ -88,8 +93,8 @@ impl App {
     /// from any thread, with the [`Responder`]. So a handler does not have to wait for other nodes, and two
     /// applications can ask each other without using up all threads.
     ///
-    /// Each request takes up room in the inbox until its reply. The inbox has room for 1 MiB, and each request counts
-    /// as its payload plus 256 bytes. If the inbox is full, the requesters must wait.
+    /// Up to 4,096 requests, or 16 MiB of them, can be without a reply. Beyond that, only callers with less than their
+    /// share get through. If your program can do fewer at once, say so with [`limit_concurrency`](Self::limit_concurrency).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -114,12 +119,47 @@ impl App {
         workers: usize,
         handler: impl Fn(Request, Responder) + Send + Sync + 'static,
     ) -> Result<(), RegisterError> {
-        self.serve(workers, &self.inbox().takes_requests, move |inbox| {
-            while let Some(pending) = inbox.requests.next(None) {
-                if let Some((request, responder)) = pending.begin() {
-                    catch_panic(inbox, || handler(request, responder));
-                }
+        self.serve_requests(workers, move |inbox| {
+            while let Some((request, responder)) = inbox.requests.next(None) {
+                catch_panic(inbox, || handler(request, responder));
             }
+        })
+    }
+
+    /// Lets at most `requests` requests run at the same time, and at least one. A request runs from the call of its
+    /// handler until its reply. You can change the limit at any time. It does not apply to inline handlers.
+    ///
+    /// With [`on_request_later`](Self::on_request_later), set it to what your program can really do at once, such as the
+    /// size of its pool of database connections. The other requests then wait in the node, which protects them from
+    /// overload, and not in your program. Handlers that ask each other can use up all places, and then time out.
+    pub fn limit_concurrency(&self, requests: usize) {
+        self.inbox()
+            .requests
+            .change_limits(|limits| limits.max_running = Some(requests.max(1)));
+    }
+
+    /// Refuses each request that has waited in this node for `limit`, which is at least 1 ms. Its caller gets
+    /// [`RequestError::Overloaded`], and has time left to ask another replica. You can change the limit at any time. It
+    /// does not apply to inline handlers.
+    ///
+    /// By default, a request waits for as long as it can still be answered in time. The price of a limit is one more
+    /// thread, and that a burst is refused although its callers would have waited.
+    ///
+    /// # Errors
+    ///
+    /// - [`RegisterError::Thread`] if the system cannot start a thread.
+    /// - [`RegisterError::Stopped`] if the node has stopped.
+    pub fn limit_queue_time(&self, limit: Duration) -> Result<(), RegisterError> {
+        self.check_running()?;
+        let queue = Arc::clone(&self.inbox().requests);
+        self.inbox().requests.change_limits(|limits| {
+            if limits.max_queue_time.is_none() {
+                self.context()
+                    .workers
+                    .start(move || queue.enforce_queue_time())?;
+            }
+            limits.max_queue_time = Some(limit.max(MIN_QUEUE_TIME));
+            Ok(())
         })
     }
 
@@ -242,6 +282,19 @@ impl App {
     /// Returns how many times a handler of this application has panicked.
     pub fn handler_panics(&self) -> u64 {
         self.inbox().handler_panics.load(Relaxed)
+    }
+
+    fn serve_requests(
+        &self,
+        workers: usize,
+        work: impl Fn(&Inbox) + Send + Sync + 'static,
+    ) -> Result<(), RegisterError> {
+        let inbox = self.inbox();
+        self.serve(workers, &inbox.takes_requests, work)?;
+        inbox
+            .requests
+            .change_limits(|limits| limits.threads = workers.min(MAX_WORKERS));
+        Ok(())
     }
 
     /// Starts the threads that run `work`, and sets `has_handler`. If one thread cannot start, stops the others.

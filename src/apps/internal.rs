@@ -16,7 +16,7 @@ pub(super) const RTTS: &str = "nodosum.rtts";
 pub(super) const RECEIPTS: &str = "nodosum.receipts";
 
 /// Carries the messages about leases.
-pub(super) const LEASES: &str = "nodosum.lease";
+pub(super) const LEASES: &str = crate::wire::framing::LEASES_APP;
 
 pub(super) fn is_reserved(name: &str) -> bool {
     matches!(

@@ -17,9 +17,9 @@ use crossbeam_channel::{Receiver, SendError, Sender, at, never, select};
 use parking_lot::Mutex;
 
 use crate::{
-    apps::workers::Workers,
+    apps::{withdrawal::Withdrawal, workers::Workers},
     delivery::{
-        inbox::{Budget, Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT, Permit},
+        inbox::{Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT, Permit},
         pipe::{Flows, pair},
         request::{Answer, PendingRequest, Replier, Request},
         stream::Stream,
@@ -27,8 +27,9 @@ use crate::{
     error::{DatagramError, RegisterError, RequestError, SendErrorKind},
     names::NodeId,
     published::Snapshot,
+    schedule::{Rejection, Timing},
     sys::waker::now,
-    transport::{Callback, MAX_RAW_STREAMS, RequestOptions, end_of, must_not_wait, run_inline},
+    transport::{Callback, MAX_RAW_STREAMS, RequestOptions, must_not_wait, run_inline},
 };
 
 /// The maximum size of a datagram from a node to itself. A datagram of this size also fits the usual network path
@@ -50,7 +51,13 @@ enum Job {
     Message(Arc<InlineMessages>, Message),
     /// A request for an inline handler. The job keeps the inbox alive, because the last `App` may be dropped before the
     /// handler runs. The handler itself has only a weak reference to the inbox.
-    Request(Arc<InlineRequests>, Arc<Inbox>, PendingRequest),
+    Request {
+        handler: Arc<InlineRequests>,
+        inbox: Arc<Inbox>,
+        request: Request,
+        call: Arc<Call>,
+        permit: Permit,
+    },
     /// Tells the thread to fail the request with a timeout if there is no reply by this deadline.
     Watch(Instant, Weak<Call>),
     /// Calls an application's callback with the outcome of its request. The replying thread does not
@@ -148,24 +155,6 @@ impl Loopback {
             .filter(|inbox| !inbox.is_gone())
     }
 
-    /// Waits for room in an inbox. In an inline handler, which must not wait, tries only once.
-    fn await_room(
-        inbox: &Inbox,
-        budget: &Arc<Budget>,
-        payload: &[u8],
-        deadline: Instant,
-    ) -> Result<Option<Permit>, SendErrorKind> {
-        let bytes = payload.len();
-        if bytes > MAX_MESSAGE_BYTES {
-            return Err(SendErrorKind::TooLarge {
-                bytes,
-                max: MAX_MESSAGE_BYTES,
-            });
-        }
-        let deadline = if must_not_wait() { now() } else { deadline };
-        Ok(budget.await_room(bytes, deadline, || inbox.is_gone()))
-    }
-
     /// Returns the channel to the thread that runs inline handlers. Starts the thread if necessary.
     fn jobs(&self) -> Result<Sender<Job>, SendErrorKind> {
         let mut thread = self.thread.lock();
@@ -203,7 +192,10 @@ impl Loopback {
         deadline: Instant,
     ) -> Result<(), SendErrorKind> {
         let inbox = self.inbox(app).ok_or_else(|| self.no_application(app))?;
-        let room = Self::await_room(&inbox, &inbox.message_budget, payload, deadline)?;
+        check_size(payload)?;
+        let room = inbox
+            .message_budget
+            .await_room(payload.len(), wait_until(deadline), || inbox.is_gone());
         let Some(permit) = room else {
             if inbox.is_gone() {
                 return Err(self.no_application(app));
@@ -233,38 +225,64 @@ impl Loopback {
             .inbox(app)
             .filter(|inbox| inbox.takes_requests.load(Relaxed))
             .ok_or_else(|| self.no_application(app))?;
-        let room = Self::await_room(&inbox, &inbox.request_budget, payload, options.deadline)?;
-        let permit = room.ok_or_else(|| RequestError::Busy(self.node.clone()))?;
+        check_size(payload)?;
+        let until = wait_until(options.deadline);
+        let request = Request::inline(self.node.clone(), payload.to_vec(), options.deadline);
 
-        let flight = self
-            .snapshot
-            .registry
-            .flight(options.app, options.started_at);
+        if let Some(handler) = inbox.inline_requests() {
+            let permit = inbox
+                .own_request_budget
+                .await_room(payload.len(), until, || inbox.is_gone())
+                .ok_or_else(|| RequestError::Busy(self.node.clone()))?;
+            let jobs = self.jobs()?;
+
+            let call = self.begin_call(options, callback);
+            inbox.stats.requests_received.fetch_add(1, Relaxed);
+            let job = Job::Request {
+                handler,
+                inbox,
+                request,
+                call: Arc::clone(&call),
+                permit,
+            };
+            submit(&jobs, job);
+            return Ok(call);
+        }
+
+        if !inbox.requests.await_room(&self.node, until) {
+            return Err(RequestError::Busy(self.node.clone()));
+        }
+        let call = self.begin_call(options, callback);
+        let timing = Timing {
+            deadline: options.deadline,
+            timeout: options.deadline - options.started_at,
+            round_trip: Duration::ZERO,
+        };
+        let pending = PendingRequest::new(request, app, Arc::clone(&call) as _, 0);
+        if !inbox.requests.push(now(), timing, pending) {
+            call.answer(app, Answer::NoHandler);
+        }
+        Ok(call)
+    }
+
+    fn begin_call(
+        &self,
+        options: &RequestOptions<'_>,
+        callback: impl FnOnce(Outcome, InFlight) + Send + 'static,
+    ) -> Arc<Call> {
+        let tracking = options.tracking.take();
         let token = Arc::clone(&self.tokens.lock().current);
-        let callback = move |outcome| {
-            if let Some(flight) = flight {
-                flight.end(end_of(&outcome), now());
-            }
+        let callback = move |outcome: Outcome| {
+            tracking.end(outcome.as_ref().err(), now());
             callback(outcome, token);
         };
-        let call = Arc::new(Call {
+
+        Arc::new(Call {
             node: self.node.clone(),
             snapshot: Arc::downgrade(&self.snapshot),
             timeout: options.timeout,
             callback: Mutex::new(Some(Box::new(callback))),
-        });
-
-        let request = Request::inline(self.node.clone(), payload.to_vec(), options.deadline);
-        let replier = Arc::clone(&call) as Arc<dyn Replier>;
-        let pending = PendingRequest::new(request, app, replier, 0, permit);
-        match inbox.inline_requests() {
-            Some(handler) => {
-                inbox.stats.requests_received.fetch_add(1, Relaxed);
-                submit(&self.jobs()?, Job::Request(handler, inbox, pending));
-            }
-            None => inbox.deliver_request(pending),
-        }
-        Ok(call)
+        })
     }
 
     pub(super) fn request(
@@ -289,6 +307,7 @@ impl Loopback {
         payload: &[u8],
         options: &RequestOptions<'_>,
         then: Callback,
+        withdrawal: Option<Withdrawal>,
     ) -> Result<(), RequestError> {
         let jobs = self.jobs()?;
         let outcomes = jobs.clone();
@@ -296,6 +315,10 @@ impl Loopback {
             submit(&outcomes, Job::Outcome(then, outcome, token));
         })?;
         submit(&jobs, Job::Watch(options.deadline, Arc::downgrade(&call)));
+
+        if let Some(withdrawal) = withdrawal {
+            withdrawal.note_sent(move || call.withdraw());
+        }
         Ok(())
     }
 
@@ -348,6 +371,21 @@ impl Loopback {
     }
 }
 
+fn check_size(payload: &[u8]) -> Result<(), SendErrorKind> {
+    if payload.len() > MAX_MESSAGE_BYTES {
+        return Err(SendErrorKind::TooLarge {
+            bytes: payload.len(),
+            max: MAX_MESSAGE_BYTES,
+        });
+    }
+    Ok(())
+}
+
+/// Returns until when this thread may wait for room in an inbox. An inline handler tries only once.
+fn wait_until(deadline: Instant) -> Instant {
+    if must_not_wait() { now() } else { deadline }
+}
+
 /// Sends a job to the thread that runs inline handlers. If the node has stopped, that thread is gone. This function
 /// then calls `Job::refuse`, so that no requester keeps waiting.
 fn submit(jobs: &Sender<Job>, job: Job) {
@@ -360,7 +398,7 @@ impl Job {
     /// Disposes of a job that is left over after the node has stopped. Every request still gets an outcome.
     fn refuse(self) {
         match self {
-            Self::Request(.., pending) => pending.refuse(),
+            Self::Request { inbox, call, .. } => call.answer(&inbox.name, Answer::NoHandler),
             Self::Outcome(then, outcome, _token) => run_inline(|| then(outcome)),
             Self::Watch(_, call) => abandon(&call),
             Self::Message(..) => {}
@@ -382,10 +420,8 @@ fn serve(stopped: &Receiver<Infallible>, jobs: &Receiver<Job>) {
         select! {
             recv(jobs) -> job => match job {
                 Ok(Job::Message(handler, message)) => run_inline(|| handler(message)),
-                Ok(Job::Request(handler, _inbox, pending)) => {
-                    if let Some((request, mut responder)) = pending.begin() {
-                        run_inline(|| responder.answer(handler(&request)));
-                    }
+                Ok(Job::Request { handler, inbox, request, call, permit }) => {
+                    run_inline(|| call.run(&*handler, &inbox, &request, permit));
                 }
                 Ok(Job::Watch(at, call)) => {
                     number += 1;
@@ -448,16 +484,20 @@ impl Call {
         self.snapshot.upgrade().is_none_or(|it| it.is_stopped())
     }
 
-    fn end(&self, outcome: Outcome) {
-        let callback = self.callback.lock().take();
-        if let Some(callback) = callback {
-            callback(outcome);
-        }
-    }
-}
+    /// Runs an inline handler, unless the requester has stopped waiting.
+    fn run(&self, handler: &InlineRequests, inbox: &Inbox, request: &Request, permit: Permit) {
+        let answer = if request.is_given_up() || self.callback.lock().is_none() {
+            Answer::Refused(Rejection::Expired)
+        } else {
+            handler(request)
+        };
 
-impl Replier for Call {
-    fn reply(&self, app: &Arc<str>, _: u64, answer: Answer, _: Instant) {
+        // Frees the room first, because the requester may ask again at once.
+        drop(permit);
+        self.answer(&inbox.name, answer);
+    }
+
+    fn answer(&self, app: &str, answer: Answer) {
         self.end(match answer {
             Answer::Reply(Ok(payload)) if payload.len() > MAX_MESSAGE_BYTES => {
                 Err(self.remote_error("reply is larger than a message may be"))
@@ -469,8 +509,31 @@ impl Replier for Call {
                 peer: self.node.clone(),
                 app: app.to_string(),
             }),
-            Answer::Expired => Err(self.remote_error("the request expired before it was handled")),
+            Answer::Refused(Rejection::Expired) => Err(self.timeout_error()),
+            Answer::Refused(Rejection::Overloaded) => {
+                Err(RequestError::Overloaded(self.node.clone()))
+            }
+            Answer::Refused(Rejection::Stopping) => Err(RequestError::Stopped),
         });
+    }
+
+    /// Drops the callback if it has not run yet, which counts the request as abandoned.
+    fn withdraw(&self) {
+        let callback = self.callback.lock().take();
+        drop(callback);
+    }
+
+    fn end(&self, outcome: Outcome) {
+        let callback = self.callback.lock().take();
+        if let Some(callback) = callback {
+            callback(outcome);
+        }
+    }
+}
+
+impl Replier for Call {
+    fn reply(&self, app: &Arc<str>, _: u64, answer: Answer, _: Instant) {
+        self.answer(app, answer);
     }
 
     fn is_awaited(&self, _: u64) -> bool {
@@ -512,9 +575,6 @@ impl Drop for OwnRequest {
         if now() >= self.deadline {
             self.call.end(Err(self.call.timeout_error()));
         }
-        // If the callback has not run yet, the requester has given up early. Dropping the callback
-        // counts the request as abandoned.
-        let callback = self.call.callback.lock().take();
-        drop(callback);
+        self.call.withdraw();
     }
 }

@@ -22,6 +22,8 @@ mod loopback;
 pub(crate) mod nonblocking;
 pub(crate) mod queries;
 pub(crate) mod receipts;
+mod replicas;
 pub(crate) mod rtts;
 pub(crate) mod subscribers;
+mod withdrawal;
 mod workers;

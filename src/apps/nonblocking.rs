@@ -10,11 +10,11 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{app::App, workers::catch_panic};
+use super::{app::App, deferred::Caller, withdrawal::Withdrawal, workers::catch_panic};
 use crate::{
     error::RequestError,
     names::NodeId,
-    transport::{Callback, RequestOptions, run_inline},
+    transport::{Callback, run_inline},
 };
 
 impl App {
@@ -46,14 +46,25 @@ impl App {
         timeout: Duration,
     ) -> Result<ReplyFuture, RequestError> {
         let progress = Arc::new(Mutex::new(Progress::Waiting(Waker::noop().clone())));
-        let future = ReplyFuture(Arc::clone(&progress));
+        let withdrawal = Withdrawal::default();
+        let future = ReplyFuture {
+            progress: Arc::clone(&progress),
+            withdrawal: withdrawal.clone(),
+            withdraws_on_drop: false,
+        };
 
-        self.try_request_then(to, payload, timeout, move |outcome| {
-            let before = mem::replace(&mut *progress.lock(), Progress::Done(outcome));
-            if let Progress::Waiting(waker) = before {
-                waker.wake();
-            }
-        })?;
+        self.begin_request(
+            to,
+            payload.as_ref(),
+            timeout,
+            Some(withdrawal),
+            move |outcome| {
+                let before = mem::replace(&mut *progress.lock(), Progress::Done(outcome));
+                if let Progress::Waiting(waker) = before {
+                    waker.wake();
+                }
+            },
+        )?;
         Ok(future)
     }
 
@@ -71,32 +82,76 @@ impl App {
         timeout: Duration,
         callback: impl FnOnce(Result<Vec<u8>, RequestError>) + Send + 'static,
     ) -> Result<(), RequestError> {
-        let payload = payload.as_ref();
+        self.begin_request(to, payload.as_ref(), timeout, None, callback)
+    }
+
+    fn begin_request(
+        &self,
+        to: &NodeId,
+        payload: &[u8],
+        timeout: Duration,
+        withdrawal: Option<Withdrawal>,
+        callback: impl FnOnce(Result<Vec<u8>, RequestError>) + Send + 'static,
+    ) -> Result<(), RequestError> {
         let context = self.context();
         let inbox = Arc::clone(self.inbox());
         let then: Callback = Box::new(move |outcome| {
             catch_panic(&inbox, || callback(outcome));
         });
 
-        if *to != context.node {
-            return context
-                .deferred
-                .try_request(self.inbox(), to, payload, timeout, then);
-        }
+        self.call(to, timeout, |options| {
+            if *to != context.node {
+                let then = Some(then);
+                let caller = Caller::Callback { then, withdrawal };
+                return context
+                    .deferred
+                    .try_request(self.inbox(), to, payload, options, caller);
+            }
 
-        let options = RequestOptions::new(self.inbox(), timeout);
-        let mut outcome = Ok(());
-        run_inline(|| outcome = context.loopback.request_then(payload, &options, then));
-        outcome
+            let mut outcome = Ok(());
+            run_inline(|| {
+                outcome = context
+                    .loopback
+                    .request_then(payload, options, then, withdrawal)
+            });
+            outcome
+        })
     }
 }
 
 /// The reply to [`App::try_request`], as a [`Future`]. It completes at the request's timeout at the latest.
 ///
 /// The request proceeds whether or not you poll the future. Dropping it discards the reply, but does not withdraw the
-/// request.
+/// request, unless you ask for that with [`withdraw_on_drop`](Self::withdraw_on_drop).
 #[must_use = "the reply is discarded unless you await it"]
-pub struct ReplyFuture(Arc<Mutex<Progress>>);
+pub struct ReplyFuture {
+    progress: Arc<Mutex<Progress>>,
+    withdrawal: Withdrawal,
+    withdraws_on_drop: bool,
+}
+
+impl ReplyFuture {
+    /// Makes the future withdraw its request when it is dropped, for example by `select!` or because a client has hung
+    /// up. The peer then skips the request unless a handler has it already, so the request may or may not have run.
+    pub fn withdraw_on_drop(mut self) -> Self {
+        self.withdraws_on_drop = true;
+        self
+    }
+}
+
+impl Drop for ReplyFuture {
+    fn drop(&mut self) {
+        if !self.withdraws_on_drop {
+            return;
+        }
+
+        // Takes the waker out first. The connection would otherwise drop it under its lock.
+        let progress = mem::replace(&mut *self.progress.lock(), Progress::Returned);
+        if matches!(progress, Progress::Waiting(_)) {
+            self.withdrawal.withdraw();
+        }
+    }
+}
 
 enum Progress {
     /// The waker is that of the latest poll.
@@ -111,7 +166,7 @@ impl Future for ReplyFuture {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         // Cloning and dropping a waker runs code of the runtime, so both happen outside the lock.
         let waker = context.waker().clone();
-        let mut progress = self.0.lock();
+        let mut progress = self.progress.lock();
         match mem::replace(&mut *progress, Progress::Returned) {
             Progress::Waiting(earlier) => {
                 *progress = Progress::Waiting(waker);

@@ -547,10 +547,10 @@ impl Queries {
                 count_loss(Err(error));
             }
         } else {
-            let inbox = self.app().inbox();
-            let then = Box::new(count_loss.clone());
-            let deferred = &self.context.deferred;
-            if let Err(error) = deferred.try_request(inbox, to, &answer, timeout, then) {
+            let sent = self
+                .app()
+                .try_request_then(to, answer, timeout, count_loss.clone());
+            if let Err(error) = sent {
                 count_loss(Err(error));
             }
         }

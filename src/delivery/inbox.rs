@@ -1,6 +1,6 @@
 //! Inboxes, in which messages and requests wait for their application.
 //!
-//! An inbox has a size limit in bytes. Each item, which is a message or a request, takes up room
+//! Requests have [a queue of their own](super::request_queue). Messages have a size limit in bytes. Each item takes up room
 //! until the application drops it. If a new item does not fit, the connection stops reading the
 //! stream that contains the item, so the sender must wait. The connection continues to read its
 //! other streams.
@@ -16,7 +16,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -28,23 +28,23 @@ use parking_lot::{Mutex, RwLock};
 use crate::{
     delivery::{
         order::NewestStreams,
-        request::{Answer, PendingRequest, Request},
+        request::{Answer, Request},
         request_queue::RequestQueue,
         stream::Stream,
     },
     error::RegisterError,
     names::NodeId,
     observe::counts::{AppStats, AppTable, DropReason, Flight, InboxStats, OTHERS, SharedAppStats},
+    schedule::{MAX_WAITING_BYTES, Replicas},
     sys::{
-        AsFd as _, threads,
+        AsFd as _,
         waker::{self, Interest, Waker, now},
     },
 };
 
-/// The maximum size in bytes of all messages in an inbox. Requests have a separate limit of the
-/// same size. An empty inbox also accepts a single message or request that is larger than the
-/// limit.
-pub(crate) const MAX_INBOX_BYTES: usize = 1 << 20;
+/// The maximum size in bytes of all messages in an inbox. An empty inbox also accepts a single message that is larger.
+/// The stats report one capacity for messages and requests.
+pub(crate) const MAX_INBOX_BYTES: usize = MAX_WAITING_BYTES;
 
 /// The bytes that each message or request counts against the inbox's capacity, in addition to its
 /// payload. Without them, an inbox could hold any number of empty messages.
@@ -73,7 +73,7 @@ pub(crate) const MAX_APPS: usize = 32;
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Counts the bytes that messages or requests use in an inbox, and lists the connections that wait
-/// for room. Each inbox has one budget for messages and another budget for requests.
+/// for room.
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     state: Mutex<BudgetState>,
@@ -296,10 +296,13 @@ pub(crate) struct Inbox {
     /// it, and other nodes do not learn about it.
     is_internal: bool,
     pub(crate) message_budget: Arc<Budget>,
-    pub(crate) request_budget: Arc<Budget>,
+    /// Limits this node's own requests to an inline handler, which do not pass through `requests`.
+    pub(crate) own_request_budget: Arc<Budget>,
     pub(crate) message_streams: NewestStreams,
     pub(crate) messages: Receiver<Message>,
-    pub(crate) requests: RequestQueue,
+    pub(crate) requests: Arc<RequestQueue>,
+    /// What this application has seen of the nodes that it asks. Empty until it first orders them by load.
+    pub(crate) replicas: OnceLock<Arc<Mutex<Replicas>>>,
     pub(crate) streams: Receiver<Stream>,
     pub(crate) datagrams: Receiver<Datagram>,
     pub(crate) dropped_datagrams: AtomicU64,
@@ -324,11 +327,10 @@ impl Inbox {
         InboxStats {
             messages: self.messages.len(),
             message_bytes: self.message_budget.held(),
-            requests: self.requests.len(),
-            request_bytes: self.request_budget.held(),
             streams: self.streams.len(),
             datagrams: self.datagrams.len(),
             capacity_bytes: MAX_INBOX_BYTES,
+            ..self.requests.stats()
         }
     }
 
@@ -366,9 +368,7 @@ impl Inbox {
         for stream in self.streams.try_iter() {
             stream.reset(NOBODY_TAKES_IT);
         }
-        for request in self.requests.close() {
-            request.refuse();
-        }
+        self.requests.close();
 
         // An inline handler is a closure of the application, and can hold a reference to this inbox. This reference
         // cycle would leak memory. Removing the handlers breaks the cycle.
@@ -459,18 +459,6 @@ impl Inbox {
         drop(unused);
         has_handler.store(true, Relaxed);
     }
-
-    pub(crate) fn deliver_request(&self, pending: PendingRequest) {
-        self.stats.requests_received.fetch_add(1, Relaxed);
-        let Err(pending) = self.requests.push(pending) else {
-            return;
-        };
-
-        // Another thread has just closed this inbox, so the request must be refused. Sending the
-        // refusal needs locks that the caller holds, so a new thread sends it. If that thread
-        // cannot start, the requester gets no answer and times out.
-        let _ = threads::spawn("nd-work-0", move || pending.refuse());
-    }
 }
 
 /// The registered applications of a node.
@@ -492,10 +480,14 @@ impl Registry {
         self.is_measured.store(true, Relaxed);
     }
 
+    pub(crate) fn is_measured(&self) -> bool {
+        self.is_measured.load(Relaxed)
+    }
+
     /// Starts to measure how long a request of an application takes. Returns `None` if the node
     /// does not measure requests.
     pub(crate) fn flight(&self, app: &Inbox, started: Instant) -> Option<Flight> {
-        if !self.is_measured.load(Relaxed) {
+        if !self.is_measured() {
             return None;
         }
         Some(Flight::begin(&app.stats, started))
@@ -540,14 +532,16 @@ impl Registry {
             datagrams: datagram_sender,
         };
 
+        let stats = self.stats.of(name);
         Arc::new(Inbox {
             name: Arc::from(name),
             is_internal,
             message_budget: Arc::default(),
-            request_budget: Arc::default(),
+            own_request_budget: Arc::default(),
             message_streams: NewestStreams::default(),
             messages,
-            requests: RequestQueue::new(),
+            requests: RequestQueue::new(name, Arc::clone(&stats)),
+            replicas: OnceLock::new(),
             streams,
             datagrams,
             dropped_datagrams: AtomicU64::new(0),
@@ -557,7 +551,7 @@ impl Registry {
             takes_requests: AtomicBool::new(false),
             takes_messages: AtomicBool::new(false),
             is_gone: AtomicBool::new(false),
-            stats: self.stats.of(name),
+            stats,
             handler_panics: AtomicU64::new(0),
         })
     }
@@ -622,6 +616,14 @@ impl Registry {
         was_registered
     }
 
+    /// Lets all applications refuse the requests that they cannot answer by `deadline`. `None` ends this.
+    pub(crate) fn stop_requests_by(&self, deadline: Option<Instant>) {
+        let inboxes: Vec<Arc<Inbox>> = self.apps.read().values().cloned().collect();
+        for inbox in inboxes {
+            inbox.requests.stop_by(deadline);
+        }
+    }
+
     /// Closes all inboxes, because the node has stopped.
     pub(crate) fn close(&self) {
         let inboxes: Vec<Arc<Inbox>> = self.apps.read().values().cloned().collect();
@@ -638,7 +640,6 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delivery::request::Replier;
 
     #[test]
     fn a_full_inbox_wakes_those_who_wait_when_bytes_come_back() {
@@ -694,48 +695,6 @@ mod tests {
         }
         let kept = budget.take(10, &small);
         assert!(kept.is_some() && budget.take(10, &small).is_some());
-    }
-
-    /// Sends the answers to the test.
-    struct Answers(Sender<(u64, Answer)>);
-
-    impl Replier for Answers {
-        fn reply(&self, _: &Arc<str>, id: u64, answer: Answer, _: Instant) {
-            self.0.send((id, answer)).unwrap();
-        }
-
-        fn is_awaited(&self, _: u64) -> bool {
-            true
-        }
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "the end of the request is real")]
-    fn a_request_is_answered_although_its_application_closes_as_it_comes() {
-        let registry = Registry::default();
-        let inbox = registry.register_internal("a");
-        let waker = Arc::new(Waker::new().unwrap());
-        let (sender, answers) = crossbeam_channel::bounded(2);
-        let request = |id| {
-            let expires_at = Instant::now() + Duration::from_secs(60);
-            let request = Request::inline("n1".parse().unwrap(), Vec::new(), expires_at);
-            let permit = inbox.request_budget.take(0, &waker).unwrap();
-            PendingRequest::new(
-                request,
-                &inbox.name,
-                Arc::new(Answers(sender.clone())),
-                id,
-                permit,
-            )
-        };
-        inbox.deliver_request(request(1));
-        let late = request(2);
-        registry.unregister(&inbox);
-        inbox.deliver_request(late);
-        for expected in 1..=2 {
-            let (id, answer) = answers.recv_timeout(Duration::from_secs(60)).unwrap();
-            assert!(id == expected && matches!(answer, Answer::NoHandler));
-        }
     }
 
     #[test]

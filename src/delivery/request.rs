@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, thread, time::Instant};
 
-use crate::{delivery::inbox::Permit, names::NodeId, sys::waker::now};
+use crate::{delivery::request_queue::Place, names::NodeId, schedule::Rejection, sys::waker::now};
 
 /// A request from a peer.
 #[derive(Debug)]
@@ -31,6 +31,13 @@ impl ReplyPath {
         self.replier
             .reply(&self.app, self.id, answer, self.expires_at);
     }
+
+    /// The answer may stay unsent until the result is flushed.
+    fn queue_answer(&self, answer: Answer) -> Arc<dyn Replier> {
+        self.replier
+            .queue_reply(&self.app, self.id, answer, self.expires_at);
+        Arc::clone(&self.replier)
+    }
 }
 
 impl fmt::Debug for ReplyPath {
@@ -51,7 +58,9 @@ impl Request {
         }
     }
 
-    /// Returns the time at which the requester stops waiting for the reply.
+    /// Returns the time at which the requester stops waiting for the reply. It is exact to about a round trip, however
+    /// long the request has waited on its way. For a requester before version 0.1.2, the timeout counts from when the
+    /// request enters the inbox.
     pub fn deadline(&self) -> Instant {
         self.expires_at
     }
@@ -77,8 +86,8 @@ pub(crate) enum Answer {
     Reply(Result<Vec<u8>, String>),
     /// The application was closed before a handler could start.
     NoHandler,
-    /// The requester stopped waiting before a handler could start.
-    Expired,
+    /// The queue has decided that no handler starts.
+    Refused(Rejection),
 }
 
 /// Sends answers to the requester: over a connection, or directly if this node has sent the request to itself.
@@ -111,9 +120,8 @@ pub(crate) trait Replier: Send + Sync {
 
 /// A request that waits for a handler.
 pub(crate) struct PendingRequest {
-    request: Request,
+    pub(super) request: Request,
     reply_path: Arc<ReplyPath>,
-    permit: Permit,
 }
 
 impl PendingRequest {
@@ -124,7 +132,6 @@ impl PendingRequest {
         app: &Arc<str>,
         replier: Arc<dyn Replier>,
         id: u64,
-        permit: Permit,
     ) -> Self {
         let reply_path = Arc::new(ReplyPath {
             replier,
@@ -136,31 +143,28 @@ impl PendingRequest {
         Self {
             request,
             reply_path,
-            permit,
         }
     }
 
-    /// Returns the request for a handler, and the responder for its reply. Returns `None` if the requester has stopped
-    /// waiting.
-    pub(crate) fn begin(self) -> Option<(Request, Responder)> {
+    /// Returns the request for a handler, and the responder for its reply. Returns `None` if the requester has withdrawn
+    /// the request.
+    pub(super) fn begin(self, place: Place) -> Option<(Request, Responder)> {
         if !self.reply_path.replier.is_awaited(self.reply_path.id) {
-            return None;
-        }
-        if now() >= self.reply_path.expires_at {
-            self.reply_path.answer(Answer::Expired);
+            place.skip();
             return None;
         }
 
         let responder = Responder {
             reply_path: self.reply_path,
-            permit: Some(self.permit),
+            place: Some(place),
         };
         Some((self.request, responder))
     }
 
-    /// Tells the requester that no handler has seen the request, because the application is closed.
-    pub(crate) fn refuse(self) {
-        self.reply_path.answer(Answer::NoHandler);
+    /// Tells the requester that no handler has seen the request. The answer may stay unsent until the result is flushed.
+    #[must_use]
+    pub(super) fn refuse(self, answer: Answer) -> Arc<dyn Replier> {
+        self.reply_path.queue_answer(answer)
     }
 }
 
@@ -170,8 +174,8 @@ impl PendingRequest {
 /// If you drop this value without a reply, the requester gets an error at once.
 pub struct Responder {
     reply_path: Arc<ReplyPath>,
-    /// The room that the request takes up in the inbox. `None` after the reply.
-    permit: Option<Permit>,
+    /// The place of the request among the running ones. `None` after the reply.
+    place: Option<Place>,
 }
 
 impl fmt::Debug for Responder {
@@ -185,8 +189,9 @@ impl fmt::Debug for Responder {
 impl Responder {
     /// Sends the reply. With an `Err`, the requester gets [`RequestError::Remote`](crate::RequestError::Remote).
     ///
-    /// This call blocks if the requester reads its replies too slowly. It blocks for at most 15 s, and never beyond the
-    /// request's deadline. If the requester has given up, this call does nothing.
+    /// This call blocks only while 64 MiB of replies wait for this requester, or the send queues of the process are full.
+    /// If no room comes within 15 s, the requester gets an error instead. If the requester has given up, this call does
+    /// nothing.
     pub fn reply(mut self, outcome: Result<Vec<u8>, String>) {
         self.answer(Answer::Reply(outcome));
     }
@@ -194,17 +199,14 @@ impl Responder {
     /// Does the same as [`reply`](Self::reply), but the reply may stay unsent until the result is flushed.
     #[must_use]
     pub(crate) fn queue_reply(mut self, outcome: Result<Vec<u8>, String>) -> Arc<dyn Replier> {
-        self.permit = None;
-        let path = &self.reply_path;
-        path.replier
-            .queue_reply(&path.app, path.id, Answer::Reply(outcome), path.expires_at);
-        Arc::clone(&path.replier)
+        self.place = None;
+        self.reply_path.queue_answer(Answer::Reply(outcome))
     }
 
-    pub(crate) fn answer(&mut self, answer: Answer) {
-        if let Some(permit) = self.permit.take() {
-            // Frees the room in the inbox first, so that another request can use it while this reply waits to be sent.
-            drop(permit);
+    fn answer(&mut self, answer: Answer) {
+        if let Some(place) = self.place.take() {
+            // Frees the place first, so that another request can use it while this reply waits to be sent.
+            drop(place);
             self.reply_path.answer(answer);
         }
     }
@@ -212,7 +214,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if self.permit.is_none() {
+        if self.place.is_none() {
             return;
         }
 

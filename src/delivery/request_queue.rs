@@ -1,4 +1,4 @@
-//! Hands requests to the handler threads of one application.
+//! Hands requests to the handler threads of one application, in the order that [`Queue`] decides.
 //!
 //! Waking a thread and sending a datagram each cost more than a short handler does. The queue avoids both where it can:
 //!
@@ -10,34 +10,60 @@
 //! thread is idle. Neither a request nor a reply waits for a handler while a thread sleeps in this queue.
 
 use std::{
-    collections::VecDeque,
-    sync::Arc,
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     thread::{self, ThreadId},
+    time::{Duration, Instant},
 };
 
 use crossbeam_channel::{Receiver, Sender};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::delivery::request::{PendingRequest, Replier};
+use crate::{
+    delivery::{
+        refusals::Refusals,
+        request::{Answer, PendingRequest, Replier, Request, Responder},
+    },
+    names::NodeId,
+    observe::counts::{InboxStats, SharedAppStats},
+    schedule::{Limits, Queue, Rejection, Ticket, Timing},
+    sys::waker::{Waker, deadline_after, now},
+};
 
 /// Replies are sent when this many are unsent, even if more requests wait. A higher number would save system calls, but
 /// the requesters would wait longer.
 const MAX_UNSENT_REPLIES: usize = 16;
 
-/// An empty queue keeps memory for at most this many requests.
-const MAX_SPARE_CAPACITY: usize = 64;
+/// The shortest pause of the thread that enforces a limit for the time in the queue. Its refusals then share datagrams.
+const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) struct RequestQueue {
     state: Mutex<State>,
     /// Carries one wake-up to any idle thread.
     wake_up: Sender<()>,
     woken: Receiver<()>,
+    /// Wakes the threads of this node that wait for room.
+    has_room: Condvar,
+    /// Wakes the thread in [`enforce_queue_time`](Self::enforce_queue_time).
+    wake_sweeper: Condvar,
+    stats: Arc<SharedAppStats>,
+    refusals: Refusals,
+}
+
+/// Why a request does not enter the queue.
+pub(crate) enum NotQueued {
+    /// The connection is woken when there is room.
+    NoRoom,
+    /// The connection must send this answer.
+    Refused(Answer),
 }
 
 #[derive(Default)]
 struct State {
-    /// The inbox's budget for requests limits their number.
-    requests: VecDeque<PendingRequest>,
+    queue: Queue<PendingRequest>,
+    /// The connections that wait for room, each at most once.
+    stalled: Vec<(NodeId, Weak<Waker>)>,
+    /// True while the thread that enforces the time in the queue sleeps without a deadline.
+    is_sweeper_idle: bool,
     /// One entry for each reply that may still be unsent.
     unsent: Vec<Arc<dyn Replier>>,
     /// The number of threads that wait for a wake-up.
@@ -54,75 +80,256 @@ type Guard<'a> = MutexGuard<'a, State>;
 impl State {
     /// Returns true if a thread has a reason to stop waiting.
     fn needs_thread(&self) -> bool {
-        !self.requests.is_empty() || !self.unsent.is_empty() || self.is_closed
+        self.queue.has_work() || !self.unsent.is_empty() || self.is_closed
     }
 
     fn must_flush(&self) -> bool {
         if self.unsent.is_empty() {
             return false;
         }
-        self.requests.is_empty() || self.idle == 0 || self.unsent.len() >= MAX_UNSENT_REPLIES
+        !self.queue.has_work() || self.idle == 0 || self.unsent.len() >= MAX_UNSENT_REPLIES
     }
 
     fn may_read(&self) -> bool {
-        self.requests.is_empty() && self.idle > 0 && self.reader.is_none() && !self.is_closed
+        !self.queue.has_work() && self.idle > 0 && self.reader.is_none() && !self.is_closed
     }
 }
 
 impl RequestQueue {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(app: &str, stats: Arc<SharedAppStats>) -> Arc<Self> {
         let (wake_up, woken) = crossbeam_channel::bounded(1);
-        Self {
+        Arc::new(Self {
             state: Mutex::default(),
             wake_up,
             woken,
+            has_room: Condvar::new(),
+            wake_sweeper: Condvar::new(),
+            refusals: Refusals::new(app, Arc::clone(&stats)),
+            stats,
+        })
+    }
+
+    /// Returns the stats of the inbox that are about requests.
+    pub(super) fn stats(&self) -> InboxStats {
+        let now = now();
+        let queue = &self.state.lock().queue;
+        InboxStats {
+            requests: queue.waiting().requests,
+            request_bytes: queue.waiting().bytes,
+            running_requests: queue.running().requests,
+            is_overloaded: self.refusals.is_overloaded(now) || queue.has_expired(now),
+            ..InboxStats::default()
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.state.lock().requests.len()
+    pub(crate) fn change_limits<T>(&self, change: impl FnOnce(&mut Limits) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state.queue.limits);
+        self.wake_sweeper.notify_one();
+        self.wake_if_needed(state);
+        result
     }
 
-    /// Adds a request. Returns it as an error if the queue is closed.
-    pub(crate) fn push(&self, request: PendingRequest) -> Result<(), PendingRequest> {
+    /// Tells a connection whether it may [`push`](Self::push) a request.
+    pub(crate) fn admit(
+        &self,
+        now: Instant,
+        caller: &NodeId,
+        timing: &Timing,
+        connection: &Arc<Waker>,
+    ) -> Result<(), NotQueued> {
+        let mut state = self.state.lock();
+        let has_room = state.queue.has_room_for(caller);
+        // An expired request is in no hurry, and its caller is about to withdraw it.
+        if let Some(rejection) = state.queue.judge_arrival(now, timing)
+            && (has_room || rejection != Rejection::Expired)
+        {
+            self.stats.requests_received.fetch_add(1, Relaxed);
+            self.refusals.note_at_arrival(now, rejection);
+            return Err(NotQueued::Refused(Answer::Refused(rejection)));
+        }
+        if has_room {
+            return Ok(());
+        }
+
+        let connection = Arc::downgrade(connection);
+        state
+            .stalled
+            .retain(|(_, it)| it.strong_count() > 0 && !it.ptr_eq(&connection));
+        state.stalled.push((caller.clone(), connection));
+        Err(NotQueued::NoRoom)
+    }
+
+    /// Waits until this node may [`push`](Self::push) a request to itself. Returns false at `deadline`.
+    pub(crate) fn await_room(&self, caller: &NodeId, deadline: Instant) -> bool {
+        let mut state = self.state.lock();
+        while !state.queue.has_room_for(caller) {
+            if self.has_room.wait_until(&mut state, deadline).timed_out() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Adds a request. Returns false if the queue is closed; the requester then has no answer yet.
+    #[must_use]
+    pub(crate) fn push(&self, now: Instant, timing: Timing, pending: PendingRequest) -> bool {
+        self.stats.requests_received.fetch_add(1, Relaxed);
+        let caller = pending.request.from.clone();
+        let bytes = pending.request.payload.len();
+
         let mut state = self.state.lock();
         if state.is_closed {
-            return Err(request);
+            return false;
         }
-        state.requests.push_back(request);
+        state.queue.push(now, caller, timing, bytes, pending);
+        if std::mem::take(&mut state.is_sweeper_idle) {
+            self.wake_sweeper.notify_one();
+        }
 
         // A handler thread that has read the request takes it itself.
         if state.reader.is_none_or(|id| id != thread::current().id()) {
             self.wake_if_needed(state);
         }
-        Ok(())
+        true
     }
 
-    /// Makes all threads leave [`next`](Self::next). Returns the requests that no thread has taken.
-    pub(crate) fn close(&self) -> VecDeque<PendingRequest> {
+    /// Starts no requests of `caller` until the result is dropped.
+    pub(crate) fn pause(self: &Arc<Self>, caller: NodeId) -> Pause {
+        self.state.lock().queue.pause(&caller);
+        let queue = Arc::clone(self);
+        Pause { queue, caller }
+    }
+
+    /// Refuses the requests that cannot be answered by `deadline`, from now on. `None` ends this.
+    pub(super) fn stop_by(&self, deadline: Option<Instant>) {
+        let mut state = self.state.lock();
+        state.queue.stop_by(deadline);
+        self.sweep(&mut state);
+    }
+
+    /// Makes all threads leave [`next`](Self::next), and refuses the requests that no thread has taken.
+    pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        let requests = std::mem::take(&mut state.requests);
+        let requests = state.queue.take_all();
+        self.offer_room(&mut state);
+        self.wake_sweeper.notify_one();
         self.wake_if_needed(state);
-        requests
+
+        flush_all(
+            requests
+                .into_iter()
+                .map(|it| it.refuse(Answer::NoHandler))
+                .collect(),
+        );
     }
 
     /// Waits for the next request. Returns `None` when the queue is closed.
     ///
     /// `unsent` is the result of the caller's last `Responder::queue_reply`. The queue makes sure that the reply is sent.
-    pub(crate) fn next(&self, unsent: Option<Arc<dyn Replier>>) -> Option<PendingRequest> {
+    pub(crate) fn next(
+        self: &Arc<Self>,
+        unsent: Option<Arc<dyn Replier>>,
+    ) -> Option<(Request, Responder)> {
         let mut state = self.state.lock();
         state.unsent.extend(unsent);
         loop {
             if state.must_flush() {
                 self.flush(&mut state);
-            } else if state.needs_thread() {
-                let request = state.requests.pop_front();
+            } else if state.is_closed {
                 self.wake_if_needed(state);
-                return request;
-            } else {
+                return None;
+            } else if !state.queue.has_work() {
                 self.sleep(&mut state);
+            } else if let Some(started) = self.start(state) {
+                return Some(started);
+            } else {
+                state = self.state.lock();
             }
+        }
+    }
+
+    /// Refuses each request at the limit for its time in the queue, even while all handlers are busy. Returns when the
+    /// queue is closed.
+    pub(crate) fn enforce_queue_time(&self) {
+        let mut state = self.state.lock();
+        while !state.is_closed {
+            // Sleeps even if the queue is empty again. Otherwise, each request to an idle service would wake this thread.
+            let now = now();
+            let oldest = state.queue.oldest_arrival().unwrap_or(now);
+            let limit = state.queue.limits.max_queue_time.unwrap_or(Duration::MAX);
+            let due = deadline_after(oldest, limit).max(now + MIN_SWEEP_INTERVAL);
+            self.wake_sweeper.wait_until(&mut state, due);
+            self.sweep(&mut state);
+
+            if state.queue.waiting().requests == 0 && !state.is_closed {
+                state.is_sweeper_idle = true;
+                self.wake_sweeper.wait(&mut state);
+            }
+        }
+    }
+
+    /// Returns `None` if the requests whose turn it was were all refused or withdrawn.
+    fn start(self: &Arc<Self>, mut state: Guard<'_>) -> Option<(Request, Responder)> {
+        let now = now();
+        let mut refused = Vec::new();
+        let started = state.queue.start(now, &mut refused);
+        self.offer_room(&mut state);
+        self.wake_if_needed(state);
+        self.refuse(now, refused);
+
+        let (pending, ticket) = started?;
+        pending.begin(Place {
+            queue: Arc::clone(self),
+            ticket: Some(ticket),
+        })
+    }
+
+    fn sweep(&self, state: &mut Guard<'_>) {
+        let now = now();
+        let mut refused = Vec::new();
+        state.queue.sweep(now, &mut refused);
+        self.offer_room(state);
+        Guard::unlocked(state, || {
+            self.refuse(now, refused);
+            // With fewer callers, the others have larger shares.
+            self.wake_if_needed(self.state.lock());
+        });
+    }
+
+    /// Tells the requesters and the operator. The caller must hold no lock.
+    fn refuse(&self, now: Instant, refused: Vec<(PendingRequest, Rejection)>) {
+        if !refused.is_empty() {
+            let mut unsent = Vec::new();
+            for (pending, rejection) in refused {
+                self.refusals.note(now, rejection);
+                unsent.push(pending.refuse(Answer::Refused(rejection)));
+            }
+            flush_all(unsent);
+        }
+        self.refusals.warn_if_due();
+    }
+
+    /// Wakes those who wait for room, after requests have left the queue.
+    fn offer_room(&self, state: &mut State) {
+        self.has_room.notify_all();
+
+        let admitted = state
+            .stalled
+            .extract_if(.., |(caller, _)| state.queue.has_room_for(caller));
+        for connection in admitted.filter_map(|(_, it)| it.upgrade()) {
+            connection.wake();
+        }
+    }
+
+    /// Changes the queue, and wakes a thread if a request can start because of that.
+    fn unblock(&self, change: impl FnOnce(&mut Queue<PendingRequest>)) {
+        let mut state = self.state.lock();
+        let had_work = state.queue.has_work();
+        change(&mut state.queue);
+        if !had_work && state.queue.has_work() {
+            self.wake_if_needed(state);
         }
     }
 
@@ -140,16 +347,10 @@ impl RequestQueue {
         }
 
         // A connection's lock comes before this one.
-        Guard::unlocked(state, || {
-            unsent.dedup_by(|a, b| Arc::ptr_eq(a, b));
-            for replier in unsent {
-                replier.flush();
-            }
-        });
+        Guard::unlocked(state, || flush_all(unsent));
     }
 
     fn sleep(&self, state: &mut Guard<'_>) {
-        state.requests.shrink_to(MAX_SPARE_CAPACITY);
         state.idle += 1;
         // The channel never disconnects, because the queue owns both its ends.
         let _ = Guard::unlocked(state, || self.woken.recv());
@@ -158,7 +359,7 @@ impl RequestQueue {
     }
 
     fn wake_if_needed(&self, mut state: Guard<'_>) {
-        if !state.needs_thread() || state.idle == 0 || state.is_waking {
+        if state.idle == 0 || state.is_waking || !state.needs_thread() {
             return;
         }
         state.is_waking = true;
@@ -169,20 +370,60 @@ impl RequestQueue {
     }
 }
 
+fn flush_all(mut unsent: Vec<Arc<dyn Replier>>) {
+    unsent.dedup_by(|a, b| Arc::ptr_eq(a, b));
+    for replier in unsent {
+        replier.flush();
+    }
+}
+
+/// The place of a running request. Dropping it ends the request's time in the handler.
+pub(super) struct Place {
+    queue: Arc<RequestQueue>,
+    ticket: Option<Ticket>,
+}
+
+impl Place {
+    /// Frees the place of a request that no handler has seen.
+    pub(super) fn skip(mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            self.queue.unblock(|queue| queue.skip(ticket));
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let Some(ticket) = self.ticket.take() else {
+            return;
+        };
+
+        let now = now();
+        let queued = ticket.started_at - ticket.arrived_at;
+        self.queue
+            .stats
+            .note_answered(Some(queued), now - ticket.started_at);
+        self.queue.unblock(|queue| queue.finish(now, ticket));
+    }
+}
+
+/// Holds back the requests of a caller whose replies pile up, so that no handler thread has to wait for that caller.
+pub(crate) struct Pause {
+    queue: Arc<RequestQueue>,
+    caller: NodeId,
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.queue.unblock(|queue| queue.resume(&self.caller));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::disallowed_methods, reason = "the threads are real")]
 
-    use std::time::{Duration, Instant};
-
     use super::*;
-    use crate::{
-        delivery::{
-            inbox::Budget,
-            request::{Answer, Request},
-        },
-        sys::waker::Waker,
-    };
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -195,7 +436,11 @@ mod tests {
     }
 
     impl Replier for Peer {
-        fn reply(&self, _: &Arc<str>, _: u64, _: Answer, _: Instant) {}
+        fn reply(&self, _: &Arc<str>, _: u64, answer: Answer, _: Instant) {
+            if matches!(answer, Answer::NoHandler) {
+                self.calls.lock().push("refuse");
+            }
+        }
 
         fn flush(&self) {
             self.calls.lock().push("flush");
@@ -215,23 +460,31 @@ mod tests {
         }
     }
 
+    fn try_push(queue: &RequestQueue, replier: Arc<Peer>) -> bool {
+        let timing = Timing {
+            deadline: now() + TIMEOUT,
+            timeout: TIMEOUT,
+            round_trip: Duration::ZERO,
+        };
+        let request = Request::inline("n1".parse().unwrap(), Vec::new(), timing.deadline);
+        queue.push(
+            now(),
+            timing,
+            PendingRequest::new(request, &"a".into(), replier, 1),
+        )
+    }
+
     fn push(queue: &RequestQueue, count: usize) {
-        let waker = Arc::new(Waker::new().unwrap());
         for _ in 0..count {
-            let expires_at = Instant::now() + TIMEOUT;
-            let request = Request::inline("n1".parse().unwrap(), Vec::new(), expires_at);
-            let permit = Arc::new(Budget::default()).take(0, &waker).unwrap();
-            let replier = Arc::new(Peer::default());
-            let pending = PendingRequest::new(request, &"a".into(), replier, 1, permit);
-            assert!(queue.push(pending).is_ok());
+            assert!(try_push(queue, Arc::default()));
         }
     }
 
     /// Returns a queue with one idle thread that never wakes up, as on a very busy host.
     fn queue_with_idle_thread() -> Arc<RequestQueue> {
-        let queue = RequestQueue::new();
+        let queue = RequestQueue::new("a", Arc::default());
         queue.state.lock().idle = 1;
-        Arc::new(queue)
+        queue
     }
 
     #[test]
@@ -252,7 +505,7 @@ mod tests {
 
     #[test]
     fn the_last_free_thread_sends_its_reply_before_the_next_handler() {
-        let queue = RequestQueue::new();
+        let queue = RequestQueue::new("a", Arc::default());
         let peer = Arc::new(Peer::default());
         push(&queue, 2);
 
@@ -274,8 +527,20 @@ mod tests {
     }
 
     #[test]
+    fn closing_refuses_the_waiting_requests_and_takes_no_more() {
+        let queue = RequestQueue::new("a", Arc::default());
+        let peer = Arc::new(Peer::default());
+        assert!(try_push(&queue, Arc::clone(&peer)));
+
+        queue.close();
+
+        assert_eq!(*peer.calls.lock(), ["refuse", "flush"]);
+        assert!(!try_push(&queue, peer));
+    }
+
+    #[test]
     fn closing_sends_the_last_reply_and_ends_all_threads() {
-        let queue = RequestQueue::new();
+        let queue = RequestQueue::new("a", Arc::default());
         let peer = Arc::new(Peer::default());
         thread::scope(|scope| {
             for _ in 0..4 {
@@ -285,7 +550,7 @@ mod tests {
             while queue.state.lock().idle < 4 && Instant::now() < deadline {
                 thread::yield_now();
             }
-            assert!(queue.close().is_empty());
+            queue.close();
         });
 
         assert!(queue.next(Some(Arc::clone(&peer) as _)).is_none());

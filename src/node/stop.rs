@@ -62,6 +62,9 @@ impl Node {
         let deadline = deadline.max(Instant::now() + DROP_TIMEOUT);
         let shared = &self.handle.shared;
         shared.send_command(deadline, |reactor, _| reactor.close_all(false))?;
+
+        // The node can still ask itself.
+        shared.snapshot.registry.stop_requests_by(None);
         Ok(report)
     }
 
@@ -80,8 +83,9 @@ impl Node {
     /// expires, because your work may still be running.
     ///
     /// The whole shutdown takes at most `timeout`. Leaving the cluster takes at most half of this time, and never more
-    /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. A peer that
-    /// sends a request later gets [`RequestError::NotConnected`](crate::RequestError::NotConnected).
+    /// than 5 s. If there is enough time, the node answers all requests that began before the shutdown. Those for which
+    /// the time is too short do not run. They and later requests get
+    /// [`RequestError::NotConnected`](crate::RequestError::NotConnected), so their callers can ask another node.
     pub fn shutdown(&self, timeout: Duration) -> ShutdownReport {
         self.handle.shutdown(timeout, StopMode::Graceful)
     }
@@ -164,11 +168,20 @@ impl Handle {
         let late = soon.max(deadline - spare);
         let last = if is_handler { soon } else { late };
 
+        let snapshot = &self.shared.snapshot;
+        snapshot.registry.stop_requests_by(Some(last));
         self.await_idle_connections(soon, last);
         if self.shared.apps.loopback.await_idle(last) {
             // While this node was answering its own requests, their handlers may have sent data to
             // peers. So this node waits for the connections once more.
             self.await_idle_connections(Instant::now() + spare, last);
+        }
+
+        // Without a refusal, the callers of waiting requests could not know that it is safe to ask another node.
+        let now = Instant::now();
+        snapshot.registry.stop_requests_by(Some(now));
+        for connection in snapshot.links() {
+            connection.await_refusals(now.min(last) + spare / 2);
         }
     }
 

@@ -57,10 +57,9 @@ pub struct Durations {
 
 impl Durations {
     pub(crate) fn add(&mut self, took: Duration) {
-        let interval = BOUNDS.partition_point(|bound| Duration::from_micros(*bound) < took);
-        self.counts[interval] += 1;
-
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let interval = BOUNDS.partition_point(|micros| micros * 1_000 < nanos);
+        self.counts[interval] += 1;
         self.sum_nanos = self.sum_nanos.saturating_add(nanos);
     }
 
@@ -124,11 +123,11 @@ named! {
     pub enum RequestOutcome {
         /// A reply came.
         Ok = "ok",
-        /// The handler returned an error, or the peer has no handler.
+        /// The handler returned an error, or this node or the peer has refused the request.
         Error = "error",
         /// No reply came before the timeout.
         Timeout = "timeout",
-        /// The connection ended before a reply came.
+        /// There was no connection, or it ended before a reply came.
         Disconnected = "disconnected",
         /// The application stopped waiting before the timeout.
         Abandoned = "abandoned",
@@ -149,6 +148,10 @@ named! {
         Reply = "reply",
         /// The requester had stopped waiting before a handler could start.
         Expired = "expired",
+        /// This node refused a request, because it had waited too long for a handler.
+        Overloaded = "overloaded",
+        /// This node refused a request, because it would have stopped before the reply.
+        Stopping = "stopping",
     }
 }
 
@@ -170,10 +173,29 @@ pub struct AppStats {
     /// The durations of this application's requests, for each result. Empty if the node does not measure requests; see
     /// [`Node::stats`](crate::Node::stats).
     pub requests: BTreeMap<RequestOutcome, Durations>,
+    /// How long the requests that this application has answered waited in its inbox. Inline handlers have no queue.
+    pub queue_times: Durations,
+    /// How long this application took from the start of a handler to its reply. Inline handlers count only if the node
+    /// measures requests.
+    pub handler_times: Durations,
     /// The number of times that a handler of this application has panicked.
     pub handler_panics: u64,
     /// The current state of the inbox. `None` if the application is not registered now.
     pub inbox: Option<InboxStats>,
+}
+
+impl AppStats {
+    /// Returns the number of requests that this application has received, but has refused to run.
+    pub fn requests_refused(&self) -> u64 {
+        [
+            DropReason::Expired,
+            DropReason::Overloaded,
+            DropReason::Stopping,
+        ]
+        .iter()
+        .filter_map(|reason| self.dropped.get(reason))
+        .sum()
+    }
 }
 
 /// The current state of an application's inbox.
@@ -188,8 +210,13 @@ pub struct InboxStats {
     pub message_bytes: usize,
     /// The number of requests that wait for a handler.
     pub requests: usize,
-    /// The size in bytes of all requests that wait for a handler or that a handler is answering.
+    /// The size in bytes of all requests that wait for a handler. The value can exceed
+    /// [`capacity_bytes`](Self::capacity_bytes), because a full inbox still has room for a caller below its share.
     pub request_bytes: usize,
+    /// The number of requests that handlers are answering.
+    pub running_requests: usize,
+    /// True if requests have waited for a handler until they expired or were refused, now or in the last 10 s.
+    pub is_overloaded: bool,
     /// The number of incoming streams that the application has not accepted yet.
     pub streams: usize,
     /// The number of received datagrams that the application has not taken yet.
@@ -351,6 +378,15 @@ pub(crate) struct SharedAppStats {
 impl SharedAppStats {
     pub(crate) fn drop_for(&self, reason: DropReason, count: u64) {
         *self.others.lock().dropped.entry(reason).or_default() += count;
+    }
+
+    /// Records the times of an answered request. That of an inline handler was not `queued`.
+    pub(crate) fn note_answered(&self, queued: Option<Duration>, handled: Duration) {
+        let mut stats = self.others.lock();
+        if let Some(queued) = queued {
+            stats.queue_times.add(queued);
+        }
+        stats.handler_times.add(handled);
     }
 
     fn get(&self) -> AppStats {

@@ -87,6 +87,10 @@ impl Snapshot {
         self.members.read().rows.get(node).cloned()
     }
 
+    pub(crate) fn status_of(&self, node: &NodeId) -> Option<MemberStatus> {
+        Some(self.row(node)?.member.as_ref()?.status)
+    }
+
     pub(super) fn rows(&self) -> Arc<Rows> {
         Arc::clone(&self.members.read().rows)
     }

@@ -77,7 +77,7 @@ pub struct Config {
     /// The maximum size of a message, a request or a reply. Default: 16 MiB. Use the same value on
     /// all nodes, because a node closes a connection on which something larger arrives.
     pub max_message_bytes: usize,
-    /// The maximum number of requests to one peer that wait for their reply at the same time.
+    /// The maximum number of requests of one application to one peer that wait for their reply at the same time.
     /// Default: 1,024.
     pub max_requests_in_flight: usize,
     /// The time for which a thread busy-polls a socket before the thread sleeps. Default: 0. Maximum: 10 ms.

@@ -95,6 +95,8 @@ pub(crate) struct Connection {
     pub(super) worker: Mutex<Option<threads::Handle>>,
     pub(super) commands: Mutex<Vec<Command>>,
     pub(super) peer: OnceLock<NodeId>,
+    /// A copy of the session's field, so that a request can be framed without the lock.
+    pub(super) clock_started_at: OnceLock<Instant>,
     /// The connection's state. Application streams share this `Arc`, so that they can still read
     /// received bytes after the connection is gone.
     pub(super) state: Arc<Mutex<State>>,
@@ -224,6 +226,7 @@ pub(super) fn new(
         path,
         commands: Mutex::new(commands),
         peer: OnceLock::new(),
+        clock_started_at: OnceLock::new(),
         state: Arc::new(Mutex::new(state)),
         changed: Condvar::new(),
         next_request: AtomicU64::new(1),

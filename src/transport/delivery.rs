@@ -16,26 +16,28 @@ use std::{
 
 use super::{
     Connection,
-    calls::{Awaited, Callback, Outcome, Waiter},
-    connection::Guard,
+    connection::{Guard, clock},
     raw::RawPipe,
+    requests::{Awaited, Callback, Outcome, Waiter},
     role::Role,
-    session::{Host, Refusal, Taken, outbox::Outbox, protocol, refusal, send_stream::Unit},
+    session::{Host, Refusal, Taken, outbox::Outbox, refusal},
 };
 use crate::{
     delivery::{
         inbox::{Inbox, InlineMessages, InlineRequests, Message, NOBODY_TAKES_IT},
         order::StreamOrder,
         request::{Answer, PendingRequest, Request},
+        request_queue::NotQueued,
         stream::Stream,
     },
     names::NodeId,
     observe::counts::DropReason,
+    schedule::{Rejection, Timing},
     trust,
     wire::{
         close::CloseCode,
         control::Hello,
-        framing::{self, ReplyStatus},
+        framing::{REPLY_HEAD_BYTES, RequestHead},
         record::PROTOCOL_VERSIONS,
     },
 };
@@ -115,6 +117,7 @@ impl Connection {
         }
 
         state.delivery.is_running = true;
+        let is_measured = self.context.registry.is_measured();
         let mut done = 0;
         while let Some(effect) = state.delivery.effects.pop_front() {
             // Sends now if data is waiting (`has_more`), because the next handler may be slow. Also sends
@@ -126,7 +129,7 @@ impl Connection {
             done += 1;
             drop(state);
             let role = Role::Inline(Some(self.address()));
-            state = match role.play(|| effect.run(now)) {
+            state = match role.play(|| effect.run(now, is_measured)) {
                 Some((inbox, id, answer)) => self.reply_at_once(&inbox.name, id, answer),
                 None => self.state.lock(),
             };
@@ -145,7 +148,7 @@ impl Connection {
 
 impl Effect {
     /// Calls the application. For a request, returns the application's inbox, the request's id and the answer.
-    fn run(self, now: Instant) -> Option<(Arc<Inbox>, u64, Answer)> {
+    fn run(self, now: Instant, is_measured: bool) -> Option<(Arc<Inbox>, u64, Answer)> {
         match self {
             Self::Reply { then, outcome } => then(outcome),
             Self::Request {
@@ -156,7 +159,13 @@ impl Effect {
             } => {
                 inbox.stats.requests_received.fetch_add(1, Relaxed);
                 let answer = if now >= request.deadline() {
-                    Answer::Expired
+                    inbox.stats.drop_for(DropReason::Expired, 1);
+                    Answer::Refused(Rejection::Expired)
+                } else if is_measured {
+                    let started_at = clock();
+                    let answer = handler(&request);
+                    inbox.stats.note_answered(None, clock() - started_at);
+                    answer
                 } else {
                     handler(&request)
                 };
@@ -292,30 +301,24 @@ impl Host for NodeHost<'_> {
     fn take_request(
         &mut self,
         app: &str,
+        head: &RequestHead,
+        timing: &Timing,
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal> {
         let connection = self.connection;
-        let now = self.now;
-        let request = |unit| {
-            let (id, timeout_ms, payload) = framing::split_request(unit).map_err(protocol)?;
-            let expires_at = now + Duration::from_millis(timeout_ms.into());
-            let request = Request::inline(connection.peer_name(), payload, expires_at);
-            Ok::<_, Refusal>((id, request))
-        };
+        let id = head.id;
 
         let inbox = self.look_up(app);
         let Some(inbox) = inbox.filter(|inbox| inbox.takes_requests.load(Relaxed)) else {
-            let (id, ..) = framing::split_request(unit).map_err(protocol)?;
-            let head = framing::reply_head(id, ReplyStatus::NoHandler);
             let app = app.into();
-            if !outbox.has_room_for_no_handler(&app, head.len()) {
+            if !outbox.has_room_for_no_handler(&app, REPLY_HEAD_BYTES) {
                 // The queue of `NoHandler` replies is full: the peer keeps sending requests, but does not read the
                 // replies. So this node closes the connection.
                 return Err(refusal(CloseCode::Overloaded));
             }
 
-            outbox.push_reply(&app, &Unit::new(&head, &[]));
+            connection.push_refusal(outbox, &app, id, Answer::NoHandler);
             return Ok(Taken::Yes);
         };
 
@@ -325,6 +328,8 @@ impl Host for NodeHost<'_> {
         if !outbox.takes_replies(&inbox.name) {
             return Ok(Taken::Later(unit.into_owned()));
         }
+
+        let from = connection.peer_name();
         if let Some(handler) = inbox.inline_requests() {
             // An inline handler runs on this thread, so its requests need no room in an inbox. But the
             // replies need memory, so the number of unanswered requests is limited.
@@ -332,7 +337,7 @@ impl Host for NodeHost<'_> {
                 return Ok(Taken::Later(unit.into_owned()));
             }
 
-            let (id, request) = request(unit)?;
+            let request = Request::inline(from, head.payload_of(unit), timing.deadline);
             outbox.answering += 1;
             self.delivery.effects.push_back(Effect::Request {
                 handler,
@@ -343,14 +348,26 @@ impl Host for NodeHost<'_> {
 
             return Ok(Taken::Yes);
         }
-        let Some(permit) = inbox.request_budget.take(unit.len(), &connection.waker) else {
-            return Ok(Taken::Later(unit.into_owned()));
-        };
 
-        let (id, request) = request(unit)?;
-        outbox.asked.insert(id);
-        let pending = PendingRequest::new(request, &inbox.name, connection.replier(), id, permit);
-        inbox.deliver_request(pending);
+        match inbox
+            .requests
+            .admit(self.now, &from, timing, &connection.waker)
+        {
+            Ok(()) => {}
+            Err(NotQueued::NoRoom) => return Ok(Taken::Later(unit.into_owned())),
+            Err(NotQueued::Refused(answer)) => {
+                connection.push_refusal(outbox, &inbox.name, id, answer);
+                return Ok(Taken::Yes);
+            }
+        }
+
+        let request = Request::inline(from, head.payload_of(unit), timing.deadline);
+        let pending = PendingRequest::new(request, &inbox.name, connection.replier(), id);
+        if inbox.requests.push(self.now, *timing, pending) {
+            outbox.asked.insert(id);
+        } else {
+            connection.push_refusal(outbox, &inbox.name, id, Answer::NoHandler);
+        }
         Ok(Taken::Yes)
     }
 

@@ -223,6 +223,9 @@ impl Connection {
             if let Some(peer) = &session.peer {
                 self.peer.get_or_init(|| peer.clone());
             }
+            if let Some(start) = session.clock_started_at {
+                self.clock_started_at.get_or_init(|| start);
+            }
 
             self.publish_info(session);
         }

@@ -49,6 +49,8 @@ mod memory;
 mod quic;
 mod raw;
 mod reader;
+mod replies;
+mod requests;
 mod role;
 mod sender;
 mod session;
@@ -72,7 +74,7 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-pub(crate) use calls::{Callback, Rejected, RequestOptions, SentRequest, end_of};
+pub(crate) use calls::Rejected;
 use config::MIN_DATAGRAM_BYTES;
 pub use config::{Config, MAX_WORKERS};
 pub(crate) use connection::{Connection, Counted};
@@ -80,6 +82,7 @@ pub(crate) use endpoint::Endpoint;
 pub(crate) use enrollment::ask_for_certificate;
 pub(crate) use history::History;
 pub(crate) use quic::{QUICHE_VERSION, quic_config};
+pub(crate) use requests::{Callback, RequestOptions, SentRequest};
 pub(crate) use role::{holds_lock, must_not_wait, run_inline};
 use session::withdrawal::Withdrawal;
 pub(crate) use session::{

@@ -82,6 +82,9 @@ pub struct Pong {
     /// The ping interval of the answering node in milliseconds. Nodes of older versions leave it out, which reads as 0.
     #[prost(uint64, tag = "3")]
     pub interval_ms: u64,
+    /// The time on the answering node's clock of this connection; see [`Hello::knows_deadlines`].
+    #[prost(uint64, optional, tag = "4")]
+    pub clock_ms: Option<u64>,
 }
 
 /// Confirms that messages of a stream have reached the inbox of their application.
@@ -443,6 +446,18 @@ impl Hello {
         self.protocol.1 >= 3
     }
 
+    /// Returns true if the peer understands a request with a deadline. That is a time on the caller's clock of the
+    /// connection, which starts when the caller gets this HELLO.
+    pub fn knows_deadlines(&self) -> bool {
+        self.protocol.1 >= 4
+    }
+
+    /// Returns true if a large reply may end early once the peer has withdrawn its request. An older peer would close
+    /// the connection.
+    pub fn takes_aborted_replies(&self) -> bool {
+        self.protocol.1 >= 4
+    }
+
     /// Returns true if this build and the peer support a common protocol version.
     pub fn is_compatible(&self) -> bool {
         self.protocol.0 <= PROTOCOL_VERSIONS.1 && PROTOCOL_VERSIONS.0 <= self.protocol.1
@@ -601,6 +616,7 @@ mod tests {
                 interval_ms: 3_200,
                 id: 7,
                 reactor_age_ms: 200,
+                clock_ms: Some(0),
             }),
             Control::MessageAck(MessageAck {
                 stream: 14,

@@ -25,7 +25,7 @@
 //! While a node sends a large unit, the next unit on the stream must wait. To avoid this head-of-line blocking, a large
 //! request or reply can have its own stream (kind 7 or 8). This stream ends after the unit.
 //!
-//! A request begins with `id: u64, timeout_ms: u32`. A reply begins with `id: u64, status: u8`.
+//! A request begins with a [`RequestHead`]. A reply begins with `id: u64, status: u8`.
 //!
 //! The receiver does not trust the length in a frame. It allocates memory only for the part of the
 //! body that has arrived.
@@ -37,6 +37,9 @@ pub const MAX_FRAME_BYTES: usize = 64 * 1_024;
 
 /// The maximum length of an application's name in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
+
+/// The name of the application that carries the messages about leases.
+pub const LEASES_APP: &str = "nodosum.lease";
 
 const HEADER_BYTES: usize = 4;
 const MORE: u8 = 1;
@@ -122,8 +125,7 @@ pub enum FramingError {
     /// A frame is empty, but says that more frames follow. This is forbidden, because a peer could send such frames
     /// forever.
     Empty,
-    /// A request is shorter than its header of [`REQUEST_HEAD_BYTES`], or a reply is shorter than its header of
-    /// [`REPLY_HEAD_BYTES`].
+    /// A request or a reply is shorter than its header.
     Short,
 }
 
@@ -330,8 +332,18 @@ pub const END_FINISHED: u8 = 0;
 /// The last byte of a raw stream whose writer has aborted it.
 pub const END_ABORTED: u8 = 1;
 
-/// The length of a request's header in bytes: 8 for the id and 4 for the timeout.
-pub const REQUEST_HEAD_BYTES: usize = 12;
+/// The length of a request's header with a deadline.
+pub const MAX_REQUEST_HEAD_BYTES: usize = 20;
+const MIN_REQUEST_HEAD_BYTES: usize = 12;
+
+/// This bit in the field of the id says that the header has a deadline. Ids count from 1, and never reach it.
+const HAS_DEADLINE: u64 = 1 << 63;
+
+/// The payload of a [`ReplyStatus::NoHandler`] from a node that is overloaded.
+pub const OVERLOADED: &[u8] = b"overloaded";
+
+/// The payload of a [`ReplyStatus::NoHandler`] from a node that stops.
+pub const STOPPING: &[u8] = b"stopping";
 
 /// The length of a reply's header in bytes: 8 for the id and 1 for the status.
 pub const REPLY_HEAD_BYTES: usize = 9;
@@ -344,38 +356,72 @@ pub enum ReplyStatus {
     /// The request failed. Either the handler returned an error, or the node could not send the
     /// reply. The payload is the error message.
     Error = 1,
-    /// The application does not exist, or has no handler for requests.
+    /// No handler has seen the request. The payload may give a reason, such as [`OVERLOADED`]. Without one, the
+    /// application does not exist, or has no handler for requests.
     NoHandler = 2,
     /// The request timed out before a handler started to work on it.
     Expired = 3,
 }
 
-/// Returns the header of a request. `timeout_ms` says how long the caller waits for the reply.
-pub fn request_head(id: u64, timeout_ms: u32) -> [u8; REQUEST_HEAD_BYTES] {
-    let mut head = [0; REQUEST_HEAD_BYTES];
-    head[..8].copy_from_slice(&id.to_be_bytes());
-    head[8..].copy_from_slice(&timeout_ms.to_be_bytes());
-    head
+/// The header of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RequestHead {
+    /// The number by which the reply names its request.
+    pub id: u64,
+    /// How long the caller waits for the reply.
+    pub timeout_ms: u32,
+    /// When the caller stops waiting; see [`Hello::knows_deadlines`](super::control::Hello::knows_deadlines).
+    pub deadline_ms: Option<u64>,
 }
 
-/// Returns the id of a request. `unit` contains the whole request. Returns `None` if `unit` is too
-/// short.
-pub fn request_id(unit: &[u8]) -> Option<u64> {
-    let id = unit.first_chunk::<8>()?;
-    Some(u64::from_be_bytes(*id))
-}
+impl RequestHead {
+    /// Writes the header into `buffer`, and returns the part that it fills.
+    pub fn encode<'a>(&self, buffer: &'a mut [u8; MAX_REQUEST_HEAD_BYTES]) -> &'a [u8] {
+        let mut id = self.id;
+        if let Some(deadline_ms) = self.deadline_ms {
+            id |= HAS_DEADLINE;
+            buffer[MIN_REQUEST_HEAD_BYTES..].copy_from_slice(&deadline_ms.to_be_bytes());
+        }
 
-/// Splits a request into the id, the timeout in milliseconds, and the payload.
-///
-/// # Errors
-///
-/// [`FramingError::Short`] if the request is shorter than its header.
-pub fn split_request(unit: Cow<'_, [u8]>) -> Result<(u64, u32, Vec<u8>), FramingError> {
-    let (id, rest) = unit.split_first_chunk::<8>().ok_or(FramingError::Short)?;
-    let (timeout_ms, _) = rest.split_first_chunk::<4>().ok_or(FramingError::Short)?;
-    let id = u64::from_be_bytes(*id);
-    let timeout_ms = u32::from_be_bytes(*timeout_ms);
-    Ok((id, timeout_ms, without_head(unit, REQUEST_HEAD_BYTES)))
+        buffer[..8].copy_from_slice(&id.to_be_bytes());
+        buffer[8..MIN_REQUEST_HEAD_BYTES].copy_from_slice(&self.timeout_ms.to_be_bytes());
+        &buffer[..self.bytes()]
+    }
+
+    /// Reads the header of a whole request.
+    ///
+    /// # Errors
+    ///
+    /// [`FramingError::Short`] if the request is shorter than its header.
+    pub fn decode(unit: &[u8]) -> Result<Self, FramingError> {
+        let (id, rest) = unit.split_first_chunk().ok_or(FramingError::Short)?;
+        let (timeout_ms, rest) = rest.split_first_chunk().ok_or(FramingError::Short)?;
+        let id = u64::from_be_bytes(*id);
+
+        let mut deadline_ms = None;
+        if id & HAS_DEADLINE != 0 {
+            let bytes = rest.first_chunk().ok_or(FramingError::Short)?;
+            deadline_ms = Some(u64::from_be_bytes(*bytes));
+        }
+
+        Ok(Self {
+            id: id & !HAS_DEADLINE,
+            timeout_ms: u32::from_be_bytes(*timeout_ms),
+            deadline_ms,
+        })
+    }
+
+    /// Returns the payload of the request from which this header was decoded.
+    pub fn payload_of(&self, unit: Cow<'_, [u8]>) -> Vec<u8> {
+        without_head(unit, self.bytes())
+    }
+
+    fn bytes(&self) -> usize {
+        match self.deadline_ms {
+            Some(_) => MAX_REQUEST_HEAD_BYTES,
+            None => MIN_REQUEST_HEAD_BYTES,
+        }
+    }
 }
 
 /// Returns the header of a reply. `id` is the id of the request.
@@ -455,13 +501,21 @@ mod tests {
     #[test]
     fn a_head_and_a_payload_become_one_unit() {
         let payload = vec![9; 70_000];
-        let bytes = frames(&request_head(7, 5_000), &payload);
-        let unit = Decoder::new(1 << 20)
-            .unit(&mut bytes.as_slice())
-            .unwrap()
-            .unwrap();
-        assert_eq!(request_id(&unit), Some(7));
-        assert_eq!(split_request(unit), Ok((7, 5_000, payload)));
+        for deadline_ms in [None, Some(0), Some(u64::MAX)] {
+            let head = RequestHead {
+                id: 7,
+                timeout_ms: 5_000,
+                deadline_ms,
+            };
+            let bytes = frames(head.encode(&mut Default::default()), &payload);
+            let unit = Decoder::new(1 << 20)
+                .unit(&mut bytes.as_slice())
+                .unwrap()
+                .unwrap();
+            assert_eq!(RequestHead::decode(&unit), Ok(head));
+            assert_eq!(head.payload_of(unit), payload);
+        }
+
         let bytes = frames(&reply_head(8, ReplyStatus::Error), b"no");
         let mut appended = vec![9];
         append_unit(&reply_head(8, ReplyStatus::Error), b"no", &mut appended);
@@ -483,7 +537,8 @@ mod tests {
         assert_eq!(decode(&[0, 255, 255, 255]), Err(FramingError::TooLarge));
         assert_eq!(decode(&[2, 0, 0, 1]), Err(FramingError::Reserved));
         assert_eq!(decode(&[1, 0, 0, 0]), Err(FramingError::Empty));
-        assert_eq!(split_request(vec![0; 11].into()), Err(FramingError::Short));
+        assert_eq!(RequestHead::decode(&[0; 11]), Err(FramingError::Short));
+        assert_eq!(RequestHead::decode(&[0xff; 19]), Err(FramingError::Short));
         assert_eq!(split_reply(vec![0; 8].into()), Err(FramingError::Short));
     }
 

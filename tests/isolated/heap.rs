@@ -95,6 +95,26 @@ fn unanswered_requests() -> usize {
     growth
 }
 
+/// Fills the budget for running requests, the inbox, and the way there. The handler never replies.
+fn requests_to_a_stuck_handler(payload_bytes: usize) -> usize {
+    let pair = Pair::start();
+    let (keep, _kept) = crossbeam_channel::bounded(1_024);
+    let server = pair.cluster.program("n2");
+    server
+        .on_request_later(1, move |request, responder| {
+            drop(keep.send((request, responder)))
+        })
+        .unwrap();
+
+    let payload = vec![0; payload_bytes];
+    let ask = || {
+        pair.sender()
+            .try_request_then(pair.receiver(), &payload, TIMEOUT, drop)
+    };
+    while kit::wait::retry(FULL_AFTER, ask).is_ok() {}
+    pair.growth()
+}
+
 /// Writes a window in pieces of `piece_bytes` that arrive one by one.
 fn unread_stream(piece_bytes: usize) -> usize {
     let pair = Pair::start();
@@ -139,6 +159,12 @@ fn the_smallest_items_take_what_the_manual_says() {
             ("unread messages", unread_messages(), 4 * MIB),
             // The requests in flight, and those that wait for room.
             ("unanswered requests", unanswered_requests(), 5 * MIB),
+            // Running, in the inbox, in a window that has grown, in the send queue, and waiting for room.
+            (
+                "requests to a stuck handler",
+                requests_to_a_stuck_handler(60_000),
+                (16 + 1 + 16 + 1 + 4) * MIB,
+            ),
             (
                 "a stream of 1 KiB pieces",
                 unread_stream(1_024),

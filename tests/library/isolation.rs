@@ -549,8 +549,7 @@ fn a_request_whose_time_is_over_before_its_turn_is_not_carried_out() {
             timeout,
         };
         assert_eq!(error, expected);
-        // The receiver measures the timeout from the arrival of the request. So the timeout ends
-        // a little later there than at the sender.
+        // The timeout ends a little later at the receiver than at the sender.
         let until = Instant::now() + SECOND;
         eventually("its time is over there, too", || Instant::now() > until);
         gate.open();

@@ -14,6 +14,7 @@ mod isolation;
 mod keys;
 #[cfg(target_os = "linux")]
 mod large;
+mod load;
 mod nonblocking;
 #[cfg(unix)]
 mod outages;

@@ -6,13 +6,16 @@
 use std::{error::Error, time::Duration};
 
 use nodosum::{
-    App, Identity, Node, NodeId, Ready, Secret,
+    App, Identity, Node, Ready, Secret,
     errors::{RegisterError, RequestError},
+    members::MemberInfo,
 };
 use tokio::{runtime, task::JoinSet, time::sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const REQUESTS: usize = 100;
+const MAX_TRIES: usize = 3;
+const DATABASE_CONNECTIONS: usize = 16;
 
 /// Together, the requests do not fit into the inbox of the server.
 const PAYLOAD_BYTES: usize = 32 << 10;
@@ -33,7 +36,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     serve(&serving, runtime.handle().clone())?;
 
     let asking = client.register("orders")?;
-    runtime.block_on(ask_many(&asking, server.id()))?;
+    let is_shop =
+        |member: &MemberInfo| !member.is_self && member.apps().is_some_and(|it| it == ["orders"]);
+    client.wait_for(1, is_shop, TIMEOUT)?;
+    runtime.block_on(ask_many(&asking))?;
     println!("{REQUESTS} requests were answered");
 
     client.shutdown(TIMEOUT);
@@ -41,12 +47,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn ask_many(orders: &App, shop: &NodeId) -> Result<(), Box<dyn Error>> {
+async fn ask_many(orders: &App) -> Result<(), Box<dyn Error>> {
     let mut tasks = JoinSet::new();
     for _ in 0..REQUESTS {
         let orders = orders.clone();
-        let shop = shop.clone();
-        tasks.spawn(async move { ask(&orders, &shop, &vec![0; PAYLOAD_BYTES]).await });
+        tasks.spawn(async move { ask(&orders, &vec![0; PAYLOAD_BYTES]).await });
     }
 
     while let Some(reply) = tasks.join_next().await {
@@ -55,15 +60,26 @@ async fn ask_many(orders: &App, shop: &NodeId) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn ask(orders: &App, shop: &NodeId, order: &[u8]) -> Result<Vec<u8>, RequestError> {
-    orders.try_request(shop, order, TIMEOUT)?.await
+async fn ask(orders: &App, order: &[u8]) -> Result<Vec<u8>, RequestError> {
+    let mut outcome = Err(RequestError::NoCandidate);
+    for shop in orders.by_load(&orders.members()).iter().take(MAX_TRIES) {
+        outcome = match orders.try_request(shop, order, TIMEOUT) {
+            Ok(reply) => reply.withdraw_on_drop().await,
+            Err(error) => Err(error),
+        };
+        if outcome.as_ref().err().is_none_or(|it| it.may_have_run()) {
+            break;
+        }
+    }
+    outcome
 }
 
 fn serve(orders: &App, runtime: runtime::Handle) -> Result<(), RegisterError> {
+    orders.limit_concurrency(DATABASE_CONNECTIONS);
     orders.on_request_later(1, move |request, responder| {
         runtime.spawn(async move {
             let reply = handle(&request.payload).await;
-            // `reply` waits if the requester reads slowly.
+            // `reply` waits if the send queues are full.
             tokio::task::spawn_blocking(move || responder.reply(Ok(reply)));
         });
     })

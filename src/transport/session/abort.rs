@@ -9,7 +9,7 @@
 //!
 //! - A raw stream ends with the byte [`END_ABORTED`] instead of `END_FINISHED`. The control
 //!   frame `Aborted` brings the error code, and lets the reader drop what it has not read yet.
-//! - A large request ends in the middle of its unit.
+//! - A large request or reply ends in the middle of its unit.
 //! - The reader of a refused stream drops every byte anyway.
 
 use super::{
@@ -45,7 +45,7 @@ impl Abort {
         }
     }
 
-    /// Aborts a raw stream or a large request that the peer may be reading.
+    /// Aborts a raw stream, or a large request or reply, that the peer may be reading.
     pub(super) fn of(stream: &SendStream, code: u64) -> Self {
         // The peer needs the whole preamble to understand the last byte.
         let mut unsent = stream.unsent();

@@ -8,11 +8,13 @@
 
 use std::time::Instant;
 
-use super::{CONTROL, Enrollment, Host, Phase, Refusal, Session, Turn, protocol, refusal};
+use super::{
+    CONTROL, Enrollment, Host, PeerClock, Phase, Refusal, Session, Turn, protocol, refusal,
+};
 use crate::{
     names::NodeId,
     observe::rows::Side,
-    transport::{Notice, tls},
+    transport::{Notice, distance::Distance, tls},
     trust,
     wire::{
         close::{CloseCode, CloseReason},
@@ -114,6 +116,11 @@ impl Session {
         self.eviction.is_negotiated = hello.negotiates_evictions();
         self.outbox.marks_ends = hello.marks_ends();
         self.outbox.aborts_in_band = hello.aborts_in_band();
+        self.outbox.aborts_replies = hello.takes_aborted_replies();
+        if hello.knows_deadlines() {
+            self.clock_started_at = Some(turn.now);
+        }
+
         self.phase = Phase::Ready;
         if self.side == Side::Dialed {
             self.report_up(hello);
@@ -176,6 +183,12 @@ impl Session {
     fn come_up(&mut self, now: Instant) {
         self.phase = Phase::Up;
         self.up_at = Some(now);
+        self.peer_clock = PeerClock::new(now);
+        self.note_round_trip();
+        // Between two hosts, only a connection on a LAN does without BBR.
+        self.is_on_lan = Distance::known(self.local, self.addr).is_none()
+            && self.quic.gcongestion_enabled() != Some(true);
+
         if tls::has_key_limit(&mut self.quic) {
             self.check_key_at = Some(self.config.max_packets / 32);
         }

@@ -51,6 +51,9 @@ const REACTOR_FRESH: Duration = Duration::from_millis(100);
 /// still notices a crash early.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
+/// Expired requests cause at most one ping in this time.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 pub(super) struct Health {
     pub(super) heard_at: Instant,
     /// When and how this node learned that the peer may have lost this connection. For example, an ICMP "port
@@ -248,6 +251,22 @@ impl Session {
         self.ping(now, None);
     }
 
+    /// Asks for the peer's clock, because a request has arrived after its deadline. The peer's host may have been
+    /// suspended, and all its requests would seem expired until the next regular ping.
+    #[cold]
+    pub(super) fn check_peer_clock(&mut self, now: Instant) {
+        if now >= self.health.asked_at + CLOCK_CHECK_INTERVAL {
+            self.ping_now(now);
+        }
+    }
+
+    /// Copies QUIC's round-trip time, which is too slow to read for each request.
+    pub(super) fn note_round_trip(&mut self) {
+        if let Some(path) = self.quic.path_stats().next() {
+            self.peer_clock.set_round_trip(path.rtt);
+        }
+    }
+
     /// Sends a health ping. When the peer answers, `waiter` gets the round-trip time.
     #[cold]
     pub(crate) fn ping(&mut self, now: Instant, waiter: Option<Sender<Duration>>) {
@@ -282,6 +301,7 @@ impl Session {
             id,
             reactor_age_ms: 0,
             interval_ms: millis(interval),
+            clock_ms: self.clock_started_at.map(|start| millis(turn.now - start)),
         };
         if age <= REACTOR_FRESH.max(interval / 10) {
             pong.reactor_age_ms = millis(age);
@@ -296,6 +316,11 @@ impl Session {
         let Some(SentPing { sent_at, waiter }) = self.health.pings.remove(&pong.id) else {
             return;
         };
+
+        if let Some(clock_ms) = pong.clock_ms {
+            self.peer_clock.note_reading(sent_at, now, clock_ms);
+        }
+        self.note_round_trip();
 
         let took = now.saturating_duration_since(sent_at);
         self.health.last_ping = Some(took);

@@ -26,7 +26,7 @@ use crate::{
     wire::{
         close::CloseCode,
         control::{Control, Hello, MAX_CONTROL_BYTES, MAX_HELLO_BYTES, MessageAck, SyncFrame},
-        framing::{self, Decoder, FramingError, Preamble, ReplyStatus, StreamKind},
+        framing::{self, Decoder, FramingError, Preamble, ReplyStatus, RequestHead, StreamKind},
     },
 };
 
@@ -103,7 +103,8 @@ impl Incoming {
         if !self.is(StreamKind::Requests) && !self.is(StreamKind::LargeRequest) {
             return None;
         }
-        framing::request_id(self.blocked.as_deref()?)
+        let head = RequestHead::decode(self.blocked.as_deref()?).ok()?;
+        Some(head.id)
     }
 
     fn partial_bytes(&self) -> usize {
@@ -138,9 +139,9 @@ impl Incoming {
             return Ok(Reading::Finished);
         }
 
-        // The peer has aborted the stream before it was opened, or has withdrawn a large request.
+        // The peer has aborted the stream before it was opened, or a large request or reply was withdrawn.
         let is_unopened = self.preamble.is_none() && id != CONTROL;
-        if is_unopened || self.is(StreamKind::LargeRequest) {
+        if is_unopened || self.is(StreamKind::LargeRequest) || self.is(StreamKind::LargeReply) {
             return Ok(Reading::Reset);
         }
 
@@ -207,11 +208,9 @@ impl Session {
         }
 
         let readable = self.quic.readable();
-        let stalled = std::mem::take(&mut self.stalled);
-        // `stalled` holds the streams whose reading was paused. Reading them now opens their flow-control
-        // windows. QUIC must tell the peer so, even if no packet has arrived.
-        if !stalled.is_empty() {
-            self.pace.must_send = true;
+        let mut stalled = Vec::new();
+        if !self.stalled.is_empty() {
+            stalled = self.take_stalled();
         }
 
         let news = readable.filter(|id| !stalled.contains(id));
@@ -223,6 +222,18 @@ impl Session {
                 return;
             }
         }
+    }
+
+    /// Returns the streams whose reading was paused. The oldest request comes first, so that a series of small ones
+    /// cannot keep a large one out of the inbox.
+    #[cold]
+    fn take_stalled(&mut self) -> Vec<u64> {
+        // Reading them opens their flow-control windows. QUIC must tell the peer so, even if no packet has arrived.
+        self.pace.must_send = true;
+
+        let mut stalled = Vec::from_iter(std::mem::take(&mut self.stalled));
+        stalled.sort_by_key(|id| self.streams.get(id)?.as_ref()?.blocked_request());
+        stalled
     }
 
     /// Returns true if this node must pause reading the stream, because too many notices wait for the
@@ -519,7 +530,7 @@ impl Session {
             // Requests and replies. The limit allows for a request header, which is longer than a reply header.
             _ => (
                 !is_bidirectional(id),
-                max_message + framing::REQUEST_HEAD_BYTES,
+                max_message + framing::MAX_REQUEST_HEAD_BYTES,
             ),
         };
 
@@ -640,13 +651,20 @@ impl Session {
                 return Ok(taken);
             }
             StreamKind::Requests | StreamKind::LargeRequest => {
-                let request = framing::request_id(&unit);
-                if request.is_some_and(|id| self.early_withdrawals.take(id)) {
+                let head = RequestHead::decode(&unit).map_err(protocol)?;
+                if self.early_withdrawals.take(head.id) {
                     self.count(|counts| counts.requests_withdrawn += 1);
                     return Ok(Taken::Yes);
                 }
+
+                let timing = self.peer_clock.timing(turn.now, &head);
+                if timing.deadline < turn.now {
+                    self.check_peer_clock(turn.now);
+                }
                 let outbox = &mut self.outbox;
-                return turn.host.take_request(&preamble.app, unit, outbox);
+                return turn
+                    .host
+                    .take_request(&preamble.app, &head, &timing, unit, outbox);
             }
             StreamKind::Replies | StreamKind::LargeReply => {
                 self.take_reply(turn, incoming.app(), unit)?;
@@ -676,10 +694,13 @@ impl Session {
                 peer: peer.clone(),
                 message: String::from_utf8_lossy(&payload).into_owned(),
             }),
-            ReplyStatus::Expired => Err(RequestError::Remote {
-                peer: peer.clone(),
-                message: "the request expired before it was handled".to_owned(),
-            }),
+            ReplyStatus::Expired => Err(RequestError::Overloaded(peer.clone())),
+            ReplyStatus::NoHandler if payload == framing::OVERLOADED => {
+                Err(RequestError::Overloaded(peer.clone()))
+            }
+            ReplyStatus::NoHandler if payload == framing::STOPPING => {
+                Err(RequestError::NotConnected(peer.clone()))
+            }
             ReplyStatus::NoHandler => Err(RequestError::NoHandler {
                 peer: peer.clone(),
                 app: app.to_owned(),
@@ -722,7 +743,10 @@ impl Session {
             (_, Some(Control::Refused(stream))) => self.on_refused(stream),
             (_, Some(Control::Aborted(aborted))) => self.on_aborted(&aborted)?,
             (_, Some(Control::Withdrawn(request))) => {
-                if self.outbox.asked.remove(&request) || self.withdraw_blocked(request) {
+                if self.outbox.asked.remove(&request)
+                    || self.withdraw_blocked(request)
+                    || self.outbox.withdraw_reply(request)
+                {
                     self.count(|counts| counts.requests_withdrawn += 1);
                 } else {
                     // The withdrawn request may arrive after this frame, because different streams have no

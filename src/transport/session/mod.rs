@@ -18,6 +18,7 @@ mod health;
 mod incoming;
 pub(super) mod outbox;
 mod pace;
+mod peer_clock;
 mod probe;
 mod raw_read;
 pub(super) mod send_buffer;
@@ -46,13 +47,14 @@ use self::{
     incoming::Incoming,
     outbox::{CONTROL, Outbox},
     pace::Pace,
+    peer_clock::PeerClock,
     windows::Windows,
     withdrawal::Early,
 };
 use super::{
     Command, Config, Counters, Datagram, Notice,
-    calls::{Awaited, Outcome, Waiter},
     quic::{DATAGRAM_QUEUE, Quic},
+    requests::{Awaited, Outcome, Waiter},
     token::ID_BYTES,
 };
 use crate::{
@@ -60,10 +62,11 @@ use crate::{
     error::RequestError,
     names::{ConnectionId, NodeId},
     observe::rows::{ConnectionInfo, ConnectionState, Side, TransportCounts},
+    schedule::Timing,
     wire::{
         close::{AEAD_LIMIT_REACHED, CloseCode, CloseReason, UNACKNOWLEDGED},
         control::{Apps, Control, Hello, MAX_CONTROL_BYTES},
-        framing::{FramingError, StreamKind},
+        framing::{FramingError, RequestHead, StreamKind},
     },
 };
 
@@ -129,6 +132,8 @@ pub(super) trait Host {
     fn take_request(
         &mut self,
         app: &str,
+        head: &RequestHead,
+        timing: &Timing,
         unit: Cow<'_, [u8]>,
         outbox: &mut Outbox,
     ) -> Result<Taken, Refusal>;
@@ -203,6 +208,10 @@ pub(super) struct Session {
     /// close. `None` in the phases `Up` and `InUse`, and while a draining connection has work.
     deadline: Option<Instant>,
     up_at: Option<Instant>,
+    /// When this node's clock of the connection has started. `None` if the peer knows no deadlines; see [`peer_clock`].
+    pub(super) clock_started_at: Option<Instant>,
+    peer_clock: PeerClock,
+    is_on_lan: bool,
     health: Health,
     /// The streams on which the peer sends data, by id. A value is `None` only while `visit` has taken it out to read
     /// the stream.
@@ -269,6 +278,9 @@ impl Session {
             enrollment: None,
             deadline: Some(now + config.dial_timeout),
             up_at: None,
+            clock_started_at: None,
+            peer_clock: PeerClock::new(now),
+            is_on_lan: false,
             health: Health::new(now),
             streams: BTreeMap::new(),
             stalled: BTreeSet::new(),
@@ -521,7 +533,19 @@ impl Session {
         }
 
         self.look_after_peer(turn.host.ping_interval(), turn.now);
-        for (awaited, withdrawal) in self.outbox.expire(now) {
+        if self.outbox.requests.next_expiry.is_some_and(|at| now >= at) {
+            self.expire_requests(turn);
+        }
+
+        self.outbox.report_unanswered();
+        if self.phase == Phase::Draining {
+            self.continue_drain(now);
+        }
+    }
+
+    #[cold]
+    fn expire_requests(&mut self, turn: &mut Turn<'_>) {
+        for (awaited, withdrawal) in self.outbox.expire(turn.now) {
             self.counters.note_given_up(withdrawal);
             if let (Some(peer), Waiter::Callback { timeout, .. }) = (&self.peer, &awaited.waiter) {
                 let outcome = Err(RequestError::Timeout {
@@ -530,11 +554,6 @@ impl Session {
                 });
                 turn.host.take_reply(awaited, outcome);
             }
-        }
-
-        self.outbox.report_unanswered();
-        if self.phase == Phase::Draining {
-            self.continue_drain(now);
         }
     }
 
@@ -569,7 +588,7 @@ impl Session {
             self.pace.paused_until,
             self.deadline,
             self.probe.as_ref().and_then(|probe| probe.deadline),
-            self.outbox.next_expiry,
+            self.outbox.requests.next_expiry,
             self.refused_until(),
             self.health.ping_at,
         ]
@@ -664,11 +683,18 @@ impl Session {
     pub(super) fn end(&mut self, host: &mut dyn Host, reason: &CloseReason) {
         self.enter(Phase::Ended);
         self.reason = Some(reason.to_string());
+        let incomplete = self.outbox.incomplete_requests();
         for awaited in self.outbox.close() {
-            if let Some(peer) = self.peer.clone() {
+            let Some(peer) = self.peer.clone() else {
+                continue;
+            };
+            let error = if incomplete.contains(&awaited.id) {
+                RequestError::NotConnected(peer)
+            } else {
                 let reason = reason.to_string();
-                host.take_reply(awaited, Err(RequestError::Disconnected { peer, reason }));
-            }
+                RequestError::Disconnected { peer, reason }
+            };
+            host.take_reply(awaited, Err(error));
         }
 
         self.streams

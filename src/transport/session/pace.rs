@@ -206,6 +206,10 @@ impl Session {
 
             self.pace.lone_ack_at = Some(now);
         }
+
+        if self.is_on_lan {
+            self.outbox.send_buffer.follow_calls(now);
+        }
         let written = self.outbox.write(&mut self.quic);
         if written.has_app_data {
             self.pace.app_sent_at = Some(now);

@@ -93,7 +93,7 @@ impl Session {
     #[cold]
     pub(super) fn reset_half(&mut self, id: u64) {
         self.early_refusals.remove(&id);
-        self.outbox.adopt_raw(id);
+        self.outbox.adopt_raw(id, "");
         self.outbox.abort(id, NOBODY_TAKES_IT);
     }
 
@@ -105,7 +105,7 @@ impl Session {
             return false;
         }
 
-        self.outbox.adopt_raw(id);
+        self.outbox.adopt_raw(id, app);
         if self.early_refusals.remove(&id) {
             self.outbox.refuse(id, NOBODY_TAKES_IT);
         }

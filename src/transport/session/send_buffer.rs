@@ -4,10 +4,17 @@
 //! peer's flow-control windows would limit that. So the outbox keeps quiche's buffer at about twice the congestion
 //! window, as TCP does. The second half is for the time after a loss, in which quiche cannot free anything.
 //!
+//! On a LAN, Reno fills the queue of the switch, and a small request on the same connection waits behind all of it. A
+//! small buffer keeps that queue short, but it halves the connection's share beside TCP. So the buffer is small only
+//! while small requests or replies use the connection.
+//!
 //! quiche does not tell how much it holds. But it drops each piece when the peer has acknowledged it, so the pieces
 //! count themselves.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
@@ -23,11 +30,24 @@ const MIN_BYTES: usize = 512 << 10;
 /// the peer has asked for smaller windows.
 const MAX_BYTES: usize = 32 << 20;
 
+/// The least that the small buffer holds: three of the largest batches, so that one is sent while the others are
+/// received and acknowledged.
+const MIN_SMALL_BYTES: usize = 192 << 10;
+
+/// How long the buffer stays small after a small request or reply.
+const SMALL_FOR: Duration = Duration::from_secs(1);
+
+/// The small buffer has room for two round trips and for this time, which the two ends need to handle a batch.
+const HOST_DELAY: Duration = Duration::from_micros(500);
+
 #[derive(Debug)]
 pub(super) struct SendBuffer {
     held: Arc<Charge>,
     /// The last limit that followed from the congestion window. Asking quiche for each piece would be slow.
     limit: usize,
+    /// True if a small request or reply was queued since the last call of `follow_calls`.
+    has_small_call: bool,
+    small_until: Option<Instant>,
 }
 
 impl Default for SendBuffer {
@@ -35,20 +55,43 @@ impl Default for SendBuffer {
         Self {
             held: Arc::new(Charge::on(&SENDING)),
             limit: MIN_BYTES,
+            has_small_call: false,
+            small_until: None,
         }
     }
 }
 
 impl SendBuffer {
+    pub(super) fn note_small_call(&mut self) {
+        self.has_small_call = true;
+    }
+
+    /// Makes the buffer small or large, as the recent traffic requires. Only a connection on a LAN calls this.
+    pub(super) fn follow_calls(&mut self, now: Instant) {
+        if std::mem::take(&mut self.has_small_call) {
+            self.small_until = Some(now + SMALL_FOR);
+        }
+        self.small_until.take_if(|until| now >= *until);
+    }
+
     /// Follows the congestion window. Call this before each series of pieces.
     pub(super) fn resize(&mut self, quic: &Quic) {
-        self.limit = MIN_BYTES;
-        if self.held.bytes() < MIN_BYTES / 2 || SENDING.is_used_up() {
+        self.limit = match self.small_until {
+            Some(_) => MIN_SMALL_BYTES,
+            None => MIN_BYTES,
+        };
+        if self.held.bytes() < self.limit / 2 || SENDING.is_used_up() {
             return;
         }
+        let Some(path) = quic.path_stats().next() else {
+            return;
+        };
 
-        if let Some(path) = quic.path_stats().next() {
-            self.limit = path.cwnd.saturating_mul(2).clamp(MIN_BYTES, MAX_BYTES);
+        self.limit = path.cwnd.saturating_mul(2).clamp(MIN_BYTES, MAX_BYTES);
+        if self.small_until.is_some() {
+            let time = 2 * path.min_rtt.unwrap_or(path.rtt) + HOST_DELAY;
+            let bytes = path.delivery_rate as f64 * time.as_secs_f64();
+            self.limit = (bytes as usize).clamp(MIN_SMALL_BYTES, self.limit);
         }
     }
 

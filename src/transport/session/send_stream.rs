@@ -4,6 +4,7 @@
 
 use std::{
     collections::VecDeque,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     sync::{
         Arc, LazyLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -15,6 +16,8 @@ use bytes::Bytes;
 
 use super::withdrawal::Line;
 use crate::{
+    delivery::request_queue::Pause,
+    schedule::Flow,
     sys::group,
     transport::{buffers, slot::Slot},
     wire::framing::{self, Preamble, StreamKind},
@@ -26,9 +29,9 @@ pub(crate) const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 /// The hard limit for the bytes of replies that wait on one stream.
 ///
-/// This node already stops reading new requests at the lower limit [`MAX_QUEUED_BYTES`]. The room between the two
-/// limits is for the replies to requests that it has read before.
-const MAX_AT_ONCE_BYTES: usize = 16 << 20;
+/// This node already stops starting the peer's requests at the lower limit [`MAX_QUEUED_BYTES`]. The room between the two
+/// limits is for the replies to requests that are running: four of the largest, or a quarter of the limit of the process.
+const MAX_AT_ONCE_BYTES: usize = 64 << 20;
 
 /// Pieces of data with up to `MAX_SMALL_BYTES` are copied into a common buffer of about `MAX_TAIL_BYTES`.
 /// This is faster than giving QUIC many small pieces.
@@ -70,6 +73,7 @@ pub(super) struct SendStream {
     /// The name of the application that sends on the stream. It is empty for control streams, sync
     /// streams, and streams that the peer has opened.
     pub(super) app: Arc<str>,
+    pub(super) flow: Flow,
     pub(super) queue: VecDeque<Bytes>,
     /// Small writes that follow the bytes in `queue`. They are collected in one buffer, because passing
     /// each of them to QUIC separately would cost more CPU time.
@@ -91,10 +95,14 @@ pub(super) struct SendStream {
     /// The time at which a handler thread first found no room for its reply, because the peer does not read the earlier
     /// replies. Becomes `None` as soon as QUIC takes bytes of this stream.
     pub(super) stuck_since: Option<Instant>,
-    /// The requests that wait on this stream. `None` if the stream is not for the requests of an application.
+    /// Holds back the peer's requests while more than [`MAX_QUEUED_BYTES`] of replies wait on this stream.
+    pub(super) pause: Option<Pause>,
+    /// The requests or replies that wait on this stream. `None` if the stream is for neither, or for a single one.
     pub(super) line: Option<Line>,
     /// The size of the request or reply, if this stream carries only a single large one.
     pub(super) unit_bytes: usize,
+    /// The id of that request or reply.
+    pub(super) unit_id: Option<u64>,
     /// `sent` is the number of messages that this node has put on the stream. `acknowledged` is the number of
     /// messages that the peer has acknowledged.
     pub(super) sent: u64,
@@ -114,6 +122,7 @@ impl SendStream {
             id,
             kind,
             app: Arc::clone(app),
+            flow: flow_of(kind, app),
             queue: VecDeque::new(),
             tail: Vec::new(),
             last_tail_bytes: 0,
@@ -125,8 +134,10 @@ impl SendStream {
             fin: false,
             is_awaited: false,
             stuck_since: None,
-            line: (kind == StreamKind::Requests).then(Line::default),
+            pause: None,
+            line: matches!(kind, StreamKind::Requests | StreamKind::Replies).then(Line::default),
             unit_bytes: 0,
+            unit_id: None,
             sent: 0,
             acknowledged: 0,
             confirmations: Vec::new(),
@@ -199,7 +210,7 @@ impl SendStream {
         }
     }
 
-    /// Appends a message, a request or a reply. `request` is the id, if it is a request.
+    /// Appends a message, a request or a reply. `request` is the id by which it can be withdrawn.
     pub(super) fn push_unit(&mut self, unit: &Unit<'_>, request: Option<u64>) {
         let before = self.queued_bytes;
         match unit {
@@ -230,6 +241,14 @@ impl SendStream {
         self.queued_bytes <= little || self.queued_bytes + bytes <= max
     }
 
+    /// Returns whether the limit of the process allows `bytes` more bytes on this stream. Urgent and small traffic is
+    /// exempt, so that it goes on when slow peers have used the memory up.
+    pub(super) fn fits_process(&self, bytes: usize) -> bool {
+        self.queued_bytes + bytes <= MAX_SMALL_BYTES
+            || self.flow == Flow::Urgent
+            || fits_process(bytes)
+    }
+
     fn seal_tail(&mut self) {
         if !self.tail.is_empty() {
             let tail = self.take_tail();
@@ -250,6 +269,9 @@ impl SendStream {
     pub(super) fn taken(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
         PROCESS_QUEUED.fetch_sub(bytes, Relaxed);
+        if self.queued_bytes <= MAX_QUEUED_BYTES {
+            self.pause = None;
+        }
     }
 
     /// Notes that QUIC has taken `bytes` bytes of the stream.
@@ -278,8 +300,8 @@ impl SendStream {
         }
     }
 
-    /// Removes a request from the queue. Returns `false` if the request is not in the queue, or if QUIC has already
-    /// taken a part of the request.
+    /// Removes a request or reply from the queue. Returns `false` if it is not in the queue, or if QUIC has already
+    /// taken a part of it.
     #[cold]
     pub(super) fn withdraw(&mut self, request: u64) -> bool {
         let Some(range) = self.line.as_mut().and_then(|line| line.withdraw(request)) else {
@@ -324,6 +346,14 @@ impl Drop for SendStream {
         self.clear();
         self.confirm(u64::MAX, Confirmation::Lost);
     }
+}
+
+/// Returns the flow of a stream. An application has one for each kind of stream.
+pub(super) fn flow_of(kind: StreamKind, app: &str) -> Flow {
+    if kind == StreamKind::Control || (kind == StreamKind::Messages && app == framing::LEASES_APP) {
+        return Flow::Urgent;
+    }
+    Flow::Shared(BuildHasherDefault::<DefaultHasher>::new().hash_one((kind, app)))
 }
 
 /// A message, request or reply that waits to be sent. Small ones are copied into the stream's buffer when they are

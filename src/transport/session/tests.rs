@@ -58,15 +58,15 @@ mod of_two {
         delivery::stream::Given,
         names::{BootId, ClusterName},
         transport::{
-            calls::Waiter,
             distance::{Distance, LAN_ROUND_TRIP},
             quic::quic_config,
+            requests::Waiter,
             session::{health::SentPing, pace::SEND_AHEAD, send_stream::Unit},
         },
         trust::testing::Authority,
         wire::{
             control::{Hello, Pong, SyncFrame},
-            framing::Preamble,
+            framing::{LEASES_APP, Preamble},
             record::PROTOCOL_VERSIONS,
         },
     };
@@ -118,6 +118,8 @@ mod of_two {
         fn take_request(
             &mut self,
             _: &str,
+            _: &RequestHead,
+            _: &Timing,
             unit: Cow<'_, [u8]>,
             _: &mut Outbox,
         ) -> Result<Taken, Refusal> {
@@ -1265,6 +1267,106 @@ mod of_two {
         }
         ends[0].on_time(now);
         assert_eq!(ends[0].session.quic.path_event_next(), None);
+    }
+
+    fn queued_bytes(end: &End, kind: StreamKind) -> usize {
+        let streams = end.session.outbox.streams.iter();
+        streams
+            .filter(|it| it.kind == kind)
+            .map(|it| it.queued_bytes)
+            .sum()
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn leases_go_first_and_messages_and_streams_move_beside_requests_that_fill_the_link() {
+        let now = Instant::now();
+        let [mut sender, mut receiver] = in_use(4, now);
+        let raw = open_stream(&mut sender);
+        let outbox = &mut sender.session.outbox;
+        let bytes = [0; 10_000];
+        let unit = Unit::new(&[], &bytes);
+        while outbox.offer(StreamKind::Requests, &"orders".into(), &unit, None) {}
+        outbox.write_raw(raw, Given::Borrowed(&bytes)).unwrap();
+        assert!(outbox.offer(StreamKind::Messages, &"orders".into(), &unit, None));
+        for _ in 0..3 {
+            assert!(outbox.offer(StreamKind::Messages, &LEASES_APP.into(), &unit, None));
+        }
+
+        sender.write(now);
+        assert!(queued_bytes(&sender, StreamKind::Messages) < 11_000);
+
+        for _ in 0..2 {
+            sender.carry(&mut receiver, now);
+            receiver.carry(&mut sender, now);
+        }
+        assert_eq!(queued_bytes(&sender, StreamKind::Messages), 0);
+        assert_eq!(queued_bytes(&sender, StreamKind::Raw), 0);
+        assert!(queued_bytes(&sender, StreamKind::Requests) > 0);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn replies_to_withdrawn_requests_are_not_sent_unless_an_older_peer_needs_their_end() {
+        for (version, expected) in [(3, 1_000_000..1_300_000), (4, 50_000..300_000)] {
+            let now = Instant::now();
+            let mut ends = in_use(version, now);
+            for id in 0..=40 {
+                let payload = vec![0; if id == 0 { 1_000_000 } else { 50_000 }];
+                let unit = Unit::new(&[], &payload);
+                let outbox = &mut ends[0].session.outbox;
+                assert!(outbox.offer(StreamKind::Replies, &"orders".into(), &unit, Some(id)));
+            }
+            for id in 0..40 {
+                ends[1].session.outbox.push_control(Control::Withdrawn(id));
+            }
+
+            exchange(&mut ends, now);
+
+            let received = ends[1].session.quic.stats().recv_bytes;
+            assert!(expected.contains(&received), "{version}: {received}");
+            assert!(!ends[0].session.outbox.has_work() && !ends[1].session.is_over());
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn a_request_counts_as_unsent_until_its_last_byte_has_gone_to_quic() {
+        let now = Instant::now();
+        let [mut sender, _] = in_use(4, now);
+        for (id, bytes) in [(1, 100), (2, 60_000), (3, 100), (4, 1_000_000)] {
+            let payload = vec![0; bytes];
+            let unit = Unit::new(&[], &payload);
+            let outbox = &mut sender.session.outbox;
+            assert!(outbox.offer(StreamKind::Requests, &"orders".into(), &unit, Some(id)));
+            sender.write(now);
+        }
+
+        assert_eq!(
+            sender.session.outbox.incomplete_requests(),
+            [2, 3, 4].into()
+        );
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "quiche reads the clock, too")]
+    fn the_send_buffer_is_small_only_on_a_lan_and_only_beside_small_requests() {
+        for is_on_lan in [true, false] {
+            let now = Instant::now();
+            let [mut sender, _] = in_use(4, now);
+            sender.session.is_on_lan = is_on_lan;
+            let outbox = &mut sender.session.outbox;
+            let _in_flight = outbox.send_buffer.count(vec![0; 400_000].into());
+            let unit = Unit::new(&[], &[0; 100]);
+            assert!(outbox.offer(StreamKind::Requests, &"orders".into(), &unit, Some(1)));
+
+            sender.write(now);
+            assert_eq!(sender.session.outbox.send_buffer.is_full(), is_on_lan);
+            assert!(!sender.session.outbox.has_work());
+
+            sender.write(now + Duration::from_secs(2));
+            assert!(!sender.session.outbox.send_buffer.is_full());
+        }
     }
 
     /// Returns the outcome of the last eviction that this end has proposed.

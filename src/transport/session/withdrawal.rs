@@ -3,10 +3,7 @@
 //! - If no part of the request was sent yet, this node removes the request and never sends it.
 //! - If a large request with its own stream was sent only partly, this node aborts the stream.
 //! - In all other cases, this node tells the peer with the frame `Withdrawn`. If the peer has not started to
-//!   handle the request, the peer drops the request. Otherwise, the peer drops the reply.
-//!
-//! There is one exception: if the peer has already accepted the request for an inline handler, the peer ignores
-//! `Withdrawn` and sends the reply.
+//!   handle the request, the peer drops the request. Otherwise, the peer drops the reply, as far as it is unsent.
 //!
 //! The frame `Withdrawn` only saves the peer some work. So this node does not send the frame while many other
 //! control frames wait. If a reply to a withdrawn request arrives, this node drops and counts the reply.
@@ -14,10 +11,14 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     ops::Range,
+    time::Instant,
 };
 
 use super::outbox::{MAX_BYTES_FOR_OPTIONAL, Outbox};
-use crate::{transport::calls::Awaited, wire::control::Control};
+use crate::{
+    transport::requests::Awaited,
+    wire::{control::Control, framing::StreamKind},
+};
 
 /// The error code with which this node aborts the stream of a large request if the caller no longer
 /// waits.
@@ -53,7 +54,7 @@ impl Outbox {
                 self.abort(id, WITHDRAWN);
                 return Some((awaited, withdrawal));
             }
-        } else if self.streams.iter_mut().any(|s| s.withdraw(request)) {
+        } else if self.take_out(StreamKind::Requests, request) {
             return Some((awaited, Withdrawal::Unsent));
         }
 
@@ -62,9 +63,60 @@ impl Outbox {
         }
         Some((awaited, Withdrawal::InFlight))
     }
+
+    /// Withdraws the requests that have expired. Ignores a request if a thread blocks on its reply, because that thread
+    /// handles the timeout itself.
+    pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {
+        let ids = self.requests.expire(now);
+        ids.into_iter().filter_map(|id| self.withdraw(id)).collect()
+    }
+
+    /// Drops the reply to a request that the peer has withdrawn. Returns false if it is too late for that.
+    #[cold]
+    pub(super) fn withdraw_reply(&mut self, request: u64) -> bool {
+        let large = self
+            .streams
+            .iter()
+            .find(|it| it.kind == StreamKind::LargeReply && it.unit_id == Some(request));
+        if let Some(stream) = large
+            && self.aborts_replies
+        {
+            self.abort(stream.id, WITHDRAWN);
+            return true;
+        }
+        self.take_out(StreamKind::Replies, request)
+    }
+
+    /// Returns the ids of this node's requests that the peer cannot have received completely.
+    #[cold]
+    pub(super) fn incomplete_requests(&self) -> BTreeSet<u64> {
+        let mut ids = BTreeSet::new();
+        for stream in &self.streams {
+            match (stream.kind, &stream.line) {
+                (StreamKind::Requests, Some(line)) => {
+                    ids.extend(line.units.iter().filter_map(|unit| unit.request));
+                }
+                (StreamKind::LargeRequest, _) if !stream.is_empty() => ids.extend(stream.unit_id),
+                _ => {}
+            }
+        }
+        ids
+    }
+
+    /// Removes an unsent request or reply from the stream of its application.
+    fn take_out(&mut self, kind: StreamKind, request: u64) -> bool {
+        let is_removed = self
+            .streams
+            .iter_mut()
+            .any(|it| it.kind == kind && it.withdraw(request));
+        if is_removed {
+            self.has_changed = true;
+        }
+        is_removed
+    }
 }
 
-/// The requests that wait to be sent on one stream, oldest first. When a caller withdraws a request, this list tells
+/// The requests or replies that wait to be sent on one stream, oldest first. When a caller withdraws a request, this list tells
 /// where that request lies among the stream's unsent bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
@@ -75,7 +127,7 @@ pub(crate) struct Line {
 
 #[derive(Debug)]
 struct Queued {
-    /// `None` for the preamble of the stream.
+    /// `None` for the preamble of the stream, and for the node's own short replies.
     request: Option<u64>,
     /// The size with all headers.
     bytes: usize,

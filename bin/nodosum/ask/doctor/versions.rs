@@ -12,12 +12,13 @@ pub(super) const SUBJECT: &str = "versions";
 /// The most members that one finding names, so that it stays readable in a large cluster.
 const MAX_NAMES: usize = 5;
 
-/// The releases that lack something. All three call themselves 0.1.0.
+/// The releases that lack something. The first three call themselves 0.1.0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum OldRelease {
     Protocol1,
     Protocol2,
     Protocol3,
+    Version011,
 }
 
 impl OldRelease {
@@ -26,6 +27,7 @@ impl OldRelease {
             1 => Some(Self::Protocol1),
             2 => Some(Self::Protocol2),
             3 if version == "0.1.0" => Some(Self::Protocol3),
+            3 => Some(Self::Version011),
             _ => None,
         }
     }
@@ -43,6 +45,9 @@ impl OldRelease {
             Self::Protocol3 => {
                 "0.1.0 with protocol 3 does not answer 'nodosum tls status', confirm writes of shared state, \
                  or read 'key' and 'token' in a deny-list"
+            }
+            Self::Version011 => {
+                "0.1.1 does not protect its services from overload, and its requests carry no deadline"
             }
         }
     }
@@ -97,14 +102,19 @@ mod tests {
     fn each_old_release_of_a_living_member_gets_one_warning() {
         let found = findings(&[
             json!({"node": "n1", "protocol": 3, "version": "0.1.1"}),
+            json!({"node": "n6", "protocol": 4}),
             json!({"node": "n2", "protocol": 3}),
             json!({"node": "n3", "protocol": 2}),
             json!({"node": "n4", "protocol": 2}),
             json!({"node": "n5", "protocol": 1, "status": "left"}),
         ]);
 
-        assert_eq!(found.len(), 2);
-        for (finding, start) in found.iter().zip(["n3, n4: protocol 2 ", "n2: 0.1.0 "]) {
+        assert_eq!(found.len(), 3);
+        for (finding, start) in
+            found
+                .iter()
+                .zip(["n3, n4: protocol 2 ", "n2: 0.1.0 ", "n1: 0.1.1 "])
+        {
             assert_eq!(finding["level"], "warn");
             assert!(
                 finding["told"].as_str().unwrap().starts_with(start),

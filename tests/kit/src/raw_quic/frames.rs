@@ -39,6 +39,10 @@ pub fn control(frame: Control) -> Vec<u8> {
 
 /// Encodes a request.
 pub fn request(id: u64, payload: &[u8]) -> Vec<u8> {
-    let head = framing::request_head(id, 10_000);
-    unit(&[&head, payload].concat())
+    let head = framing::RequestHead {
+        id,
+        timeout_ms: 10_000,
+        deadline_ms: None,
+    };
+    unit(&[head.encode(&mut Default::default()), payload].concat())
 }

@@ -1,0 +1,136 @@
+//! Follows the messages of each application until the peer has acknowledged or refused them.
+
+use std::sync::Arc;
+
+use super::{Outbox, find};
+use crate::{
+    delivery::inbox::MAX_APPS,
+    transport::{
+        session::send_stream::{Confirmation, SendStream},
+        slot::Slot,
+    },
+    wire::framing::StreamKind,
+};
+
+/// The maximum number of *refusals* that this node remembers for a connection. A refusal means that the peer has
+/// rejected an application's stream of messages, because the peer does not have that application.
+///
+/// Beyond this limit, this node forgets the oldest refusal. The limit is far above [`MAX_APPS`], so the oldest refusal
+/// is probably for an application that this node has removed.
+pub(crate) const MAX_REFUSALS: usize = 16 * MAX_APPS;
+
+/// Messages of one application that have not reached the peer's inbox.
+pub(crate) struct Undelivered {
+    pub(crate) app: Arc<str>,
+    pub(crate) messages: u64,
+    /// True if the peer has no such application.
+    pub(crate) was_refused: bool,
+}
+
+impl Outbox {
+    /// Returns the stream of the application's messages, but only if the peer has refused that stream. The peer does so
+    /// if it has no such application.
+    fn refused(&mut self, app: &Arc<str>) -> Option<&mut SendStream> {
+        self.existing(StreamKind::Messages, app)
+            .filter(|stream| stream.stopped.is_some())
+    }
+
+    /// Forgets that the peer has refused the message stream of the local application `app`. The next
+    /// message then opens a new stream. Returns how many refused messages `app` has not been told about
+    /// yet, or `None` if the peer has not refused the stream.
+    pub(crate) fn take_refusal(&mut self, app: &Arc<str>) -> Option<u64> {
+        let id = self.refused(app)?.id;
+        let unreported = self.remove(id)?.unacknowledged();
+        self.refused += unreported;
+        Some(unreported)
+    }
+
+    /// Returns how many messages of the local application `app` the peer has refused. The caller must
+    /// report them to `app`, because the next call does not count them again. Returns `None` if the
+    /// peer has not refused the message stream of `app`.
+    #[cold]
+    pub(crate) fn report_refused(&mut self, app: &Arc<str>) -> Option<u64> {
+        let stream = self.refused(app)?;
+        let messages = stream.unacknowledged();
+        stream.sent = stream.acknowledged;
+        self.refused += messages;
+        Some(messages)
+    }
+
+    /// Marks one message of `app` that the peer has refused as reported to `app`. If it was the last
+    /// unreported one, removes the refused stream, so that the next message opens a new stream.
+    #[cold]
+    pub(crate) fn report_one_refused(&mut self, app: &Arc<str>) {
+        let Some(stream) = self.refused(app) else {
+            return;
+        };
+        let unreported = stream.unacknowledged();
+        if unreported > 0 {
+            stream.sent -= 1;
+            self.refused += 1;
+        }
+        if unreported <= 1 {
+            self.take_refusal(app);
+        }
+    }
+
+    /// If the peer has refused more than [`MAX_REFUSALS`] message streams, forgets the oldest of them.
+    #[cold]
+    pub(super) fn forget_refused(&mut self) {
+        let refused: Vec<&SendStream> = self
+            .streams
+            .iter()
+            .filter(|it| it.kind == StreamKind::Messages && it.stopped.is_some() && !it.fin)
+            .collect();
+        if refused.len() > MAX_REFUSALS {
+            let oldest = Arc::clone(&refused[0].app);
+            self.take_refusal(&oldest);
+        }
+    }
+
+    /// Returns how many messages of the application the peer has acknowledged, and how many this node has sent.
+    pub(crate) fn messages_of(&mut self, app: &Arc<str>) -> (u64, u64) {
+        self.existing(StreamKind::Messages, app)
+            .map_or((0, 0), |stream| (stream.acknowledged, stream.sent))
+    }
+
+    /// Registers `slot` to receive the outcome of the application's last queued message, for example that the peer has
+    /// received or refused it.
+    #[cold]
+    pub(crate) fn confirm(&mut self, app: &Arc<str>, slot: &Arc<Slot<Confirmation>>) {
+        if let Some(stream) = self.existing(StreamKind::Messages, app) {
+            let last = (stream.sent, Arc::clone(slot));
+            stream.confirmations.push(last);
+        }
+    }
+
+    /// Notes that the first `count` messages of a stream have reached the application's inbox at the peer.
+    pub(crate) fn acknowledge(&mut self, id: u64, count: u64) {
+        if let Some(stream) = find(&mut self.streams, id) {
+            // A faulty peer can acknowledge more messages than this node has sent. The excess does not count.
+            stream.acknowledged = stream.acknowledged.max(count.min(stream.sent));
+            stream.confirm(stream.acknowledged, Confirmation::Received);
+            self.has_changed = true;
+        }
+    }
+
+    /// Returns how many messages the peer has not acknowledged.
+    pub(crate) fn unacknowledged(&self) -> u64 {
+        let waiting = self.streams.iter().map(SendStream::unacknowledged);
+        self.refused + waiting.sum::<u64>()
+    }
+
+    /// Returns the unacknowledged messages of each application that has some.
+    #[cold]
+    pub(crate) fn unacknowledged_by_app(&self) -> impl Iterator<Item = Undelivered> + '_ {
+        // The filter need not check the kind of stream, because only streams of messages have a count above 0.
+        self.streams
+            .iter()
+            .filter(|it| it.unacknowledged() > 0)
+            .map(|stream| Undelivered {
+                app: Arc::clone(&stream.app),
+                messages: stream.unacknowledged(),
+                was_refused: stream.stopped.is_some(),
+            })
+    }
+}

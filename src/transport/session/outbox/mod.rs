@@ -1,0 +1,529 @@
+//! Stores the data that waits to be sent on one connection, and this node's requests that wait for a reply.
+//!
+//! Any thread can add data. The thread that sends next gives all waiting data to QUIC, so one packet can contain the
+//! data of many threads.
+//!
+//! A *unit* is one message, request or reply of an application. Control frames and sync frames are units too. A
+//! connection has these outgoing streams:
+//!
+//! - one control stream for the protocol between the nodes, for example for health pings
+//! - up to three streams for each application: one for messages, one for requests and one for replies
+//! - one stream for each sync
+//! - the *raw* streams, on which applications send plain bytes
+//! - separate streams for some large requests and replies, so that small ones do not wait for them
+//!
+//! A large message has no stream of its own, because the messages of an application must stay in order.
+
+mod awaiting;
+mod messages;
+mod raw;
+mod replies;
+mod write;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use self::awaiting::Awaiting;
+pub(crate) use self::{
+    messages::{MAX_REFUSALS, Undelivered},
+    raw::{MAX_RAW_STREAMS, NoRoomForRaw},
+    write::Written,
+};
+use super::{
+    abort::Abort,
+    pace::MIN_ROOM_BYTES,
+    send_buffer::SendBuffer,
+    send_stream::{Confirmation, MAX_SMALL_BYTES, SendStream, Unit, fits_process},
+};
+use crate::{
+    delivery::inbox::MAX_APPS,
+    schedule::{Claim, Shares},
+    transport::{quic::DATAGRAM_QUEUE, requests::Awaited, slot::Slot},
+    wire::{
+        control::{Control, Window},
+        framing::{self, StreamKind},
+    },
+};
+
+/// The maximum number of bytes that may wait on the control stream, which carries for example health pings.
+/// If more bytes wait, this node closes the connection, because the peer probably does not read them.
+pub(crate) const MAX_CONTROL_QUEUED_BYTES: usize = 256 << 10;
+
+/// The maximum number of streams that one node may use for applications on a connection. Each application has one
+/// stream for messages, one for requests and one for replies. The library's three internal applications need five more
+/// streams: two of these applications use requests and replies, and one uses only messages.
+pub(crate) const MAX_APP_STREAMS: usize = 3 * MAX_APPS + 5;
+
+/// A request or reply with more bytes than this is *large*: it does not fit into one frame. It can
+/// get its own stream, so that it does not delay smaller ones.
+const MAX_IN_LINE_BYTES: usize = framing::MAX_FRAME_BYTES;
+
+/// The maximum number of large requests that have their own streams at the same time. A request is
+/// large if it needs more than one frame. Further ones use the application's usual request stream.
+///
+/// The total size of the requests on their own streams is at most `max_message_bytes`. This bounds
+/// the peer's memory for incomplete requests. The same two limits apply to large replies.
+pub(crate) const MAX_LARGE_STREAMS: usize = 8;
+
+/// If more bytes than this wait on the control stream, this node sends no `Withdrawn` frames. These frames are
+/// optional: they only save the peer some work, by telling it that a caller no longer waits for a reply.
+pub(super) const MAX_BYTES_FOR_OPTIONAL: usize = MAX_CONTROL_QUEUED_BYTES / 4;
+
+/// The id of the control stream, which carries the protocol between the nodes. This is always the first stream of the
+/// node that has opened the connection (RFC 9000 §2.1).
+pub(crate) const CONTROL: u64 = 0;
+
+/// The QUIC priority of all streams. The outbox itself serves urgent streams first; see [`Shares`].
+///
+/// With different QUIC priorities, quiche 0.30 can stall. If data is declared lost but is then
+/// acknowledged, its stream stays in quiche's send queue with nothing to send. That stream blocks
+/// all streams of lower priority until it gets new data.
+pub(super) const PRIORITY: u8 = 127;
+
+/// A request that has a stream of its own.
+pub(super) struct LargeRequest {
+    pub(super) stream: u64,
+    bytes: usize,
+}
+
+/// The data that waits to be sent on a connection, and this node's requests that wait for a reply.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    is_dialer: bool,
+    next_uni: u64,
+    next_bidi: u64,
+    /// The streams on which this node sends, sorted by id. They are usually few, so a list is faster than a map.
+    pub(super) streams: Vec<SendStream>,
+    /// The unanswered large requests that have their own streams. The key is the id of the request.
+    pub(super) large: BTreeMap<u64, LargeRequest>,
+    max_message_bytes: usize,
+    /// The aborts of streams that QUIC has not taken yet.
+    pub(super) aborts: Vec<Abort>,
+    /// Datagrams that applications want to send.
+    pub(crate) datagrams: VecDeque<Vec<u8>>,
+    /// The size of the largest datagram that fits into one packet on this network path.
+    pub(crate) max_datagram: usize,
+    /// The number of messages that the peer has refused, and that no `SendStream` counts any more. A
+    /// message moves here when its refusal is reported to the application, or its stream is removed.
+    /// `Outbox::unacknowledged` includes this number.
+    refused: u64,
+    /// True if each direction of a raw stream ends with an extra byte that the application does not see; see
+    /// [`Hello::marks_ends`](crate::wire::control::Hello::marks_ends).
+    pub(super) marks_ends: bool,
+    /// See [`Hello::aborts_in_band`](crate::wire::control::Hello::aborts_in_band).
+    pub(super) aborts_in_band: bool,
+    /// See [`Hello::takes_aborted_replies`](crate::wire::control::Hello::takes_aborted_replies).
+    pub(super) aborts_replies: bool,
+    /// The reference count of this `Arc` shows whether a finished raw stream has unacknowledged data.
+    /// The last buffer of each finished stream holds a clone. QUIC drops that buffer when the peer
+    /// acknowledges it.
+    ending: Arc<()>,
+    pub(super) send_buffer: SendBuffer,
+    /// The window of every stream while the peer throttles this node; see [`windows`](super::windows).
+    pub(super) throttled_window: Option<u64>,
+    shares: Shares,
+    /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
+    claims: Vec<Claim>,
+    /// The number of raw streams that applications of this node have opened and still use.
+    open_raws: usize,
+    /// True if the connection has ever had a raw stream.
+    pub(crate) had_raws: bool,
+    /// This node's requests that wait for a reply.
+    pub(crate) requests: Awaiting,
+    /// Counts the peer's requests that an *inline* handler has yet to answer. An inline handler runs on the thread that
+    /// has read the request.
+    pub(crate) answering: usize,
+    /// The ids of the peer's requests that this node has not answered yet. Requests for inline
+    /// handlers are not in this set; `answering` counts those.
+    pub(crate) asked: BTreeSet<u64>,
+    /// How many replies this node still expects from the peer, as last reported to the peer. `Some`
+    /// only if the peer is leaving the cluster. This node then sends it no new requests.
+    pub(crate) reported_unanswered: Option<usize>,
+    /// The number of replies that the peer still expects from this node. The peer reports this number while this node
+    /// is leaving the cluster. `None` if the peer has not reported it.
+    pub(crate) peer_awaits: Option<u64>,
+    /// Threads that wait for room to write plain bytes to a stream. Filling a slot wakes its thread.
+    pub(crate) writers: Vec<Arc<Slot<()>>>,
+    /// True if the outbox or the session's phase has changed. Threads that wait for such a change must then be woken.
+    pub(crate) has_changed: bool,
+    /// True if a stream may have room again, so that the threads in `writers` must try again.
+    pub(crate) has_room: bool,
+}
+
+impl Outbox {
+    pub(crate) fn new(is_dialer: bool, max_message_bytes: usize) -> Self {
+        Self {
+            is_dialer,
+            // The dialling node (the QUIC client) opens streams with even ids, and the other node with odd ids.
+            // Unidirectional ids have bit 1 set (RFC 9000 §2.1). The dialling node's bidirectional ids start at 4 here,
+            // because the control stream has the id 0.
+            next_uni: if is_dialer { 2 } else { 3 },
+            next_bidi: if is_dialer { 4 } else { 1 },
+            max_message_bytes,
+            max_datagram: MIN_ROOM_BYTES,
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if this node has opened the stream. Bit 0 of the id says so (RFC 9000 §2.1).
+    fn is_ours(&self, id: u64) -> bool {
+        (id & 1 == 0) == self.is_dialer
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&SendStream> {
+        self.streams.get(index(&self.streams, id).ok()?)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<SendStream> {
+        Some(self.streams.remove(index(&self.streams, id).ok()?))
+    }
+
+    /// Returns the stream `id`. If it is missing, adds it with an empty application name.
+    fn find_or_add(&mut self, id: u64, kind: StreamKind) -> &mut SendStream {
+        let at = index(&self.streams, id).unwrap_or_else(|_| {
+            if self.is_ours(id) {
+                self.add(SendStream::open(id, kind, &Arc::default()))
+            } else {
+                self.add(SendStream::answer(id, kind, &Arc::default()))
+            }
+        });
+        &mut self.streams[at]
+    }
+
+    /// Adds a stream, and returns its index.
+    fn add(&mut self, stream: SendStream) -> usize {
+        let (Ok(at) | Err(at)) = index(&self.streams, stream.id);
+        self.streams.insert(at, stream);
+        at
+    }
+
+    /// Queues a frame on the control stream.
+    pub(crate) fn push_control(&mut self, frame: Control) {
+        let stream = self.find_or_add(CONTROL, StreamKind::Control);
+        framing::encode_unit(&[], &frame.encode_to_vec(), |frame| stream.push(frame));
+    }
+
+    pub(super) fn control_bytes(&self) -> usize {
+        self.get(CONTROL).map_or(0, |control| control.queued_bytes)
+    }
+
+    /// Returns whether the connection must close, because the peer does not read its control frames.
+    pub(crate) fn is_flooded(&self) -> bool {
+        self.control_bytes() > MAX_CONTROL_QUEUED_BYTES
+    }
+
+    /// If the peer is leaving the cluster, tells it how many replies this node still expects. The peer
+    /// delays its leave until it has sent them, up to a time limit. Sends nothing if the number has not
+    /// changed.
+    pub(crate) fn report_unanswered(&mut self) {
+        let count = self.requests.len();
+        if self
+            .reported_unanswered
+            .is_some_and(|reported| reported != count)
+        {
+            self.reported_unanswered = Some(count);
+            let requests = count as u64;
+            self.push_control(Control::Unanswered(requests));
+        }
+    }
+
+    fn existing(&mut self, kind: StreamKind, app: &Arc<str>) -> Option<&mut SendStream> {
+        self.streams.iter_mut().find(|it| it.is_of(kind, app))
+    }
+
+    /// Returns the stream on which the application sends data of this kind. Creates the stream if there is
+    /// none.
+    fn app(&mut self, kind: StreamKind, app: &Arc<str>) -> &mut SendStream {
+        let known = self.streams.iter().position(|it| it.is_of(kind, app));
+        let at = known.unwrap_or_else(|| {
+            // Opens the stream even if that exceeds `MAX_APP_STREAMS`. `make_place` can fail to make
+            // room while a closed application still has busy streams.
+            self.make_place();
+            let id = take_id(&mut self.next_uni);
+            self.add(SendStream::open(id, kind, app))
+        });
+        &mut self.streams[at]
+    }
+
+    /// Makes room for one more application stream. If there are already `MAX_APP_STREAMS`, ends the oldest idle one.
+    /// Returns `false` if there is no room and no stream is idle.
+    #[cold]
+    fn make_place(&mut self) -> bool {
+        use StreamKind::{Messages, Replies, Requests};
+        let live: Vec<&mut SendStream> = self
+            .streams
+            .iter_mut()
+            .filter(|stream| {
+                let is_of_app = matches!(stream.kind, Messages | Requests | Replies);
+                is_of_app && !stream.fin && stream.stopped.is_none()
+            })
+            .collect();
+        if live.len() < MAX_APP_STREAMS {
+            return true;
+        }
+
+        let Some(idle) = live.into_iter().find(|stream| stream.is_settled()) else {
+            return false;
+        };
+
+        idle.fin = true;
+        true
+    }
+
+    /// Handles the peer's frame `Window`. The stream may have ended meanwhile.
+    pub(super) fn set_window(&mut self, window: &Window) {
+        if let Some(stream) = find(&mut self.streams, window.stream) {
+            stream.window_end = Some(window.end);
+        }
+    }
+
+    /// Stops sending on a message stream or a raw stream, because the peer wants no more data on it.
+    /// Drops the unsent bytes. Also aborts the stream, so that it no longer counts towards the peer's
+    /// limit for open streams. Does nothing for other kinds of streams.
+    #[cold]
+    pub(crate) fn refuse(&mut self, id: u64, code: u64) {
+        let Some(stream) = self.get(id) else {
+            return;
+        };
+        let may_be_refused = matches!(stream.kind, StreamKind::Messages | StreamKind::Raw);
+        if may_be_refused && stream.stopped.is_none() {
+            self.aborts.push(Abort::after_refusal(id, code));
+            self.stop(id, code);
+        }
+    }
+
+    /// Notes that the peer wants no more data on a stream. If this node has finished writing, removes the stream. If
+    /// not, keeps the stream, so that the next write returns an error.
+    #[cold]
+    fn stop(&mut self, id: u64, code: u64) {
+        let Some(stream) = find(&mut self.streams, id) else {
+            return;
+        };
+        stream.clear();
+        stream.confirm(1, Confirmation::Refused);
+        stream.confirm(u64::MAX, Confirmation::Dropped);
+        stream.stopped = Some(code);
+        self.has_room = true;
+        if stream.fin || stream.kind.is_single() {
+            self.remove(id);
+        } else {
+            self.forget_refused();
+        }
+    }
+
+    /// Queues a message, request or reply of an application. `request` is the id by which it can be withdrawn.
+    ///
+    /// Returns `false` if the stream's queue is full, or if the process has reached its memory limit for all send
+    /// queues. The caller must then try again. It is woken when this stream has room again, but not when another
+    /// connection frees memory. So the caller must also retry periodically.
+    pub(crate) fn offer(
+        &mut self,
+        kind: StreamKind,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        request: Option<u64>,
+    ) -> bool {
+        let bytes = unit.bytes();
+        if request.is_some() && bytes <= MAX_SMALL_BYTES {
+            self.send_buffer.note_small_call();
+        }
+        if self.goes_alone(kind, bytes) {
+            let fits = fits_process(bytes);
+            if fits {
+                self.push_alone(kind, app, unit, request);
+            }
+
+            return fits;
+        }
+        let stream = self.app(kind, app);
+        let has_room = stream.fits_process(bytes) && stream.has_room(bytes);
+        if has_room {
+            stream.push_unit(unit, request);
+        } else {
+            stream.is_awaited = true;
+        }
+        has_room
+    }
+
+    /// Returns whether a request or reply of this size gets its own stream. Only a large one does, and
+    /// only while the number and the total size of such streams stay within their limits.
+    fn goes_alone(&self, kind: StreamKind, unit_bytes: usize) -> bool {
+        if unit_bytes <= MAX_IN_LINE_BYTES {
+            return false;
+        }
+
+        let (count, bytes) = match kind {
+            StreamKind::Requests => {
+                let sizes = self.large.values().map(|request| request.bytes);
+                (self.large.len(), sizes.sum::<usize>())
+            }
+            StreamKind::Replies => {
+                let replies = self
+                    .streams
+                    .iter()
+                    .filter(|it| it.kind == StreamKind::LargeReply);
+                let sizes = replies.clone().map(|stream| stream.unit_bytes);
+                (replies.count(), sizes.sum())
+            }
+            _ => return false,
+        };
+        count == 0 || (count < MAX_LARGE_STREAMS && bytes + unit_bytes <= self.max_message_bytes)
+    }
+
+    #[cold]
+    fn push_alone(
+        &mut self,
+        kind: StreamKind,
+        app: &Arc<str>,
+        unit: &Unit<'_>,
+        request: Option<u64>,
+    ) {
+        let id = take_id(&mut self.next_uni);
+        let kind = if let (StreamKind::Requests, Some(request)) = (kind, request) {
+            self.large.insert(
+                request,
+                LargeRequest {
+                    stream: id,
+                    bytes: unit.bytes(),
+                },
+            );
+            StreamKind::LargeRequest
+        } else {
+            StreamKind::LargeReply
+        };
+
+        let mut stream = SendStream::open(id, kind, app);
+        stream.unit_bytes = unit.bytes();
+        stream.unit_id = request;
+        stream.push_unit(unit, request);
+        stream.fin = true;
+        self.add(stream);
+    }
+
+    /// Removes a request whose reply has arrived. Returns the caller that waits for the reply.
+    pub(crate) fn answered(&mut self, request: u64) -> Option<Awaited> {
+        if !self.large.is_empty() {
+            self.large.remove(&request);
+        }
+        self.requests.remove(request)
+    }
+
+    /// Starts a sync. Queues this node's `frames` on a new stream, and returns the id of the stream.
+    #[cold]
+    pub(crate) fn start_sync(&mut self, frames: &[Vec<u8>]) -> u64 {
+        let id = take_id(&mut self.next_bidi);
+        self.finish_sync(id, frames);
+        id
+    }
+
+    /// Queues `frames` on the sync stream `id`, and ends this node's direction of the stream after them.
+    #[cold]
+    pub(crate) fn finish_sync(&mut self, id: u64, frames: &[Vec<u8>]) {
+        let stream = self.find_or_add(id, StreamKind::Sync);
+        for frame in frames {
+            framing::encode_unit(&[], frame, |frame| stream.push(frame));
+        }
+        stream.fin = true;
+    }
+
+    /// Returns the ids of the sync streams on which this node sends.
+    pub(crate) fn syncs(&self) -> impl Iterator<Item = u64> + '_ {
+        self.streams
+            .iter()
+            .filter(|stream| stream.kind == StreamKind::Sync)
+            .map(|stream| stream.id)
+    }
+
+    /// Aborts this node's direction of a raw stream, or of a large request or reply. Drops the bytes that wait.
+    pub(crate) fn abort(&mut self, id: u64, code: u64) {
+        // If the peer has refused the stream, `refuse` has already aborted it.
+        if let Some(stream) = self.remove(id)
+            && stream.stopped.is_none()
+        {
+            self.aborts.push(Abort::of(&stream, code));
+        }
+        self.has_room = true;
+    }
+
+    /// Returns true if nothing is left to send on the stream `id`. This includes a stream that is gone,
+    /// or that the peer has stopped.
+    pub(crate) fn is_written(&self, id: u64) -> bool {
+        self.get(id)
+            .is_none_or(|stream| stream.is_empty() || stream.stopped.is_some())
+    }
+
+    /// Returns whether anything waits to be sent.
+    pub(crate) fn has_work(&self) -> bool {
+        self.streams.iter().any(SendStream::has_work)
+            || !self.aborts.is_empty()
+            || !self.datagrams.is_empty()
+    }
+
+    /// Queues a datagram of an application. Returns `false` if the queue is full.
+    pub(crate) fn push_datagram(&mut self, datagram: Vec<u8>) -> bool {
+        let has_room = self.datagrams.len() < DATAGRAM_QUEUE;
+        if has_room {
+            self.datagrams.push_back(datagram);
+        }
+        has_room
+    }
+
+    /// Returns true if no data waits to be sent and the peer has acknowledged all messages. Ignores raw
+    /// streams, and the node's own streams: control and syncs.
+    pub(crate) fn is_written_out(&self) -> bool {
+        use StreamKind::{Control, Raw, Sync};
+        self.streams
+            .iter()
+            .filter(|it| !matches!(it.kind, Raw | Control | Sync))
+            .all(SendStream::is_settled)
+    }
+
+    /// Returns true if the outbox holds no data of this `kind` for `app`. For messages, the peer must also have
+    /// acknowledged them all.
+    pub(crate) fn has_written_out(&mut self, kind: StreamKind, app: &Arc<str>) -> bool {
+        self.existing(kind, app)
+            .is_none_or(|stream| stream.is_settled())
+    }
+
+    /// Returns true if all requests in both directions have been answered. Of this node's requests,
+    /// only those with an id below `next` count.
+    pub(crate) fn has_answered(&self, next: u64) -> bool {
+        self.requests.iter().all(|it| it.id >= next)
+            && self.answering == 0
+            && self.asked.is_empty()
+            && self.peer_awaits.is_none_or(|replies| replies == 0)
+    }
+
+    /// Drops all waiting data. Returns the requests that wait for a reply.
+    #[cold]
+    pub(crate) fn close(&mut self) -> Vec<Awaited> {
+        self.has_room = true;
+        // Drops the waiting data now, because it counts towards the memory limit of the process.
+        self.streams = Vec::new();
+        self.send_buffer.close();
+        self.large.clear();
+        self.aborts.clear();
+        self.datagrams.clear();
+        self.refused = 0;
+        self.requests.take_all()
+    }
+}
+
+/// Returns the stream `id`. This is not a method of [`Outbox`], because callers use other fields of
+/// the outbox while they borrow the stream.
+fn find(streams: &mut [SendStream], id: u64) -> Option<&mut SendStream> {
+    streams.get_mut(index(streams, id).ok()?)
+}
+
+fn index(streams: &[SendStream], id: u64) -> Result<usize, usize> {
+    streams.binary_search_by_key(&id, |it| it.id)
+}
+
+/// Returns the id for a new stream, and advances `next`. The ids of one type differ by 4 (RFC 9000 §2.1).
+fn take_id(next: &mut u64) -> u64 {
+    let id = *next;
+    *next += 4;
+    id
+}

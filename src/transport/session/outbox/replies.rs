@@ -1,0 +1,106 @@
+//! Limits the replies that wait for a peer that reads slowly.
+//!
+//! Above [`MAX_QUEUED_BYTES`] of an application's replies, this node neither reads nor starts further requests of the
+//! peer for that application. The send queue has extra room for the replies to those that are running.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::Outbox;
+use crate::{
+    delivery::request_queue::Pause,
+    transport::session::send_stream::{MAX_QUEUED_BYTES, Unit, fits_process},
+    wire::framing::StreamKind,
+};
+
+/// If the replies to running requests alone fill the send queue, a handler thread waits for room. But if the peer has
+/// accepted no replies for this long, the thread sends an error instead. The thread can then handle the requests of other peers.
+const STUCK_AFTER: Duration = Duration::from_secs(2);
+
+impl Outbox {
+    /// Queues a short reply that the node itself has written, for example an error. Ignores the limit for
+    /// waiting bytes.
+    pub(crate) fn push_reply(&mut self, app: &Arc<str>, unit: &Unit<'_>) {
+        self.app(StreamKind::Replies, app).push_unit(unit, None);
+    }
+
+    /// Returns true if the send queue has room for more replies of `app`. While it has none, this node
+    /// must not read more requests for `app`.
+    pub(crate) fn takes_replies(&mut self, app: &Arc<str>) -> bool {
+        let Some(stream) = self.existing(StreamKind::Replies, app) else {
+            return true;
+        };
+        let has_room = stream.queued_bytes <= MAX_QUEUED_BYTES && stream.fits_process(0);
+        if !has_room {
+            stream.is_awaited = true;
+        }
+        has_room
+    }
+
+    /// If too many replies of `app` wait, calls `pause`, and keeps the result until they have left.
+    pub(crate) fn pause_if_congested(
+        &mut self,
+        app: &Arc<str>,
+        pause: impl FnOnce() -> Option<Pause>,
+    ) {
+        if let Some(stream) = self.existing(StreamKind::Replies, app)
+            && stream.queued_bytes > MAX_QUEUED_BYTES
+            && stream.pause.is_none()
+        {
+            stream.pause = pause();
+        }
+    }
+
+    /// Returns whether a handler thread may keep waiting to queue its reply. The thread must give up if the peer has
+    /// accepted no replies for [`STUCK_AFTER`].
+    #[cold]
+    pub(crate) fn may_wait_for_room(&mut self, app: &Arc<str>, now: Instant) -> bool {
+        let stream = self.app(StreamKind::Replies, app);
+        // `STUCK_AFTER` applies only if this stream's own queue is full. If the reply waits only because the process is
+        // at its memory limit, the peer is not to blame.
+        stream.queued_bytes <= MAX_QUEUED_BYTES
+            || now < *stream.stuck_since.get_or_insert(now) + STUCK_AFTER
+    }
+
+    /// Returns whether the send queue has room for a `NoHandler` reply, which tells the peer that this
+    /// node has no handler for `app`.
+    ///
+    /// Even if the process is at its memory limit, the queue may hold 1/16 of `MAX_QUEUED_BYTES`. So
+    /// this peer still gets an answer when other peers have used up the memory.
+    #[cold]
+    pub(crate) fn has_room_for_no_handler(&mut self, app: &Arc<str>, bytes: usize) -> bool {
+        let max = if fits_process(bytes) {
+            MAX_QUEUED_BYTES
+        } else {
+            MAX_QUEUED_BYTES / 16
+        };
+        match self.existing(StreamKind::Replies, app) {
+            Some(stream) => stream.queued_bytes + bytes <= max,
+            None => self.make_place(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::disallowed_methods, reason = "some time is as good as another")]
+
+    use super::*;
+
+    #[test]
+    fn a_peer_that_takes_no_replies_is_waited_for_once_and_one_that_others_crowd_out_always() {
+        let app: Arc<str> = "app".into();
+        let mut outbox = Outbox::new(true, 16 << 20);
+        assert!(outbox.takes_replies(&app) && outbox.is_written_out());
+        let now = Instant::now();
+        let later = now + STUCK_AFTER;
+        assert!([now, later].map(|at| outbox.may_wait_for_room(&app, at)) == [true; 2]);
+        let reply = [7; 60_000];
+        let unit = Unit::new(&[], &reply);
+        while outbox.offer(StreamKind::Replies, &app, &unit, None) {}
+        assert!(!outbox.takes_replies(&app));
+        assert!([now, later].map(|at| outbox.may_wait_for_room(&app, at)) == [true, false]);
+    }
+}

@@ -1,0 +1,186 @@
+//! Moves the waiting data to QUIC, in the order that [`Shares`](crate::schedule::Shares) decides.
+
+use super::{Outbox, PRIORITY, find};
+use crate::{
+    schedule::{Claim, Flow},
+    transport::{
+        quic::Quic,
+        session::send_stream::{MAX_QUEUED_BYTES, MAX_SMALL_BYTES},
+    },
+    wire::framing::StreamKind,
+};
+
+/// If a stream's send queue is full, a sending thread waits. The thread is woken when this many bytes of the queue are
+/// free. Waking it for less room would waste time.
+const ROOM_WORTH_WAKING_FOR: usize = MAX_QUEUED_BYTES / 4;
+
+/// Describes the data that [`Outbox::write`] has given to QUIC.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Written {
+    /// The number of bytes that QUIC has taken.
+    pub(crate) bytes: usize,
+    /// The number of datagrams and chunks of stream data that QUIC has taken.
+    pub(crate) pieces: usize,
+    /// True if some of the data came from an application.
+    pub(crate) has_app_data: bool,
+    /// The number of datagrams that were dropped because they no longer fit into a packet on this
+    /// network path.
+    pub(crate) lost_datagrams: u64,
+}
+
+impl Outbox {
+    /// Gives QUIC as many bytes as QUIC accepts.
+    ///
+    /// Drops datagrams that do not fit into a packet on this network path.
+    pub(crate) fn write(&mut self, quic: &mut Quic) -> Written {
+        let mut written = Written::default();
+        if !self.aborts.is_empty() {
+            self.write_aborts(quic, &mut written);
+        }
+
+        while let Some(datagram) = self.datagrams.pop_front() {
+            if quic.is_dgram_send_queue_full() {
+                self.datagrams.push_front(datagram);
+                break;
+            }
+
+            written.pieces += 1;
+            written.bytes += datagram.len();
+            written.has_app_data = true;
+            if datagram.len() > self.max_datagram || quic.dgram_send_buf(datagram).is_err() {
+                // The datagram no longer fits into a packet on this network path.
+                written.lost_datagrams += 1;
+            }
+        }
+
+        self.send_buffer.resize(quic);
+        self.write_streams(quic, &mut written);
+        written
+    }
+
+    fn write_streams(&mut self, quic: &mut Quic, written: &mut Written) {
+        let mut busy = self
+            .streams
+            .iter()
+            .filter(|it| it.has_work())
+            .map(|it| Claim {
+                flow: it.flow,
+                stream: it.id,
+            });
+        let Some(first) = busy.next() else {
+            return;
+        };
+        let Some(second) = busy.next() else {
+            // A stream that sends alone takes nothing from the others.
+            while self.write_frame(quic, first.stream, written) {}
+            return;
+        };
+
+        self.claims.extend([first, second].into_iter().chain(busy));
+        self.shares.sort(&mut self.claims);
+        while let Some(claim) = self.claims.pop() {
+            let before = written.bytes;
+            if self.write_frame(quic, claim.stream, written) {
+                self.claims.push(claim);
+            }
+
+            if written.bytes > before {
+                self.shares.charge(claim, written.bytes - before);
+                self.shares.sort(&mut self.claims);
+            }
+        }
+    }
+
+    /// Gives QUIC at most one piece of a stream's data. Returns `true` if QUIC might take more data in another call.
+    fn write_frame(&mut self, quic: &mut Quic, id: u64, written: &mut Written) -> bool {
+        let Some(stream) = find(&mut self.streams, id).filter(|s| s.has_work()) else {
+            return false;
+        };
+        if !stream.opened {
+            // This call opens the stream. It fails if the peer does not allow another stream now. Then the
+            // stream must wait.
+            if quic.stream_priority(id, PRIORITY, true).is_err() {
+                return false;
+            }
+
+            stream.opened = true;
+        }
+        // `stream_send_zc` below consumes the data even if it returns an error. So this code first checks how many
+        // bytes QUIC accepts.
+        let mut capacity = match quic.stream_capacity(id) {
+            Ok(capacity) => capacity,
+            Err(quiche::Error::StreamStopped(code)) => {
+                self.stop(id, code);
+                return true;
+            }
+            // The peer has refused the stream and ended its own direction. So the stream no longer exists.
+            Err(quiche::Error::InvalidStreamState(_)) => {
+                self.stop(id, 0);
+                return true;
+            }
+            // Any other error means that the connection has ended. The QUIC library remembers the reason.
+            Err(_) => return false,
+        };
+
+        // Small amounts and urgent streams skip the limit of the send buffer, so that they do not wait for a bulk transfer.
+        let is_control = stream.kind == StreamKind::Control;
+        let is_bulk = stream.queued_bytes > MAX_SMALL_BYTES && stream.flow != Flow::Urgent;
+        if is_bulk && self.send_buffer.is_full() {
+            return false;
+        }
+        if !is_control && let Some(window) = self.throttled_window {
+            capacity = capacity.min(stream.room_in(window));
+        }
+
+        let mut piece = stream
+            .queue
+            .pop_front()
+            .unwrap_or_else(|| stream.take_tail());
+        if piece.len() > capacity {
+            stream.queue.push_front(piece.split_off(capacity));
+        }
+        if piece.is_empty() && !stream.is_empty() {
+            return false;
+        }
+
+        let bytes = piece.len();
+        let fin = stream.fin && stream.is_empty();
+        if is_bulk {
+            piece = self.send_buffer.count(piece);
+        }
+
+        match quic.stream_send_zc(id, piece, fin) {
+            Ok((taken, _)) => debug_assert_eq!(taken, bytes, "QUIC has room for the piece"),
+            // The piece fits into the stream's `capacity`, so an error means that the connection has ended.
+            Err(_) => {
+                stream.taken(bytes);
+                return false;
+            }
+        }
+
+        stream.wrote(bytes);
+        written.pieces += 1;
+        written.bytes += bytes;
+        if !matches!(stream.kind, StreamKind::Control | StreamKind::Sync) {
+            written.has_app_data = true;
+        }
+
+        // Waiting threads must be woken in two cases: the stream's queue is now empty, or a thread waits to write and
+        // the queue has enough room again.
+        let is_done = fin || stream.is_empty();
+        let has_room = stream.queued_bytes + ROOM_WORTH_WAKING_FOR <= MAX_QUEUED_BYTES;
+        if is_done || (stream.is_awaited && has_room) {
+            if stream.is_awaited {
+                stream.is_awaited = false;
+                self.has_room = true;
+            }
+
+            self.has_changed = true;
+        }
+        let has_more = !stream.is_empty();
+        if fin {
+            self.remove(id);
+        }
+        has_more
+    }
+}
