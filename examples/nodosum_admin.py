@@ -153,7 +153,9 @@ class Node:
         The handler returns bytes, at most 16 MiB. If it returns anything else or raises an
         exception, the sender gets an error. A call whose sender has given up is skipped.
         """
-        register = {"command": "register", "app": app, "accept": ["requests", "queries"]}
+        accept = ["requests", "queries"]
+        # Further requests wait in the node, which protects them from overload.
+        register = {"command": "register", "app": app, "accept": accept, "parallel": 1}
         outage = _Outage()
         while True:
             try:

@@ -1,10 +1,12 @@
 //! `nodosum answer` runs a command for each request and query of one name, and replies with its output.
 //!
-//! Calls wait here for their turn, not in the socket. So a call whose sender gives up meanwhile is never run. The
-//! node's inbox bounds their number. A run that has begun goes on without its sender, because half a deployment is
+//! Requests wait for their turn in the node, which protects them from overload. Queries wait here, and so does a request
+//! whose place is still taken. A call whose sender gives up meanwhile is never run.
+//!
+//! A run that has begun goes on without its sender, because half a deployment is
 //! worse than one that nobody waits for.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, num::NonZeroU16};
 
 use super::{
     child::{Job, Kind, Origin, Outcome, Output, Program},
@@ -33,6 +35,10 @@ pub(super) fn run(args: &Answer) -> Result<Exit, Failure> {
             app: args.app.name().to_owned(),
             // Messages would otherwise fill the inbox, and nobody would learn of them.
             accept: [Traffic::Requests, Traffic::Queries, Traffic::Messages].into(),
+            parallel: match args.when_busy {
+                WhenBusy::Wait => NonZeroU16::new(args.parallel),
+                WhenBusy::Refuse => None,
+            },
             senders: senders(&args.senders)?,
         }),
         program: Program {

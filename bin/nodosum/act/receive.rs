@@ -49,6 +49,7 @@ pub(super) fn run(args: &Receive) -> Result<Exit, Failure> {
     let request = Command::Register(Registration {
         app: args.app.name().to_owned(),
         accept: [Traffic::Messages].into(),
+        parallel: None,
         senders: senders(&args.senders)?,
     });
     let mut events = for_each(&args.read.admin, request, &args.each, Reading::WhileRoom)?;

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! One thread writes to the client, and another reads its replies. Only these two ever wait for the client, and they
-//! wait as long as it takes. A message keeps its room in the inbox until it is written, and a request until it is
-//! answered. So a slow client fills its own inbox, and that makes its senders wait.
+//! wait as long as it takes. A message keeps its room in the inbox until it is written, and a request its place
+//! until it is answered. So a slow client fills its own inbox, and that makes its senders wait.
 //!
 //! Unregistering closes the sources of the writer. The writer delivers what is left in them, and then says why it ends.
 
@@ -127,7 +127,7 @@ fn refusal(error: RegisterError) -> Failure {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "each request in the channel takes up room in the inbox"
+    reason = "the node limits the requests that have no reply"
 )]
 fn try_register(
     node: &Node,
@@ -161,6 +161,9 @@ fn try_register(
         if accepts(Traffic::Requests) {
             let (sender, receiver) = unbounded();
             sources.requests = receiver;
+            if let Some(parallel) = wanted.parallel {
+                app.limit_concurrency(parallel.get().into());
+            }
             app.on_request_later(1, move |request, responder| {
                 // If the client is gone, dropping the responder tells the requester.
                 let _ = sender.send((request, responder));

@@ -20,6 +20,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, BufRead, ErrorKind, Read},
+    num::NonZeroU16,
     time::Duration,
 };
 
@@ -193,6 +194,9 @@ pub(crate) struct Survey {
 pub(crate) struct Registration {
     pub(crate) app: String,
     pub(crate) accept: BTreeSet<Traffic>,
+    /// How many requests the client works on at once. The others wait in the node, which protects them from overload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parallel: Option<NonZeroU16>,
     #[serde(flatten)]
     pub(crate) senders: Senders,
 }

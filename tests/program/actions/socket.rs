@@ -210,6 +210,31 @@ fn an_application_is_told_of_cancelled_calls_and_may_reply_in_any_order() {
 }
 
 #[test]
+fn requests_beyond_what_a_client_does_in_parallel_wait_in_the_node() {
+    let site = Site::new(crate::PROGRAM, "socket-parallel");
+    let [_n1] = cluster(&site, ["n1"]);
+    let register =
+        json!({"command": "register", "app": "job", "accept": ["requests"], "parallel": 1});
+    let mut worker = Socket::ask(&site, register, "");
+    assert_eq!(worker.reply()["reply"], "done");
+    let ask = |payload, seconds: f64| {
+        let request =
+            json!({"command": "request", "to": "n1", "app": "job", "timeout_seconds": seconds});
+        Socket::ask(&site, request, payload)
+    };
+
+    let _first = ask("1", 600.0);
+    let id = worker.reply()["id"].clone();
+    assert_eq!(worker.payload(1), "1");
+    assert_eq!(ask("2", 0.5).reply()["reply"], "error");
+
+    let _third = ask("3", 600.0);
+    worker.send(&format!("{}\n", json!({"command": "reply", "id": id})));
+    assert_eq!(worker.reply()["reply"], "request");
+    assert_eq!(worker.payload(1), "3");
+}
+
+#[test]
 fn nonsense_from_a_client_is_an_error_and_frees_what_it_had() {
     let site = Site::new(crate::PROGRAM, "socket-nonsense");
     let [n1] = cluster(&site, ["n1"]);
