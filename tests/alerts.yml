@@ -109,6 +109,14 @@ tests:
         exp_samples: [{labels: '{alertname="NodosumInboxFull", instance="n1"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'nodosum_overloaded{job="nodosum",instance="n1",app="a"}', values: '1x60'}
+      - {series: 'nodosum_overloaded{job="nodosum",instance="n2",app="a"}', values: '0x8 1 1 0x50'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertname="NodosumOverloaded", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="NodosumOverloaded", instance="n1"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n1",app="a",reason="inbox_full"}', values: '0+1x60'}
       - {series: 'nodosum_messages_dropped_total{job="nodosum",instance="n2",app="a",reason="inbox_full"}', values: '1x60'}
     promql_expr_test:

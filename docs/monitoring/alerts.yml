@@ -132,8 +132,17 @@ groups:
           summary: "{{ $labels.instance }}: {{ $labels.queue }} is nearly full"
           description: "Its application is slower than its senders, so they get backpressure."
 
+      - alert: NodosumOverloaded
+        expr: max_over_time(nodosum_overloaded[1m]) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $labels.app }} gets more requests than it can answer in time"
+          description: "If nodosum_request_handler_seconds has risen or stopped counting, its handlers are slow or hang. Otherwise, add handlers or replicas."
+
       - alert: NodosumNotDelivered
-        expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total[10m])) > 0
+        expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total{reason!~"overloaded|stopping"}[10m])) > 0
         labels:
           severity: info
         annotations:

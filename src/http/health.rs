@@ -287,6 +287,10 @@ impl Page<'_> {
                     all.push((Warning, format!("Application {app}: {text}.")));
                 }
             }
+            if inbox.is_overloaded {
+                let text = "it is overloaded, and requests wait too long to be answered";
+                all.push((Warning, format!("Application {app}: {text}.")));
+            }
             if of.handler_panics > 0 {
                 let times = plural(of.handler_panics, "time");
                 let text = format!("a handler panicked, {times} so far; the log has each");

@@ -396,6 +396,7 @@ fn applications(out: &mut Encoder, stats: &Stats) {
     .each("app", &apps, |app| app.in_flight);
     out.counter("nodosum_handler_panics", "Panics of handlers")
         .each("app", &apps, |app| app.handler_panics);
+    load(out, &apps);
 
     // Messages to unknown applications count as dropped under the name `OTHERS`. The output shows
     // these counters even if they are 0. Otherwise, an alert on an increase would miss the first drop.
@@ -422,6 +423,45 @@ fn applications(out: &mut Encoder, stats: &Stats) {
         for (outcome, durations) in &app.requests {
             requests.durations(&[("app", name), ("outcome", &outcome.as_str())], durations);
         }
+    }
+}
+
+fn load(out: &mut Encoder, apps: &[(&str, &AppStats)]) {
+    out.counter(
+        "nodosum_requests_refused",
+        "Received requests that did not run, for lack of time",
+    )
+    .each("app", apps, |app| app.requests_refused());
+    out.gauge(
+        "nodosum_requests_running",
+        "Received requests that handlers are answering",
+    )
+    .each("app", apps, |app| {
+        app.inbox.unwrap_or_default().running_requests
+    });
+    out.gauge(
+        "nodosum_overloaded",
+        "1 while requests wait until they expire or are refused, and for 10 s more",
+    )
+    .each("app", apps, |app| {
+        u8::from(app.inbox.unwrap_or_default().is_overloaded)
+    });
+
+    // A histogram has 21 lines, so an application that answers nothing gets none.
+    let mut queued = out.histogram(
+        "nodosum_request_queue_seconds",
+        "Time that answered requests have waited for a handler",
+    );
+    for (name, app) in apps.iter().filter(|(_, app)| app.queue_times.count() > 0) {
+        queued.durations(&[("app", name)], &app.queue_times);
+    }
+
+    let mut handled = out.histogram(
+        "nodosum_request_handler_seconds",
+        "Time from the start of a handler to its reply",
+    );
+    for (name, app) in apps.iter().filter(|(_, app)| app.handler_times.count() > 0) {
+        handled.durations(&[("app", name)], &app.handler_times);
     }
 }
 
@@ -460,7 +500,7 @@ fn queues(out: &mut Encoder, stats: &Stats) {
     .by("queue", capacities);
     out.gauge(
         "nodosum_queue_bytes",
-        "Bytes in a queue, including those that the application has taken but not dropped",
+        "Bytes in a queue, including messages that the application has taken but not dropped",
     )
     .by("queue", bytes);
     out.gauge(

@@ -241,7 +241,9 @@ impl Page<'_> {
             Number("in"),
             Text("Inbox"),
             Number("Requests in"),
-            Number("out"),
+            Number("Queue p99 ≤"),
+            Number("Handler p99 ≤"),
+            Number("Requests out"),
             Number("In flight"),
             Number("p50 ≤"),
             Number("p99 ≤"),
@@ -321,6 +323,8 @@ impl Page<'_> {
         let before = self.before.apps.get(app).cloned().unwrap_or_default();
         let since = |now: u64, then: u64| self.per_second(now.saturating_sub(then));
         let requests = all_requests([of]).since(&all_requests([&before]));
+        let queued = of.queue_times.since(&before.queue_times);
+        let handled = of.handler_times.since(&before.handler_times);
         let failed = of
             .requests
             .iter()
@@ -353,6 +357,8 @@ impl Page<'_> {
             td class="n" data-l="Requests in" {
                 (since(of.requests_received, before.requests_received))
             }
+            td class="n" data-l="Queue p99 ≤" { (maybe(queued.quantile(0.99))) }
+            td class="n" data-l="Handler p99 ≤" { (maybe(handled.quantile(0.99))) }
             td class="n" data-l="Requests out" { (self.per_second(requests.count())) }
             td class="n" data-l="In flight" { (of.in_flight) }
             td class="n" data-l="p50 ≤" { (maybe(requests.quantile(0.5))) }

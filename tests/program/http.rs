@@ -671,6 +671,7 @@ fn every_metric_has_samples_and_promtool_and_the_dashboard_agree() {
     );
     assert_eq!(all["nodosum_messages_sent_total{app=\"chat\"}"], 50.0);
     assert_eq!(all["nodosum_messages_received_total{app=\"chat\"}"], 50.0);
+    assert_eq!(all["nodosum_overloaded{app=\"chat\"}"], 0.0);
     assert_eq!(all["nodosum_quic_peer_up{peer=\"n2\"}"], 1.0);
     assert_eq!(all["nodosum_quic_peer_up{peer=\"n4\"}"], 0.0);
     assert_eq!(all["nodosum_members{state=\"dead\"}"], 1.0);
