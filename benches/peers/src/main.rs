@@ -10,6 +10,7 @@
 mod certificates;
 mod cost;
 mod loopback;
+mod nats;
 mod options;
 mod outcome;
 mod paths;

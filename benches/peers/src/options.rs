@@ -31,6 +31,15 @@ pub(crate) trait Choice: Copy + 'static {
     }
 }
 
+/// If nothing is chosen, returns all.
+pub(crate) fn in_standard_order<C: Choice + PartialEq>(chosen: &[C]) -> Vec<C> {
+    C::ALL
+        .iter()
+        .filter(|choice| chosen.is_empty() || chosen.contains(choice))
+        .copied()
+        .collect()
+}
+
 /// An option, and the word after it.
 pub(crate) struct Argument<'a> {
     pub(crate) option: &'a str,

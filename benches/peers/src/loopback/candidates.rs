@@ -8,7 +8,7 @@ use super::{
     Job, measure::Control, with_nats, with_nodosum, with_quiche, with_quinn, with_tcp_tls,
     with_udp, workloads::Work,
 };
-use crate::{Result, options::Choice, outcome::Outcome};
+use crate::{Result, nats, options::Choice, outcome::Outcome};
 
 /// The error of a client that gets work for which [`Candidate::why_unsupported`] has a reason.
 pub(super) const UNSUPPORTED: &str = "this candidate cannot do this work";
@@ -82,7 +82,7 @@ impl Candidate {
             (Self::NodosumThreads, PingPong { .. } | Callers { .. } | Pipelined { .. }) => None,
             (Self::NodosumThreads, _) => Some("it takes part only in requests on one connection"),
 
-            (Self::Nats, Callers { .. } | Messages) if with_nats::version().is_some() => None,
+            (Self::Nats, Callers { .. } | Messages) if nats::version().is_some() => None,
             (Self::Nats, Callers { .. } | Messages) => Some("nats-server is not installed"),
             (Self::Nats, _) => Some("it takes part only in callers_* and messages_64"),
             (_, Callers { .. } | Messages) => Some("it has no requests or messages of its own"),

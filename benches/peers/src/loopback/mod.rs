@@ -33,7 +33,7 @@ pub(crate) use self::{
 use crate::{
     Result,
     certificates::Certificates,
-    options::{Argument, Choice, Options, run_command},
+    options::{Argument, Choice, Options, in_standard_order, run_command},
     outcome::{record, report_to_parent},
     process::{CLIENT, SERVE},
     progress::Progress,
@@ -162,13 +162,4 @@ impl Benchmark {
             candidates: results,
         }
     }
-}
-
-/// If nothing is chosen, returns all.
-fn in_standard_order<C: Choice + PartialEq>(chosen: &[C]) -> Vec<C> {
-    C::ALL
-        .iter()
-        .filter(|choice| chosen.is_empty() || chosen.contains(choice))
-        .copied()
-        .collect()
 }

@@ -19,11 +19,10 @@ use nix::{
 use super::{
     candidates::{self, Candidate},
     measure::{Control, serve_control},
-    with_nats,
     workloads::{Work, Workload},
 };
 use crate::{
-    Result,
+    Result, nats,
     options::Choice as _,
     outcome::Outcome,
     process::{CLIENT, Process, RUN_TIMEOUT, SERVE},
@@ -108,7 +107,7 @@ pub(crate) fn run_observed(job: &Job, observer: Observer<'_>) -> Result<Outcome>
 fn run_processes(job: &Job, observer: Option<Observer<'_>>) -> Result<Outcome> {
     let deadline = Instant::now() + RUN_TIMEOUT + job.warm_up() + job.duration;
     let _broker = match job.candidate {
-        Candidate::Nats => Some(with_nats::start_broker(&job.dir, deadline)?),
+        Candidate::Nats => Some(nats::start_broker(&job.dir, deadline)?),
         _ => None,
     };
 
