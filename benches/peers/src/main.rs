@@ -2,6 +2,7 @@
 //! workloads and the settings of each candidate.
 //!
 //! - [`loopback`] is `./run bench peers`, and [`cost`] counts the instructions and system calls of its requests.
+//! - [`load`] is `./run bench load`, which offers a service more requests than it can answer.
 //! - [`paths`] is `./run bench paths`, between two network namespaces.
 //!
 //! For each run, this program starts itself twice: as the server and as the client of one candidate. The candidates
@@ -9,6 +10,7 @@
 
 mod certificates;
 mod cost;
+mod load;
 mod loopback;
 mod nats;
 mod options;
@@ -29,6 +31,7 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.split_first() {
         Some((command, [])) if command == "cost" => options::exit_code(cost::check()),
+        Some((command, rest)) if command == "load" => load::main(rest),
         Some((command, rest)) if command == "paths" => paths::main(rest),
         _ => loopback::main(&words),
     }

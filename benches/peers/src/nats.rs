@@ -76,7 +76,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to the broker, and subscribes to `subject`.
+    /// Connects to the broker, and subscribes to `subject`, which the name of a queue group may follow.
     pub(crate) fn open(dir: &Path, subject: &str, read_timeout: Option<Duration>) -> Result<Self> {
         let tcp = TcpStream::connect(fs::read_to_string(dir.join(ADDRESS_FILE))?)?;
         tcp.set_nodelay(true)?;

@@ -1,6 +1,9 @@
-//! What the command lines of `peers` and `paths` have in common.
+//! What the command lines of `peers`, `load` and `paths` have in common.
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    fmt::Display, ops::RangeInclusive, path::PathBuf, process::ExitCode, str::FromStr,
+    time::Duration,
+};
 
 use kit::report::Format;
 
@@ -59,6 +62,19 @@ impl<'a> Argument<'a> {
         C::named(self.value()?)
     }
 
+    pub(crate) fn number<N: FromStr + PartialOrd + Display>(
+        &self,
+        range: RangeInclusive<N>,
+    ) -> Result<N> {
+        if let Ok(number) = self.value()?.parse::<N>()
+            && range.contains(&number)
+        {
+            return Ok(number);
+        }
+        let (min, max) = range.into_inner();
+        Err(format!("{} wants a number from {min} to {max}", self.option).into())
+    }
+
     fn value(&self) -> Result<&'a str> {
         self.value
             .ok_or_else(|| format!("{} wants a value", self.option).into())
@@ -85,27 +101,13 @@ impl Options {
 
     pub(crate) fn set(&mut self, argument: &Argument<'_>) -> Result<()> {
         match argument.option {
-            "--runs" => self.runs = parse_runs(argument.value()?)?,
-            "--seconds" => self.duration = parse_seconds(argument.value()?)?,
+            "--runs" => self.runs = argument.number(1..=1_000)?,
+            "--seconds" => self.duration = Duration::from_secs_f64(argument.number(0.2..=600.0)?),
             "-o" => self.format = argument.value()?.parse()?,
             "--svg" => self.svg = Some(argument.value()?.into()),
             other => return Err(format!("unknown argument {other:?}").into()),
         }
         Ok(())
-    }
-}
-
-fn parse_runs(text: &str) -> Result<usize> {
-    match text.parse() {
-        Ok(runs @ 1..=1_000) => Ok(runs),
-        _ => Err("--runs wants a number from 1 to 1000".into()),
-    }
-}
-
-fn parse_seconds(text: &str) -> Result<Duration> {
-    match text.parse() {
-        Ok(seconds @ 0.2..=600.0) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("--seconds wants a number from 0.2 to 600".into()),
     }
 }
 

@@ -43,8 +43,12 @@ impl Process {
         })
     }
 
+    pub(crate) fn has_exited(&mut self) -> io::Result<bool> {
+        Ok(self.0.try_wait()?.is_some())
+    }
+
     pub(crate) fn wait(&mut self, deadline: Instant) -> Result<()> {
-        while self.0.try_wait()?.is_none() {
+        while !self.has_exited()? {
             if Instant::now() > deadline {
                 return Err("a process did not exit".into());
             }

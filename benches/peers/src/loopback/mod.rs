@@ -51,6 +51,7 @@ usage: ./run bench peers [OPTIONS]
   --svg FILE        draw the ratios
 
 ./run bench cost counts what a blocking request takes, in instructions and system calls.
+./run bench load offers a service more requests than it can answer.
 ./run bench paths measures on paths with delay, a bottleneck and loss.
 
 example: ./run bench peers --workload bulk_1350 --workload pingpong_64 --svg peers.svg
