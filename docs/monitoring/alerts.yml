@@ -139,7 +139,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.app }} gets more requests than it can answer in time"
-          description: "If nodosum_request_handler_seconds has risen or stopped counting, its handlers are slow or hang. Otherwise, add handlers or replicas."
+          description: "If the time in the handler has risen, or no request ends, its handlers are slow or hang. Otherwise, add handlers or replicas."
 
       - alert: NodosumNotDelivered
         expr: sum by (job, instance, app, reason) (increase(nodosum_messages_dropped_total{reason!~"overloaded|stopping"}[10m])) > 0

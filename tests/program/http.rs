@@ -625,6 +625,7 @@ fn busy_cluster(lab: &Lab) -> (Vec<Node>, SocketAddr) {
         apps[0].send(&n2, [i], TIMEOUT).unwrap();
         apps[1].send(&id("n1"), [i], TIMEOUT).unwrap();
     }
+    apps[1].request(&id("n1"), "", TIMEOUT).unwrap();
     apps[0].flush(&n2, TIMEOUT).unwrap();
     apps[1].flush(&id("n1"), TIMEOUT).unwrap();
     let stranger = nodes[1].register("stranger").unwrap();
@@ -671,6 +672,10 @@ fn every_metric_has_samples_and_promtool_and_the_dashboard_agree() {
     );
     assert_eq!(all["nodosum_messages_sent_total{app=\"chat\"}"], 50.0);
     assert_eq!(all["nodosum_messages_received_total{app=\"chat\"}"], 50.0);
+    assert_eq!(
+        all["nodosum_request_handler_seconds_count{app=\"chat\"}"],
+        1.0
+    );
     assert_eq!(all["nodosum_overloaded{app=\"chat\"}"], 0.0);
     assert_eq!(all["nodosum_quic_peer_up{peer=\"n2\"}"], 1.0);
     assert_eq!(all["nodosum_quic_peer_up{peer=\"n4\"}"], 0.0);
