@@ -482,7 +482,8 @@ pub enum RequestError {
     WouldDeadlock(NodeId),
     /// Too many requests of this application to the peer are already waiting for a reply. Or the send queue is full,
     /// and the caller cannot wait for room: an inline handler, or
-    /// [`App::try_request`](crate::App::try_request). The node did not send the request.
+    /// [`App::try_request`](crate::App::try_request). Or the network is so slow that requests time out in that queue, and this
+    /// one was dropped to shorten it. The node did not send the request.
     #[error("too many requests to {0} are in flight")]
     Busy(NodeId),
     /// The peer has refused the request, because it could not have answered in time, or because of its

@@ -333,11 +333,11 @@ impl App {
         &self,
         to: &NodeId,
         timeout: Duration,
-        send: impl FnOnce(&RequestOptions<'_>) -> Result<T, RequestError>,
+        send: impl FnOnce(&mut RequestOptions<'_>) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
         let registry = &self.context().snapshot.registry;
-        let options = RequestOptions::new(registry, self.inbox(), to, timeout);
-        send(&options).inspect_err(|error| options.note_failure(error))
+        let mut options = RequestOptions::new(registry, self.inbox(), to, timeout);
+        send(&mut options).inspect_err(|error| options.note_failure(error))
     }
 
     /// Sends a request and waits for the reply until `options.deadline`. If there is no connection to

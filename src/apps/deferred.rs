@@ -189,10 +189,9 @@ impl Caller {
                 let id = connection.request_then(payload, options, then)?;
                 if let Some(withdrawal) = withdrawal {
                     let connection = Arc::downgrade(connection);
-                    let deadline = options.deadline;
                     withdrawal.note_sent(move || {
                         if let Some(connection) = connection.upgrade() {
-                            connection.give_up(id, deadline);
+                            connection.give_up(id);
                         }
                     });
                 }

@@ -22,9 +22,6 @@ use crate::{
 /// The maximum number of threads that run one handler of an application.
 const MAX_WORKERS: usize = 256;
 
-/// The shortest limit for the time in the queue. Even an idle handler thread needs some time to wake up.
-const MIN_QUEUE_TIME: Duration = Duration::from_millis(1);
-
 impl App {
     /// Starts `workers` threads that call `handler` for each received message. With more than one thread, messages from
     /// the same peer can be handled at the same time.
@@ -138,7 +135,7 @@ impl App {
             .change_limits(|limits| limits.max_running = Some(requests.max(1)));
     }
 
-    /// Refuses each request that has waited in this node for `limit`, which is at least 1 ms. Its caller gets
+    /// Refuses each request that has waited in this node for `limit` because no handler was free. Its caller gets
     /// [`RequestError::Overloaded`], and has time left to ask another replica. You can change the limit at any time. It
     /// does not apply to inline handlers.
     ///
@@ -158,7 +155,7 @@ impl App {
                     .workers
                     .start(move || queue.enforce_queue_time())?;
             }
-            limits.max_queue_time = Some(limit.max(MIN_QUEUE_TIME));
+            limits.max_queue_time = Some(limit);
             Ok(())
         })
     }

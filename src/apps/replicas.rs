@@ -164,7 +164,8 @@ impl App {
             flight.end(RequestOutcome::Disconnected, now());
         }
 
-        let deadline = deadline_after(now(), timeout);
+        let started_at = now();
+        let deadline = deadline_after(started_at, timeout);
         let mut last_error = RequestError::NoCandidate;
         for (tried, candidate) in candidates.iter().enumerate() {
             let remaining = deadline.saturating_duration_since(now());
@@ -176,7 +177,13 @@ impl App {
             };
 
             let outcome = self.call(candidate, reply_timeout, |options| {
-                self.ask(candidate, payload, options, options.started_at + share)
+                let connect_by = options.started_at + share;
+                if failover == Failover::IfNotRun {
+                    // The time at earlier candidates counts as waiting, so that an overloaded one can refuse at once.
+                    options.started_at = started_at;
+                    options.timeout = timeout;
+                }
+                self.ask(candidate, payload, options, connect_by)
             });
             match outcome {
                 Ok(reply) => return Ok((candidate.clone(), reply)),

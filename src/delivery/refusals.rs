@@ -21,7 +21,7 @@ const OVERLOADED_FOR: Duration = Duration::from_secs(10);
 /// A lasting overload is logged this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(super) struct Refusals {
+pub(crate) struct Refusals {
     app: String,
     stats: Arc<SharedAppStats>,
     times: Mutex<Times>,
@@ -53,10 +53,12 @@ impl Refusals {
             Rejection::Stopping => DropReason::Stopping,
         };
         self.stats.drop_for(reason, 1);
-        if rejection == Rejection::Stopping {
-            return;
+        if rejection != Rejection::Stopping {
+            self.note_overload(now);
         }
+    }
 
+    pub(super) fn note_overload(&self, now: Instant) {
         let mut times = self.times.lock();
         times.overloaded_until = Some(now + OVERLOADED_FOR);
         if times.next_warning_at.is_none_or(|at| now >= at) {
@@ -80,11 +82,15 @@ impl Refusals {
             .is_some_and(|until| now < until)
     }
 
+    pub(crate) fn is_warning_due(&self) -> bool {
+        self.is_warning_due.load(Relaxed)
+    }
+
     /// Logs the overload if it is time for that. The caller must hold no lock.
-    pub(super) fn warn_if_due(&self) {
-        if self.is_warning_due.load(Relaxed) && self.is_warning_due.swap(false, Relaxed) {
+    pub(crate) fn warn_if_due(&self) {
+        if self.is_warning_due() && self.is_warning_due.swap(false, Relaxed) {
             log::warn!(target: "node", app = self.app.as_str();
-                "an application is overloaded, and refuses requests that have waited too long; add handlers or replicas, or send less");
+                "an application is overloaded, and its requests wait too long to be answered; unless its handlers hang, add handlers or replicas");
         }
     }
 }

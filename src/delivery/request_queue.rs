@@ -46,7 +46,7 @@ pub(crate) struct RequestQueue {
     /// Wakes the thread in [`enforce_queue_time`](Self::enforce_queue_time).
     wake_sweeper: Condvar,
     stats: Arc<SharedAppStats>,
-    refusals: Refusals,
+    pub(crate) refusals: Refusals,
 }
 
 /// Why a request does not enter the queue.
@@ -75,6 +75,7 @@ struct State {
     is_closed: bool,
 }
 
+type Refused = Vec<(PendingRequest, Rejection)>;
 type Guard<'a> = MutexGuard<'a, State>;
 
 impl State {
@@ -139,9 +140,13 @@ impl RequestQueue {
         connection: &Arc<Waker>,
     ) -> Result<(), NotQueued> {
         let mut state = self.state.lock();
+        if state.queue.is_stuck(now, caller) {
+            self.refusals.note_overload(now);
+        }
+
         let has_room = state.queue.has_room_for(caller);
         // An expired request is in no hurry, and its caller is about to withdraw it.
-        if let Some(rejection) = state.queue.judge_arrival(now, timing)
+        if let Some(rejection) = state.queue.judge_arrival(now, caller, timing)
             && (has_room || rejection != Rejection::Expired)
         {
             self.stats.requests_received.fetch_add(1, Relaxed);
@@ -205,7 +210,7 @@ impl RequestQueue {
     pub(super) fn stop_by(&self, deadline: Option<Instant>) {
         let mut state = self.state.lock();
         state.queue.stop_by(deadline);
-        self.sweep(&mut state);
+        self.sweep(&mut state, Queue::sweep);
     }
 
     /// Makes all threads leave [`next`](Self::next), and refuses the requests that no thread has taken.
@@ -261,7 +266,12 @@ impl RequestQueue {
             let limit = state.queue.limits.max_queue_time.unwrap_or(Duration::MAX);
             let due = deadline_after(oldest, limit).max(now + MIN_SWEEP_INTERVAL);
             self.wake_sweeper.wait_until(&mut state, due);
-            self.sweep(&mut state);
+
+            // A thread that is only slow to wake up is no reason to refuse.
+            let has_free_thread = state.idle > 0 || state.reader.is_some();
+            if !has_free_thread || !state.queue.has_work() {
+                self.sweep(&mut state, Queue::enforce_queue_time);
+            }
 
             if state.queue.waiting().requests == 0 && !state.is_closed {
                 state.is_sweeper_idle = true;
@@ -286,10 +296,15 @@ impl RequestQueue {
         })
     }
 
-    fn sweep(&self, state: &mut Guard<'_>) {
+    /// Refuses the requests that `select` takes out of the queue.
+    fn sweep(
+        &self,
+        state: &mut Guard<'_>,
+        select: fn(&mut Queue<PendingRequest>, Instant, &mut Refused),
+    ) {
         let now = now();
         let mut refused = Vec::new();
-        state.queue.sweep(now, &mut refused);
+        select(&mut state.queue, now, &mut refused);
         self.offer_room(state);
         Guard::unlocked(state, || {
             self.refuse(now, refused);
@@ -299,7 +314,7 @@ impl RequestQueue {
     }
 
     /// Tells the requesters and the operator. The caller must hold no lock.
-    fn refuse(&self, now: Instant, refused: Vec<(PendingRequest, Rejection)>) {
+    fn refuse(&self, now: Instant, refused: Refused) {
         if !refused.is_empty() {
             let mut unsent = Vec::new();
             for (pending, rejection) in refused {

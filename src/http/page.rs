@@ -208,7 +208,7 @@ impl<'a> Page<'a> {
                     (tile(format!("{} / {wanted}", status.connections.established), "peers connected"))
                     (tile(rate(rates().map(|rates| rates.sent).sum()), "sent to peers"))
                     (tile(rate(rates().map(|rates| rates.received).sum()), "received from peers"))
-                    (tile(self.per_second(requests.count()), format!("requests a second{p99}")))
+                    (tile(self.per_second(requests.count()), format!("requests sent a second{p99}")))
                     (tile(status.health_score, "gossip health score (0 is healthy)"))
                     (tile(status.threads, "threads of this node"))
                     @if let Some(memory) = process::resident_bytes() {

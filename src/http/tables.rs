@@ -241,8 +241,8 @@ impl Page<'_> {
             Number("in"),
             Text("Inbox"),
             Number("Requests in"),
-            Number("Queue p99 ≤"),
-            Number("Handler p99 ≤"),
+            Number("Queue"),
+            Number("Handler"),
             Number("Requests out"),
             Number("In flight"),
             Number("p50 ≤"),
@@ -250,7 +250,7 @@ impl Page<'_> {
             Text("Dropped, failed"),
         ];
         let table = self.table(&columns, rows, "No application is registered.");
-        let remark = "rates and latency of the last minute";
+        let remark = "rates and latency of the last minute; p99 of queue and handler";
         section("applications", "Applications", remark, &table)
     }
 
@@ -336,7 +336,12 @@ impl Page<'_> {
             .map(|(why, number)| (why.as_str(), *number));
 
         html! {
-            th scope="row" { (app) }
+            th scope="row" {
+                (app)
+                @if of.inbox.is_some_and(|inbox| inbox.is_overloaded) {
+                    " " span class="tag bad" { "overloaded" }
+                }
+            }
             td class="n" data-l="Messages out" { (since(of.sent, before.sent)) }
             td class="n" data-l="Messages in" { (since(of.received, before.received)) }
             td data-l="Inbox" {
@@ -356,6 +361,9 @@ impl Page<'_> {
             }
             td class="n" data-l="Requests in" {
                 (since(of.requests_received, before.requests_received))
+                @if let Some(inbox) = of.inbox {
+                    small { (inbox.running_requests) " running" }
+                }
             }
             td class="n" data-l="Queue p99 ≤" { (maybe(queued.quantile(0.99))) }
             td class="n" data-l="Handler p99 ≤" { (maybe(handled.quantile(0.99))) }

@@ -3,17 +3,19 @@
 //! | question | answered by |
 //! |---|---|
 //! | Which request runs next, and which is refused? | [`Queue`] |
-//! | Which bytes leave next on a connection? | [`Shares`] |
+//! | Which bytes leave next on a connection? | [`Shares`] and [`Congestion`] |
 //! | Which replica is asked next? | [`Replicas`] |
 //!
-//! All three are pure: they take the time as an argument, and know no thread or lock.
+//! All are pure: they take the time as an argument, and know no thread or lock.
 
+mod congestion;
 mod overload;
 mod queue;
 mod replicas;
 mod shares;
 
 pub use self::{
+    congestion::Congestion,
     overload::Timing,
     queue::{Limits, Load, MAX_WAITING_BYTES, Queue, Rejection, Ticket},
     replicas::{CallEnd, Health, Replicas},

@@ -1,6 +1,9 @@
 //! Decides which request of an application runs next.
 //!
-//! Each caller has a *lane*, in which its requests keep their order. The lanes take turns. Waiting and running requests
+//! Each caller has a *lane*, in which its requests keep their order. The lanes take turns. A turn is one request, or as
+//! many quick ones as fit into the time that the last caller has taken.
+//!
+//! Waiting and running requests
 //! have separate budgets. While a budget is used up, a caller that has less than its equal share may still use it. So no
 //! caller can keep another one out, and replicas that ask each other do not deadlock.
 //!
@@ -32,6 +35,9 @@ const MIN_RUNNING_BYTES: usize = 4 << 10;
 
 /// During a backlog, all lanes are checked this often. Among many callers, a lane's turn may come after its deadline.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The most handler time that a series of quick requests gets in one turn. Other callers wait this much longer.
+const MAX_TURN: Duration = Duration::from_millis(100);
 
 /// Why a request did not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,6 +104,8 @@ pub struct Queue<T> {
     lanes: BTreeMap<NodeId, Lane<T>>,
     /// The callers that have waiting requests, in the order of their turns.
     turns: VecDeque<NodeId>,
+    /// The caller whose turn has ended last, and the handler time of its last request.
+    last_turn: Option<(NodeId, Duration)>,
     /// The memory of the last lane that was removed. Without a backlog, each request opens a lane.
     spare: VecDeque<Waiting<T>>,
     waiting: Load,
@@ -112,6 +120,8 @@ struct Lane<T> {
     requests: VecDeque<Waiting<T>>,
     waiting_bytes: usize,
     running_bytes: usize,
+    /// The handler time that the caller has had in its present turn.
+    turn_time: Duration,
     /// The number of the caller's connections on which replies pile up.
     pauses: usize,
 }
@@ -137,6 +147,7 @@ impl<T> Default for Queue<T> {
             limits: Limits::default(),
             lanes: BTreeMap::new(),
             turns: VecDeque::new(),
+            last_turn: None,
             spare: VecDeque::new(),
             waiting: Load::default(),
             running: Load::default(),
@@ -163,12 +174,27 @@ impl<T> Queue<T> {
     }
 
     /// Tells whether a request that arrives now is refused at once, with or without room.
-    pub fn judge_arrival(&mut self, now: Instant, timing: &Timing) -> Option<Rejection> {
-        let rejection = self.judge(now, timing, now);
-        if rejection == Some(Rejection::Expired) {
-            self.overload.note_expired(timing);
+    pub fn judge_arrival(
+        &mut self,
+        now: Instant,
+        caller: &NodeId,
+        timing: &Timing,
+    ) -> Option<Rejection> {
+        if let Some(rejection) = self.judge(now, caller, timing) {
+            self.overload.note_refused(now, timing);
+            return Some(rejection);
         }
-        rejection
+        if !self.overload.is_proven(now) {
+            return None;
+        }
+
+        // A request with little time, such as one that has failed over, would expire unnoticed in the middle of its lane.
+        let requests = &self.lanes.get(caller)?.requests;
+        let delay = now - requests.get(self.running.requests)?.arrived_at;
+        if now + delay >= timing.deadline {
+            return Some(Rejection::Overloaded);
+        }
+        None
     }
 
     /// Adds a request for which the queue [has room](Self::has_room_for).
@@ -228,14 +254,37 @@ impl<T> Queue<T> {
         self.turns = turns;
     }
 
+    /// Refuses the requests that have waited here for [`Limits::max_queue_time`].
+    pub fn enforce_queue_time(&mut self, now: Instant, refused: &mut Vec<(T, Rejection)>) {
+        let Some(limit) = self.limits.max_queue_time else {
+            return;
+        };
+
+        let mut turns = std::mem::take(&mut self.turns);
+        turns.retain(|caller| {
+            while self
+                .first_of(caller)
+                .is_some_and(|it| now - it.arrived_at >= limit)
+            {
+                refused.push((self.remove_first(caller).request, Rejection::Overloaded));
+            }
+            self.first_of(caller).is_some()
+        });
+        self.turns = turns;
+    }
+
     /// Notes that a request has been answered.
     pub fn finish(&mut self, now: Instant, ticket: Ticket) {
         let took = now.saturating_duration_since(ticket.started_at);
-        if ticket.has_waited {
-            self.overload.note_finished(now, &ticket.timing, took);
+        if ticket.has_waited || self.overload.has_backlog() {
+            self.overload
+                .note_finished(now, &ticket.caller, &ticket.timing, took);
         }
         if let Some(stopping) = &mut self.stopping {
             stopping.longest = stopping.longest.max(took);
+        }
+        if !self.turns.is_empty() {
+            self.continue_turn(&ticket.caller, took);
         }
         self.release(&ticket);
     }
@@ -243,10 +292,7 @@ impl<T> Queue<T> {
     /// Notes that a request did not run after all, because it was withdrawn. Its caller keeps the turn.
     pub fn skip(&mut self, ticket: Ticket) {
         self.release(&ticket);
-        if let Some(turn) = self.turns.iter().rposition(|it| *it == ticket.caller) {
-            self.turns.remove(turn);
-            self.turns.push_front(ticket.caller);
-        }
+        self.keep_turn(&ticket.caller);
     }
 
     /// Starts no requests of this caller until [`resume`](Self::resume), because its replies pile up.
@@ -292,16 +338,35 @@ impl<T> Queue<T> {
 
     /// Returns when the request arrived that has waited here the longest.
     pub fn oldest_arrival(&self) -> Option<Instant> {
-        self.fronts().map(|it| it.arrived_at).min()
+        self.lanes
+            .values()
+            .filter_map(|lane| lane.requests.front())
+            .map(|it| it.arrived_at)
+            .min()
     }
 
-    /// Returns true if a lane begins with an expired request, as it does while all handlers hang.
+    /// Returns true if an expired request waits anywhere.
     pub fn has_expired(&self, now: Instant) -> bool {
-        self.fronts().any(|it| now >= it.timing.deadline)
+        self.lanes
+            .values()
+            .flat_map(|lane| &lane.requests)
+            .any(|it| now >= it.timing.deadline)
     }
 
-    fn fronts(&self) -> impl Iterator<Item = &Waiting<T>> {
-        self.lanes.values().filter_map(|lane| lane.requests.front())
+    /// Returns true if the caller's lane begins with an expired request, as it does while all handlers hang.
+    pub fn is_stuck(&self, now: Instant, caller: &NodeId) -> bool {
+        self.first_of(caller)
+            .is_some_and(|it| now >= it.timing.deadline)
+    }
+
+    fn first_of(&self, caller: &NodeId) -> Option<&Waiting<T>> {
+        self.lanes.get(caller)?.requests.front()
+    }
+
+    fn remove_first(&mut self, caller: &NodeId) -> Waiting<T> {
+        let first = self.change_lane(caller, Lane::take_first);
+        self.waiting.remove(first.bytes);
+        first
     }
 
     /// Returns the place in `turns` of the first caller that may start a request.
@@ -313,6 +378,31 @@ impl<T> Queue<T> {
         self.turns
             .iter()
             .position(|caller| self.may_start(&self.lanes[caller]))
+    }
+
+    /// Lets a caller keep its turn if there is time for another request like the last one.
+    fn continue_turn(&mut self, caller: &NodeId, took: Duration) {
+        let allowed = match &self.last_turn {
+            Some((other, time)) if other != caller => MAX_TURN.min(*time),
+            Some(_) | None => Duration::ZERO,
+        };
+
+        let lane = self.lanes.get_mut(caller).expect("its request is running");
+        lane.turn_time += took;
+        if lane.turn_time + took < allowed {
+            self.keep_turn(caller);
+        } else {
+            lane.turn_time = Duration::ZERO;
+            self.last_turn = Some((caller.clone(), took));
+        }
+    }
+
+    fn keep_turn(&mut self, caller: &NodeId) {
+        if let Some(turn) = self.turns.iter().rposition(|it| it == caller)
+            && let Some(caller) = self.turns.remove(turn)
+        {
+            self.turns.push_front(caller);
+        }
     }
 
     fn may_start(&self, lane: &Lane<T>) -> bool {
@@ -327,7 +417,7 @@ impl<T> Queue<T> {
         is_below_share && self.running.bytes < HARD_LIMIT_BYTES
     }
 
-    fn judge(&self, now: Instant, timing: &Timing, arrived_at: Instant) -> Option<Rejection> {
+    fn judge(&self, now: Instant, caller: &NodeId, timing: &Timing) -> Option<Rejection> {
         if now >= timing.deadline {
             return Some(Rejection::Expired);
         }
@@ -338,11 +428,7 @@ impl<T> Queue<T> {
             return Some(Rejection::Stopping);
         }
 
-        let is_over_limit = self
-            .limits
-            .max_queue_time
-            .is_some_and(|limit| now.saturating_duration_since(arrived_at) >= limit);
-        if is_over_limit || self.overload.is_too_late(now, timing) {
+        if self.overload.is_too_late(now, caller, timing) {
             return Some(Rejection::Overloaded);
         }
         None
@@ -355,16 +441,13 @@ impl<T> Queue<T> {
         caller: &NodeId,
         refused: &mut Vec<(T, Rejection)>,
     ) -> bool {
-        while let Some(first) = self.lanes.get(caller).and_then(|it| it.requests.front()) {
-            let Some(rejection) = self.judge(now, &first.timing, first.arrived_at) else {
+        while let Some(first) = self.first_of(caller) {
+            let Some(rejection) = self.judge(now, caller, &first.timing) else {
                 return true;
             };
-            if rejection == Rejection::Expired {
-                self.overload.note_expired(&first.timing);
-            }
 
-            let first = self.change_lane(caller, Lane::take_first);
-            self.waiting.remove(first.bytes);
+            let first = self.remove_first(caller);
+            self.overload.note_refused(now, &first.timing);
             refused.push((first.request, rejection));
         }
         false
@@ -385,7 +468,7 @@ impl<T> Queue<T> {
         // An empty queue alone proves nothing, because large requests do most of their waiting at the caller.
         let has_waited = first.timing.has_waited(now);
         if self.turns.is_empty() && !has_waited {
-            self.overload.end_backlog();
+            self.overload.note_idle(now);
         }
 
         let ticket = Ticket {
@@ -409,6 +492,7 @@ impl<T> Queue<T> {
             requests: std::mem::take(&mut self.spare),
             waiting_bytes: 0,
             running_bytes: 0,
+            turn_time: Duration::ZERO,
             pauses: 0,
         })
     }

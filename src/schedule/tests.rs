@@ -39,7 +39,9 @@ fn overloaded(now: &mut Instant, work: Duration) -> Queue<()> {
 }
 
 fn refuses(queue: &mut Queue<()>, now: Instant, waited_ms: u32) -> bool {
-    queue.judge_arrival(now, &waited(now, waited_ms)).is_some()
+    queue
+        .judge_arrival(now, &id("n1"), &waited(now, waited_ms))
+        .is_some()
 }
 
 #[test]
@@ -48,6 +50,7 @@ fn an_overload_ends_with_its_backlog() {
     let mut queue = overloaded(&mut now, 50 * MS);
     assert!(refuses(&mut queue, now, 900));
 
+    now += 1_000 * MS;
     run(&mut queue, &mut now, 0, 50 * MS);
     assert!(!refuses(&mut queue, now, 900));
 }
@@ -57,8 +60,8 @@ fn an_estimate_that_refuses_every_request_expires() {
     let mut now = Instant::now();
     let mut queue = overloaded(&mut now, 50 * MS);
 
-    assert!(refuses(&mut queue, now + 999 * MS, 900));
-    assert!(!refuses(&mut queue, now + 1_001 * MS, 900));
+    assert!(refuses(&mut queue, now + 1_999 * MS, 900));
+    assert!(!refuses(&mut queue, now + 2_001 * MS, 900));
 }
 
 #[test]
@@ -87,7 +90,7 @@ fn a_request_is_refused_at_the_limit_of_its_time_in_the_queue_and_not_before() {
     queue.push(now + MS, id("n2"), waited(now, 0), 0, "second");
 
     let mut refused = Vec::new();
-    queue.sweep(now + 20 * MS, &mut refused);
+    queue.enforce_queue_time(now + 20 * MS, &mut refused);
 
     assert_eq!(refused, [("first", Rejection::Overloaded)]);
     assert_eq!(queue.oldest_arrival(), Some(now + MS));
@@ -127,4 +130,44 @@ fn a_busy_replica_comes_before_a_failing_one_and_that_before_a_suspect() {
 
     let expected = ["idle", "busy", "failing", "suspect", "dead"].map(id);
     assert_eq!(replicas.order(now, candidates), expected);
+}
+
+#[test]
+fn a_request_with_less_time_than_its_lane_needs_is_refused_at_once_but_only_under_overload() {
+    let mut now = Instant::now();
+    let queues = [
+        (overloaded(&mut now, 50 * MS), true),
+        (Queue::default(), false),
+    ];
+    for (mut queue, is_overloaded) in queues {
+        queue.push(now, id("n1"), waited(now, 0), 0, ());
+        let now = now + 500 * MS;
+        let hurried = Timing {
+            timeout: 200 * MS,
+            ..waited(now, 800)
+        };
+
+        assert_eq!(
+            queue.judge_arrival(now, &id("n1"), &hurried).is_some(),
+            is_overloaded
+        );
+        assert_eq!(queue.judge_arrival(now, &id("n2"), &hurried), None);
+        assert!(!refuses(&mut queue, now, 0));
+    }
+}
+
+#[test]
+fn a_congested_send_queue_drops_only_old_requests_with_a_similar_timeout() {
+    let now = Instant::now();
+    let mut congestion = Congestion::new(now, &waited(now, 1_000));
+    let patient = Timing {
+        timeout: 60_000 * MS,
+        ..waited(now, 0)
+    };
+    assert!(!congestion.drops(now, &patient));
+    assert!(!congestion.drops(now, &waited(now, 200)));
+
+    assert!(congestion.drops(now + 500 * MS, &waited(now, 0)));
+    assert!(!congestion.is_over(now + 1_499 * MS));
+    assert!(congestion.is_over(now + 1_500 * MS));
 }

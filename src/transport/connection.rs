@@ -399,7 +399,10 @@ impl Connection {
             return None;
         }
 
-        let mut state = self.state.try_lock_until(deadline + LOCK_TIMEOUT)?;
+        let mut state = self
+            .state
+            .try_lock()
+            .or_else(|| self.state.try_lock_until(deadline + LOCK_TIMEOUT))?;
         loop {
             if let Some(found) = look(&mut state.session) {
                 return Some((found, state));

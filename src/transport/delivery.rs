@@ -68,6 +68,8 @@ pub(super) enum Effect {
     },
     /// A stream that the peer has opened for an application.
     Stream { inbox: Arc<Inbox>, stream: Stream },
+    /// The warning that an application is overloaded. Its handler threads cannot log that if they all hang.
+    Warning(Arc<Inbox>),
 }
 
 /// The state that one connection needs to deliver received data to applications. `effects` queues
@@ -172,6 +174,7 @@ impl Effect {
                 return Some((inbox, id, answer));
             }
             Self::Message { handler, message } => handler(message),
+            Self::Warning(inbox) => inbox.requests.refusals.warn_if_due(),
             Self::Stream { inbox, stream } => {
                 if let Err(stream) = inbox.deliver_stream(stream) {
                     stream.reset(NOBODY_TAKES_IT);
@@ -349,10 +352,15 @@ impl Host for NodeHost<'_> {
             return Ok(Taken::Yes);
         }
 
-        match inbox
+        let admitted = inbox
             .requests
-            .admit(self.now, &from, timing, &connection.waker)
-        {
+            .admit(self.now, &from, timing, &connection.waker);
+        if inbox.requests.refusals.is_warning_due() {
+            self.delivery
+                .effects
+                .push_back(Effect::Warning(Arc::clone(&inbox)));
+        }
+        match admitted {
             Ok(()) => {}
             Err(NotQueued::NoRoom) => return Ok(Taken::Later(unit.into_owned())),
             Err(NotQueued::Refused(answer)) => {
@@ -374,7 +382,7 @@ impl Host for NodeHost<'_> {
     fn take_reply(&mut self, awaited: Awaited, outcome: Outcome) {
         match awaited.over(&outcome, self.now) {
             Waiter::Slot(slot) => slot.fill(outcome),
-            Waiter::Callback { then, .. } => {
+            Waiter::Callback(then) => {
                 let effect = Effect::Reply { then, outcome };
                 self.delivery.effects.push_back(effect);
             }

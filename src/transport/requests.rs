@@ -76,32 +76,28 @@ pub(crate) type Callback = Box<dyn FnOnce(Outcome) + Send>;
 /// The place to which the connection delivers the outcome of a request.
 pub(super) enum Waiter {
     Slot(Arc<Slot<Outcome>>),
-    Callback {
-        then: Callback,
-        expires_at: Instant,
-        timeout: Duration,
-    },
-}
-
-impl Waiter {
-    /// Returns the time at which the connection must fail the request with a timeout. Returns `None` if a thread waits
-    /// for the reply, because that thread checks the deadline itself.
-    pub(super) fn expires_at(&self) -> Option<Instant> {
-        match self {
-            Self::Slot(_) => None,
-            Self::Callback { expires_at, .. } => Some(*expires_at),
-        }
-    }
+    Callback(Callback),
 }
 
 /// A request that waits for its reply.
 pub(super) struct Awaited {
     pub(super) id: u64,
     pub(super) waiter: Waiter,
+    pub(super) deadline: Instant,
+    pub(super) timeout: Duration,
     tracking: Tracking,
 }
 
 impl Awaited {
+    /// Returns the time at which the connection must fail the request with a timeout. Returns `None` if a thread waits
+    /// for the reply, because that thread checks the deadline itself.
+    pub(super) fn expires_at(&self) -> Option<Instant> {
+        match self.waiter {
+            Waiter::Slot(_) => None,
+            Waiter::Callback(_) => Some(self.deadline),
+        }
+    }
+
     /// Adds the outcome to the statistics, and returns the waiter.
     pub(super) fn over(self, outcome: &Outcome, now: Instant) -> Waiter {
         self.tracking.end(outcome.as_ref().err(), now);
@@ -147,6 +143,8 @@ impl Connection {
             let awaited = Awaited {
                 id,
                 waiter: waiter(),
+                deadline: options.deadline,
+                timeout: options.timeout,
                 tracking: options.tracking.take(),
             };
             outbox.requests.insert(app, awaited);
@@ -182,7 +180,7 @@ impl Connection {
         let (id, state) = self.submit(payload, options, || Waiter::Slot(Arc::clone(&slot)))?;
         self.send_and_wait(state, &slot, options.deadline, |_| ());
         Ok(slot.take().unwrap_or_else(|| {
-            self.give_up(id, options.deadline);
+            self.give_up(id);
             Err(options.late(self.peer_name()))
         }))
     }
@@ -216,11 +214,7 @@ impl Connection {
         options: &RequestOptions<'_>,
         then: &mut Option<Callback>,
     ) -> Requested<u64> {
-        let waiter = || Waiter::Callback {
-            then: then.take().unwrap_or_else(|| Box::new(drop)),
-            expires_at: options.deadline,
-            timeout: options.timeout,
-        };
+        let waiter = || Waiter::Callback(then.take().unwrap_or_else(|| Box::new(drop)));
         let (id, state) = self.submit(payload, options, waiter)?;
         self.send_queued(state);
         Ok(id)
@@ -228,16 +222,16 @@ impl Connection {
 
     /// Removes a request whose caller has stopped waiting. Does nothing if the reply has already
     /// arrived.
-    pub(crate) fn give_up(&self, request: u64, deadline: Instant) {
+    pub(crate) fn give_up(&self, request: u64) {
         let counters = Arc::clone(&self.context.counters);
         self.change(move |session, now| {
-            let Some((awaited, withdrawal)) = session.outbox.withdraw(request) else {
+            let Some((awaited, withdrawal)) = session.outbox.withdraw(request, now) else {
                 return;
             };
             session.outbox.has_changed = true;
             counters.note_given_up(withdrawal);
             // Before the deadline, the request counts as abandoned.
-            if now >= deadline {
+            if now >= awaited.deadline {
                 awaited.tracking.time_out(now);
             }
         });
@@ -301,7 +295,7 @@ impl SentRequest {
 impl Drop for SentRequest {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.upgrade() {
-            connection.give_up(self.id, self.deadline);
+            connection.give_up(self.id);
         }
     }
 }

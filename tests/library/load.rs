@@ -263,6 +263,24 @@ fn a_limit_for_the_time_in_the_queue_refuses_while_all_handlers_hang() {
 }
 
 #[test]
+fn a_request_that_fails_over_keeps_its_whole_timeout() {
+    let cluster = cluster(2);
+    let _desk = Desk::open(cluster.program("n1"));
+
+    let outcome = cluster
+        .program("n2")
+        .request_any(&[id("n2"), id("n1")], "", SECOND);
+
+    assert_eq!(
+        outcome,
+        Err(RequestError::Timeout {
+            peer: id("n1"),
+            timeout: SECOND
+        })
+    );
+}
+
+#[test]
 fn requests_that_a_leaving_node_never_begins_have_certainly_not_run() {
     let cluster = cluster(2);
     let desk = Desk::one_at_a_time(cluster.program("n1"));

@@ -678,6 +678,35 @@ fn small_requests_and_replies_pass_large_ones_of_their_own_application() {
 }
 
 #[test]
+fn requests_are_answered_although_more_are_offered_than_the_path_carries() {
+    let (path, nodes) = slow_pair("narrow");
+    path.set_delay(Duration::from_millis(25));
+    let [here, there] = [0, 1].map(|i| nodes[i].register("narrow").unwrap());
+    there.on_request(2, |_| Ok(Vec::new())).unwrap();
+
+    let (ended, outcomes) = std::sync::mpsc::channel();
+    let mut failures = 0;
+    let mut later_replies = 0;
+    eventually("replies still come after many failures", || {
+        for _ in 0..20 {
+            let ended = ended.clone();
+            let report = move |outcome| drop(ended.send(outcome));
+            let _ = here.try_request_then(nodes[1].id(), [0; 16_000], SECOND, report);
+        }
+
+        for outcome in outcomes.try_iter() {
+            match outcome {
+                Ok(_) if failures > 700 => later_replies += 1,
+                Ok(_) => {}
+                Err(_) => failures += 1,
+            }
+        }
+        later_replies > 50
+    });
+    shut_down(&nodes);
+}
+
+#[test]
 fn a_large_request_that_is_given_up_half_way_is_broken_off() {
     let (path, nodes) = slow_pair("half-way");
     let here = nodes[0].register("orders").unwrap();

@@ -3,7 +3,10 @@
 //! Two nodes share one runtime with a single thread. So if a call of nodosum blocked that thread, no request would be
 //! answered, and the program would fail.
 
-use std::{error::Error, time::Duration};
+use std::{
+    error::Error,
+    time::{Duration, Instant},
+};
 
 use nodosum::{
     App, Identity, Node, Ready, Secret,
@@ -61,9 +64,10 @@ async fn ask_many(orders: &App) -> Result<(), Box<dyn Error>> {
 }
 
 async fn ask(orders: &App, order: &[u8]) -> Result<Vec<u8>, RequestError> {
+    let deadline = Instant::now() + TIMEOUT;
     let mut outcome = Err(RequestError::NoCandidate);
     for shop in orders.by_load(&orders.members()).iter().take(MAX_TRIES) {
-        outcome = match orders.try_request(shop, order, TIMEOUT) {
+        outcome = match orders.try_request(shop, order, deadline - Instant::now()) {
             Ok(reply) => reply.withdraw_on_drop().await,
             Err(error) => Err(error),
         };

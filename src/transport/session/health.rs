@@ -64,7 +64,7 @@ pub(super) struct Health {
     next_ping: u64,
     /// The start of the current ping interval. This is usually the time of the last regular ping.
     asked_at: Instant,
-    /// When the next regular ping is due. `look_after_peer` recomputes this time on each call.
+    /// When the next regular ping is due. It can be too early while applications send.
     pub(super) ping_at: Option<Instant>,
     /// The ping interval that the peer has asked for, but at least `Config::ping_interval`. This node's
     /// own interval grows with the cluster. The connection uses the shorter of the two.
@@ -212,6 +212,12 @@ impl Session {
             && let Some((_, reason)) = self.health.refused.clone()
         {
             self.close_for(CloseCode::AddressChanged, reason);
+        }
+
+        // Traffic only postpones the ping, so a busy connection need not plan it again for each request.
+        let is_busy = self.pace.app_sent_at > Some(self.health.asked_at);
+        if is_busy && !self.is_watched() && self.health.ping_at.is_some_and(|at| now < at) {
+            return;
         }
 
         self.health.ping_at = self.next_ping_at(stretched);

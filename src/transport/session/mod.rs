@@ -49,12 +49,12 @@ use self::{
     pace::Pace,
     peer_clock::PeerClock,
     windows::Windows,
-    withdrawal::Early,
+    withdrawal::{Early, Withdrawal},
 };
 use super::{
     Command, Config, Counters, Datagram, Notice,
     quic::{DATAGRAM_QUEUE, Quic},
-    requests::{Awaited, Outcome, Waiter},
+    requests::{Awaited, Outcome},
     token::ID_BYTES,
 };
 use crate::{
@@ -536,6 +536,9 @@ impl Session {
         if self.outbox.requests.next_expiry.is_some_and(|at| now >= at) {
             self.expire_requests(turn);
         }
+        if !self.outbox.congested.is_empty() {
+            self.shed_requests(turn);
+        }
 
         self.outbox.report_unanswered();
         if self.phase == Phase::Draining {
@@ -547,12 +550,22 @@ impl Session {
     fn expire_requests(&mut self, turn: &mut Turn<'_>) {
         for (awaited, withdrawal) in self.outbox.expire(turn.now) {
             self.counters.note_given_up(withdrawal);
-            if let (Some(peer), Waiter::Callback { timeout, .. }) = (&self.peer, &awaited.waiter) {
+            if let Some(peer) = &self.peer {
                 let outcome = Err(RequestError::Timeout {
                     peer: peer.clone(),
-                    timeout: *timeout,
+                    timeout: awaited.timeout,
                 });
                 turn.host.take_reply(awaited, outcome);
+            }
+        }
+    }
+
+    #[cold]
+    fn shed_requests(&mut self, turn: &mut Turn<'_>) {
+        for awaited in self.outbox.shed(turn.now) {
+            self.counters.note_given_up(Withdrawal::Unsent);
+            if let Some(peer) = self.peer.clone() {
+                turn.host.take_reply(awaited, Err(RequestError::Busy(peer)));
             }
         }
     }

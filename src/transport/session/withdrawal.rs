@@ -11,11 +11,12 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     ops::Range,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use super::outbox::{MAX_BYTES_FOR_OPTIONAL, Outbox};
 use crate::{
+    schedule::{Congestion, Timing},
     transport::requests::Awaited,
     wire::{control::Control, framing::StreamKind},
 };
@@ -41,7 +42,7 @@ pub(crate) enum Withdrawal {
 impl Outbox {
     /// Withdraws a request, because the caller no longer waits for the reply. Returns `None` if the reply has
     /// already arrived.
-    pub(crate) fn withdraw(&mut self, request: u64) -> Option<(Awaited, Withdrawal)> {
+    pub(crate) fn withdraw(&mut self, request: u64, now: Instant) -> Option<(Awaited, Withdrawal)> {
         let large = self.large.get(&request).map(|large| large.stream);
         let awaited = self.answered(request)?;
         if let Some(id) = large {
@@ -54,7 +55,11 @@ impl Outbox {
                 self.abort(id, WITHDRAWN);
                 return Some((awaited, withdrawal));
             }
-        } else if self.take_out(StreamKind::Requests, request) {
+        } else if let Some(stream) = self.take_out(StreamKind::Requests, request) {
+            if now >= awaited.deadline {
+                self.congested
+                    .insert(stream, Congestion::new(now, &timing_of(&awaited)));
+            }
             return Some((awaited, Withdrawal::Unsent));
         }
 
@@ -68,7 +73,9 @@ impl Outbox {
     /// handles the timeout itself.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Awaited, Withdrawal)> {
         let ids = self.requests.expire(now);
-        ids.into_iter().filter_map(|id| self.withdraw(id)).collect()
+        ids.into_iter()
+            .filter_map(|id| self.withdraw(id, now))
+            .collect()
     }
 
     /// Drops the reply to a request that the peer has withdrawn. Returns false if it is too late for that.
@@ -84,7 +91,7 @@ impl Outbox {
             self.abort(stream.id, WITHDRAWN);
             return true;
         }
-        self.take_out(StreamKind::Replies, request)
+        self.take_out(StreamKind::Replies, request).is_some()
     }
 
     /// Returns the ids of this node's requests that the peer cannot have received completely.
@@ -103,16 +110,57 @@ impl Outbox {
         ids
     }
 
-    /// Removes an unsent request or reply from the stream of its application.
-    fn take_out(&mut self, kind: StreamKind, request: u64) -> bool {
-        let is_removed = self
-            .streams
-            .iter_mut()
-            .any(|it| it.kind == kind && it.withdraw(request));
-        if is_removed {
-            self.has_changed = true;
+    /// Removes and returns the requests that have waited too long in a congested stream.
+    #[cold]
+    pub(super) fn shed(&mut self, now: Instant) -> Vec<Awaited> {
+        let mut congested = std::mem::take(&mut self.congested);
+        congested.retain(|_, congestion| !congestion.is_over(now));
+
+        let mut dropped = Vec::new();
+        for (stream, congestion) in &mut congested {
+            // A request whose deadline has passed gets its timeout from its caller.
+            let stale: Vec<u64> = self
+                .unsent_requests(*stream)
+                .filter(|it| now < it.deadline)
+                .take_while(|it| congestion.drops(now, &timing_of(it)))
+                .map(|it| it.id)
+                .collect();
+            for id in stale {
+                if self.take_out(StreamKind::Requests, id).is_some() {
+                    dropped.extend(self.answered(id));
+                }
+            }
         }
-        is_removed
+
+        self.congested = congested;
+        dropped
+    }
+
+    fn unsent_requests(&self, stream: u64) -> impl Iterator<Item = &Awaited> {
+        self.get(stream)
+            .into_iter()
+            .flat_map(|stream| &stream.line)
+            .flat_map(|line| &line.units)
+            .filter_map(|unit| self.requests.get(unit.request?))
+    }
+
+    /// Removes an unsent request or reply from the stream of its application. Returns the id of that stream.
+    fn take_out(&mut self, kind: StreamKind, request: u64) -> Option<u64> {
+        for stream in &mut self.streams {
+            if stream.kind == kind && stream.withdraw(request) {
+                self.has_changed = true;
+                return Some(stream.id);
+            }
+        }
+        None
+    }
+}
+
+fn timing_of(awaited: &Awaited) -> Timing {
+    Timing {
+        deadline: awaited.deadline,
+        timeout: awaited.timeout,
+        round_trip: Duration::ZERO,
     }
 }
 

@@ -36,6 +36,12 @@ impl Awaiting {
         self.apps.iter().flat_map(|it| &it.requests)
     }
 
+    pub(crate) fn get(&self, id: u64) -> Option<&Awaited> {
+        self.apps
+            .iter()
+            .find_map(|it| it.requests.get(it.place_of(id)?))
+    }
+
     /// Returns true if fewer than `max` requests of `app` wait.
     pub(crate) fn has_place(&self, app: &Arc<str>, max: usize) -> bool {
         self.len < max || self.find(app).map_or(0, |at| self.apps[at].requests.len()) < max
@@ -43,7 +49,7 @@ impl Awaiting {
 
     pub(crate) fn insert(&mut self, app: &Arc<str>, awaited: Awaited) {
         self.len += 1;
-        if let Some(at) = awaited.waiter.expires_at()
+        if let Some(at) = awaited.expires_at()
             && self.next_expiry.is_none_or(|next| at < next)
         {
             self.next_expiry = Some(at);
@@ -77,12 +83,12 @@ impl Awaiting {
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<u64> {
         self.next_expiry = self
             .iter()
-            .filter_map(|it| it.waiter.expires_at())
+            .filter_map(|it| it.expires_at())
             .filter(|at| now < *at)
             .min();
 
         self.iter()
-            .filter(|it| it.waiter.expires_at().is_some_and(|at| at <= now))
+            .filter(|it| it.expires_at().is_some_and(|at| at <= now))
             .map(|it| it.id)
             .collect()
     }
@@ -108,13 +114,16 @@ impl Awaiting {
 }
 
 impl AppRequests {
+    fn place_of(&self, id: u64) -> Option<usize> {
+        self.requests.binary_search_by_key(&id, |it| it.id).ok()
+    }
+
     fn remove(&mut self, id: u64) -> Option<Awaited> {
         // The peer normally answers the oldest request first.
         let awaited = if self.requests.front()?.id == id {
             self.requests.pop_front()
         } else {
-            let place = self.requests.binary_search_by_key(&id, |it| it.id).ok()?;
-            self.requests.remove(place)
+            self.requests.remove(self.place_of(id)?)
         };
 
         if self.requests.is_empty() && self.requests.capacity() > MAX_SPARE_REQUESTS {

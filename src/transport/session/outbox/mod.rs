@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     delivery::inbox::MAX_APPS,
-    schedule::{Claim, Shares},
+    schedule::{Claim, Congestion, Shares},
     transport::{quic::DATAGRAM_QUEUE, requests::Awaited, slot::Slot},
     wire::{
         control::{Control, Window},
@@ -123,6 +123,8 @@ pub(crate) struct Outbox {
     pub(super) send_buffer: SendBuffer,
     /// The window of every stream while the peer throttles this node; see [`windows`](super::windows).
     pub(super) throttled_window: Option<u64>,
+    /// The streams in which a request has lately timed out unsent, by their ids.
+    pub(super) congested: BTreeMap<u64, Congestion>,
     shares: Shares,
     /// A scratch buffer in which [`write`](Self::write) sorts the streams. Reusing it saves an allocation per call.
     claims: Vec<Claim>,

@@ -13,10 +13,12 @@ use crate::sim::{Coverage, Group, Outcome, Seeded, World};
 type Situation = fn(&mut Rng, &mut Outcome);
 
 /// The faults of this world. Each begins with cores of its own.
-const SITUATIONS: [(&str, Situation); 9] = [
+const SITUATIONS: [(&str, Situation); 11] = [
     ("steady overload", workloads::steady_overload),
     ("batch that fits", workloads::batch_that_fits),
     ("quick and slow", workloads::quick_and_slow),
+    ("quick caller", workloads::quick_caller),
+    ("slow handlers", workloads::slow_handlers),
     ("bad neighbours", workloads::bad_neighbours),
     ("large requests", workloads::large_requests),
     ("shutdown", workloads::shutdown),

@@ -153,7 +153,7 @@ impl Service {
                     round_trip: self.round_trip,
                 };
 
-                if let Some(rejection) = self.queue.judge_arrival(now, &timing) {
+                if let Some(rejection) = self.queue.judge_arrival(now, name, &timing) {
                     refused.push((call, rejection));
                 } else if self.queue.has_room_for(name) {
                     self.queue.push(now, name.clone(), timing, call.bytes, call);

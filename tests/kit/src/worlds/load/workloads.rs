@@ -124,6 +124,40 @@ pub(super) fn quick_and_slow(rng: &mut Rng, outcome: &mut Outcome) {
     outcome.tally.count("quick ones checked");
 }
 
+/// One caller overloads the service with slow requests. Another has many quick ones, with the same timeout.
+pub(super) fn quick_caller(rng: &mut Rng, outcome: &mut Outcome) {
+    let threads = rng.pick(&[1, 4]);
+    let slow = rng.millis(200..400);
+    let mut service = Service::new(threads as usize);
+    for i in 0..100 * threads {
+        service.call(call("slow", slow * i / (2 * threads), slow));
+    }
+
+    let begin = rng.up_to(6 * SECOND);
+    for i in 0..400 {
+        service.call(call("quick", begin + 20 * MILLISECOND * i, MILLISECOND));
+    }
+
+    require_in_time(&service.run(outcome), "quick", outcome);
+}
+
+/// Handlers need most of the timeout, so that refusals often empty the queue. That must not end the protection.
+pub(super) fn slow_handlers(rng: &mut Rng, outcome: &mut Outcome) {
+    let work = rng.millis(600..850);
+    let mut service = Service::new(8);
+    let mut at = Duration::ZERO;
+    while at < 30 * SECOND {
+        service.call(call("n1", at, work));
+        at += rng.up_to(work / 8);
+    }
+
+    let mut ended = service.run(outcome);
+    ended.retain(|it| it.at > 5 * SECOND && it.fate == Fate::Late);
+    if !ended.is_empty() {
+        outcome.violate(format!("{} replies were late after {work:?}", ended.len()));
+    }
+}
+
 /// A quiet caller, which withdraws most of its requests, is served beside a batch and a caller that reads no replies.
 pub(super) fn bad_neighbours(rng: &mut Rng, outcome: &mut Outcome) {
     let work = rng.millis(20..60);
