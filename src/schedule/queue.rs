@@ -110,6 +110,8 @@ pub struct Queue<T> {
     spare: VecDeque<Waiting<T>>,
     waiting: Load,
     running: Load,
+    /// The sum of the pauses of all lanes.
+    pauses: usize,
     overload: Overload,
     sweep_at: Option<Instant>,
     stopping: Option<Stopping>,
@@ -151,6 +153,7 @@ impl<T> Default for Queue<T> {
             spare: VecDeque::new(),
             waiting: Load::default(),
             running: Load::default(),
+            pauses: 0,
             overload: Overload::default(),
             sweep_at: None,
             stopping: None,
@@ -283,7 +286,7 @@ impl<T> Queue<T> {
         if let Some(stopping) = &mut self.stopping {
             stopping.longest = stopping.longest.max(took);
         }
-        if !self.turns.is_empty() {
+        if self.lanes.len() > 1 {
             self.continue_turn(&ticket.caller, took);
         }
         self.release(&ticket);
@@ -298,11 +301,13 @@ impl<T> Queue<T> {
     /// Starts no requests of this caller until [`resume`](Self::resume), because its replies pile up.
     pub fn pause(&mut self, caller: &NodeId) {
         self.open_lane(caller).pauses += 1;
+        self.pauses += 1;
     }
 
     /// Undoes one [`pause`](Self::pause).
     pub fn resume(&mut self, caller: &NodeId) {
         self.change_lane(caller, |lane| lane.pauses -= 1);
+        self.pauses -= 1;
     }
 
     /// Starts only requests that will probably be answered by `deadline`. `None` ends this.
@@ -372,9 +377,14 @@ impl<T> Queue<T> {
     /// Returns the place in `turns` of the first caller that may start a request.
     fn next_turn(&self) -> Option<usize> {
         let max_running = self.limits.max_running.unwrap_or(usize::MAX);
-        if self.running.requests >= max_running {
+        if self.turns.is_empty() || self.running.requests >= max_running {
             return None;
         }
+        // This is asked several times for each request, so the usual case looks at no lane.
+        if self.pauses == 0 && self.running.bytes < MAX_RUNNING_BYTES {
+            return Some(0);
+        }
+
         self.turns
             .iter()
             .position(|caller| self.may_start(&self.lanes[caller]))
